@@ -12,12 +12,11 @@ import structlog
 
 from ottla.protocol.errors import OttlaError
 
-from .concurrency.file_budget import raise_file_limit
-from .concurrency.garbage import GcFreezer
-from .concurrency.memory import keep_freed_memory, return_freed_memory
-from .lifecycle.startup import DISK_ERRORS, NodeStopped, RestartRequired, disk_refused
+from .metrics.logs import configure_logs, set_log_level
 from .node import Node
-from .observability.structured_logs import configure_logs, set_log_level
+from .resources.file_budget import raise_file_limit
+from .resources.process_memory import GcFreezer, keep_freed_memory, return_freed_memory
+from .server.startup import DISK_ERRORS, NodeStopped, RestartRequired, disk_refused
 from .settings import Settings
 
 log = structlog.get_logger(__name__)

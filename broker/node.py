@@ -11,8 +11,8 @@ from pathlib import Path
 import aiohttp
 import structlog
 
-from ottla.log.environment.chance import RandomSource, SystemRandomSource, new_id
 from ottla.log.environment.clock import Clock, SystemClock
+from ottla.log.environment.randomness import RandomSource, SystemRandomSource, new_id
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptCheckpoint, LogError
 from ottla.protocol.addresses import Address
@@ -20,34 +20,34 @@ from ottla.protocol.errors import OttlaError
 from ottla.protocol.nodes import TlsDescription
 from ottla.raft.consensus.snapshot import SnapshotDamaged
 from ottla.raft.consensus.wal_format import WalDamaged
-from ottla.raft.membership.forming import BootstrapRefused, BootstrapResult, form
-from ottla.raft.membership.forming_desk import BootstrapHandler
+from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapRefused, BootstrapResult, form
 from ottla.raft.membership.generations import GenerationWatch
+from ottla.raft.membership.identity import DowngradeGuard
 from ottla.raft.membership.joining import JoinHandler
-from ottla.raft.membership.seal import DowngradeGuard
-from ottla.raft.membership.survey import RecoveryHandler
+from ottla.raft.membership.unsafe_recovery import RecoveryHandler
 from ottla.raft.metadata.security.state import Security
-from ottla.raft.peers.generation import FIRST_GENERATION, Generation
 from ottla.raft.peers.handshake import PeerIdentity
+from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from ottla.raft.peers.session import PeerSession
 
-from .concurrency.budgets import Budgets
-from .concurrency.environment import Environment
-from .concurrency.file_budget import LIMIT_MAX, FileBudget
-from .concurrency.memory_budget import MemoryBudget
-from .concurrency.threads import Executors
-from .control.node_ids import NodeIds
-from .http_port import HttpServer
-from .kafka.listener import KafkaListener, open_kafka
-from .lifecycle.assembly import Components
-from .lifecycle.catching_up import catch_up
-from .lifecycle.checkpoints import checkpoint_forever
-from .lifecycle.node_certificate import NodeCertificate
-from .lifecycle.quorum_recovery import UnsafeRecovery
-from .lifecycle.run_registration import RunRegistration
-from .lifecycle.self_report import NodeReporter
-from .lifecycle.shutdown import ControlledShutdown
-from .lifecycle.startup import (
+from .http_server import HttpServer
+from .kafka.server import KafkaListener, open_kafka
+from .metrics.node_metrics import ClusterCollector, ExpiryCollector, Metrics, timing_syncs
+from .peers.controller_channel import NodeIds
+from .resources.environment import Environment, Executors
+from .resources.file_budget import LIMIT_MAX, Budgets, FileBudget
+from .resources.memory_budget import MemoryBudget
+from .security.access import RememberedMode
+from .security.audit import SecurityLog
+from .security.http_logins import HttpLogins
+from .security.issuer.tokens import issued_tokens
+from .server.components import Components
+from .server.metadata_catch_up import catch_up
+from .server.node_certificate import NodeCertificate
+from .server.node_report import NodeReporter
+from .server.registration import RunRegistration
+from .server.shutdown import ControlledShutdown, checkpoint_forever
+from .server.startup import (
     NodeStopped,
     RestartRequired,
     check_secrets_are_hidden,
@@ -56,14 +56,7 @@ from .lifecycle.startup import (
     make_room,
     read_secret,
 )
-from .observability.cluster_state import ClusterCollector
-from .observability.metrics import Metrics
-from .observability.quorum_syncs import timing_syncs
-from .observability.running_out import ExpiryCollector
-from .security.http_logins import HttpLogins
-from .security.issuer.tokens import issued_tokens
-from .security.remembered_mode import RememberedMode
-from .security.security_log import SecurityLog
+from .server.unsafe_recovery import UnsafeRecovery
 from .settings import Settings, option_of
 from .tls.between_nodes import TlsBetweenNodes
 from .tls.certificates import Certificates

@@ -18,8 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import BufferFull, OttlaError
 
-from .cluster.dev_nodes import DevNodes, end_on_signals
-from .cluster.dev_ports import free_ports
+from .cluster.dev_nodes import DevNodes, end_on_signals, free_ports
 from .cluster.dev_state import new_state, write_state
 from .problems import EXIT_DONE, EXIT_FAILED, EXIT_INTERRUPTED, show_problem
 from .sdk import with_client

@@ -117,7 +117,7 @@ def _explained(said: str, context: Any) -> tuple[str, str]:
     """Return a message of click in plain words, and what to type instead."""
     import re
 
-    from .words_of_other_tools import in_plain_words, our_option_for, ours_for
+    from .app import in_plain_words, our_option_for, ours_for
 
     said = in_plain_words(said)
     if context is None:

@@ -26,7 +26,7 @@ from .signals import clean_up_on_ctrl_c
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
     from ottla.client.client import Client
-    from ottla.protocol.security.acls import Operation, ResourceType
+    from ottla.protocol.security.requests import Operation, ResourceType
 
 T = TypeVar("T")
 

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from ottla.protocol.error_codes import ErrorCode
     from ottla.protocol.group_admin import ListedGroup
-    from ottla.protocol.security.acls import AclEntry
-    from ottla.protocol.security.users import UserDescription
+    from ottla.protocol.security.requests import AclEntry, UserDescription
 
     from .admin import Admin, ClusterDescription, NodeDescription, PartitionDescription, TopicDescription
     from .administration.group_descriptions import (
@@ -25,8 +24,8 @@ if TYPE_CHECKING:
     from .administration.schemas import SchemaIncompatible, SchemaInvalid, SchemaNotFound
     from .administration.security_admin import AclDecision
     from .client import Client, connect
-    from .cluster.callbacks import CallbackFailed
     from .cluster.connection import ConnectionLost
+    from .cluster.tasks import CallbackFailed
     from .consume.options import ConsumerOptions, LogTruncated, NotAssigned
     from .consume.reader import BadInterceptor
     from .consume.single_reader import ConsumerBusy
@@ -140,11 +139,11 @@ __all__ = [
 
 _MODULES = {
     "AclDecision": "ottla.client.administration.security_admin",
-    "AclEntry": "ottla.protocol.security.acls",
+    "AclEntry": "ottla.protocol.security.requests",
     "Admin": "ottla.client.admin",
     "Avro": "ottla.client.schemas.kinds",
     "BadInterceptor": "ottla.client.consume.reader",
-    "CallbackFailed": "ottla.client.cluster.callbacks",
+    "CallbackFailed": "ottla.client.cluster.tasks",
     "Client": "ottla.client.client",
     "ClusterDescription": "ottla.client.admin",
     "Codec": "ottla.client.serializers",
@@ -187,7 +186,7 @@ _MODULES = {
     "Transaction": "ottla.client.transaction",
     "UndecodableRecord": "ottla.client.serializers",
     "UnencodableRecord": "ottla.client.serializers",
-    "UserDescription": "ottla.protocol.security.users",
+    "UserDescription": "ottla.protocol.security.requests",
     "connect": "ottla.client.client",
     "murmur2": "ottla.client.produce.partitioner",
     "partition_for_key": "ottla.client.produce.partitioner",

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from ottla.log.environment.chance import new_id
+from ottla.log.environment.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
     ConfigEntry,
@@ -16,30 +16,44 @@ from ottla.protocol.admin import (
     TopicChanged,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.hanging_transactions import HangingTransaction
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.protocol.offsets import EARLIEST, LATEST, DeleteRecordsResult, OffsetResult
-from ottla.protocol.records import ErrorResponse, Request
 from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
+from ottla.protocol.requests import ErrorResponse, Request
+from ottla.protocol.transactions import HangingTransaction
 
 from .administration.configs import alter_configs, checked_configs, describe_configs, refusal, text_of
 from .administration.delete_records import delete_records, start_of
 from .administration.group_admin import GroupAdmin
-from .administration.hanging_transactions import HangingTransactionList, abort_hanging, list_hanging
-from .administration.log_directories import TargetDirectories, log_directories, move_to_directories
 from .administration.permissions import check_permission
 from .administration.queues import QueueDescription, describe_queue, pause_queue, set_queue
-from .administration.reassignment import Changed, ReplicaState, drain, elect, move, replica_states
+from .administration.reassignment import (
+    Changed,
+    ReplicaState,
+    TargetDirectories,
+    drain,
+    elect,
+    log_directories,
+    move,
+    move_to_directories,
+    replica_states,
+    retire,
+    set_level,
+)
 from .administration.security_admin import SecurityAdmin
-from .administration.transactions import TransactionList, list_transactions
-from .administration.upgrade import retire, set_level
+from .administration.transactions import (
+    HangingTransactionList,
+    TransactionList,
+    abort_hanging,
+    list_hanging,
+    list_transactions,
+)
 from .cluster.metadata import check_topic_name
-from .consume.arguments import check_integer, check_producer
-from .consume.group_starts import GroupStart
+from .consume.arguments import GroupStart, check_integer, check_producer
 from .consume.offsets import list_offsets, offsets_for_time
 from .errors import OttlaError, TopicNotFound, error_for
-from .produce.abandoned_transaction import abort_abandoned
+from .produce.transactional_id import abort_abandoned
 
 TIMEOUT_S = 30.0
 OFFSETS_TIMEOUT_S = 3.0

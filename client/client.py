@@ -8,24 +8,21 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, overload
 
-from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
 from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
 from .admin import Admin
-from .cluster.callbacks import awaited, name_of, named
+from .cluster.connect_options import parse_servers, reach
 from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.login import Login, TokenFunction
 from .cluster.metadata import Cluster
 from .cluster.option_names import check_names, fields_of, only_known_arguments
-from .cluster.reach import reach
-from .cluster.servers import parse_servers
+from .cluster.tasks import awaited, name_of, named
 from .cluster.tls import scheme_of
-from .consume.arguments import chosen_functions, chosen_topics
-from .consume.group_starts import GroupStart
+from .consume.arguments import GroupStart, Subscribed, chosen_functions, chosen_topics
 from .consume.options import ConsumerOptions, check_name
 from .consume.reader import Decoding, OnConsume, OnError
-from .consume.subscription import Subscribed
 from .consumer import Consumer
 from .errors import ConfigError
 from .group.classic_membership import ClassicMembership, ClassicSubscription
@@ -38,11 +35,10 @@ from .metrics import ClientMetrics, Latencies
 from .pattern_consumer import PatternConsumer
 from .produce.encoding import OnSend, RecordEncoding
 from .produce.options import ProducerOptions
-from .produce.transactional_id import check_transactional_id
-from .produce.transactional_ids import TransactionalIds
+from .produce.transactional_id import TransactionalIds, check_transactional_id
 from .producer import Producer
-from .queue.crew import SharedFetchers
 from .queue.queue import Queue
+from .queue.shared_fetcher import SharedFetchers
 from .records import K, V
 from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
 from .transaction import Transaction

@@ -12,17 +12,15 @@ from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .cluster.metadata import Cluster
-from .consume.arguments import by_pair, check_batches, check_offset, pair
+from .consume.arguments import Subscribed, by_pair, check_batches, check_offset, pair
 from .consume.options import ConsumerOptions, check_name, consumer_closed
 from .consume.reader import Decode, Decoding
 from .consume.single_reader import Loop, ReaderGuard
-from .consume.subscription import Subscribed
 from .consume.unfinished_records import ColumnLease, Lease
 from .errors import ConfigError, ConnectFailed, OttlaError
 from .group.commits import OffsetAndMetadata
-from .group.consumed import Consumed
 from .group.options import GroupOptions
-from .group.partitions import GroupPartitions, MakeMembership, in_callback
+from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
 from .group.positions import GroupPositions
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V

@@ -8,13 +8,12 @@ from ottla.log.model import TopicPartition
 
 from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.metadata import Cluster
+from .consume.arguments import Subscribed
 from .consume.options import ConsumerOptions
 from .consume.reader import Decoding
-from .consume.subscription import Subscribed
 from .errors import ConfigError
-from .group.membership import Membership, RebalanceListener
+from .group.membership import Membership, RebalanceListener, StandaloneMembership
 from .group.options import GroupOptions
-from .group.without_group import StandaloneMembership
 from .group_consumer import GroupConsumer
 from .records import K, V
 

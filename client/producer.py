@@ -1,11 +1,13 @@
 """The idempotent producer. It batches records and resolves a future for each when it is acknowledged."""
 
 import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, NamedTuple, Self
+from typing import Any, Generic, NamedTuple, Self
 
 from ottla.log.batch.batch_format import Header
 from ottla.protocol.error_codes import ErrorCode
@@ -13,23 +15,79 @@ from ottla.protocol.error_codes import ErrorCode
 from .cluster.metadata import Cluster
 from .errors import BufferFull, OttlaError, RequestFailed
 from .metrics import ProducerCounters, ProducerMetrics
-from .produce.accumulator import Accumulator
-from .produce.delivery import with_delivery
-from .produce.encoded_columns import EncodedColumns, OutgoingColumns, encode_columns
-from .produce.encoding import HeadersLike, OutgoingRecord, RecordEncoding, content_size, header_list, header_size
-from .produce.failures import FailureReporter
+from .produce.accumulator import Accumulator, DeliveryProgress, FailureReporter, SendWaiter, SharedResult
+from .produce.encoding import (
+    EncodedColumns,
+    HeadersLike,
+    OutgoingColumns,
+    OutgoingRecord,
+    RecordEncoding,
+    content_size,
+    encode_columns,
+    header_list,
+    header_size,
+)
 from .produce.open_transaction import CurrentTransaction
-from .produce.options import ProducerOptions
-from .produce.outcome import SendWaiter, SharedResult
+from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice
-from .produce.placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic
-from .produce.progress import DeliveryProgress
-from .produce.send_columns import SendsColumns
+from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging
 from .produce.sender import ProducerBatch, Sender
 from .produce.unflushed import warn_of_unflushed
-from .produce.waiting_for_metadata import Staging
 from .records import TEN_DIGITS, K, V, why_no_timestamp
 from .serializers import Unframed, encode_with
+
+# --- send columns -----------------------------------------------------------------------------------------------------
+# Sending many records at once.
+
+
+class SendsColumns(ABC, Generic[K, V]):
+    """The part of producers and transactions that sends many records at once."""
+
+    async def send_columns(
+        self,
+        topic: str,
+        values: Iterable[V | None],
+        keys: Iterable[K | None] | None = None,
+        headers: Iterable[HeadersLike] | None = None,
+        partition: int | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+    ) -> None:
+        """Send records to one topic, given as one list for each field, and wait until all are acknowledged.
+
+        This takes a fraction of the time of single records. The lists have one item for each record, as ``send`` takes
+        it. If the buffer is full, this waits for room first. If a record is invalid, none is sent. After another error
+        or a cancellation, some may be stored.
+
+        Raises ValueError if the lists differ in length, and the errors of ``send``.
+        """
+        await self._send_given(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
+
+    def send_columns_nowait(
+        self,
+        topic: str,
+        values: Iterable[V | None],
+        keys: Iterable[K | None] | None = None,
+        headers: Iterable[HeadersLike] | None = None,
+        partition: int | None = None,
+        timestamps_ms: Iterable[int] | None = None,
+    ) -> "asyncio.Future[None]":
+        """Send records as ``send_columns`` does, and return one future for all of them.
+
+        Raises BufferFull if the brokers are slower than the caller, and the errors of invalid records. Then none of
+        the records is sent.
+        """
+        return self._send_given_nowait(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
+
+    @abstractmethod
+    async def _send_given(self, given: OutgoingColumns) -> None:
+        """Send records and wait until all are acknowledged."""
+
+    @abstractmethod
+    def _send_given_nowait(self, given: OutgoingColumns) -> "asyncio.Future[None]":
+        """Send records and return the future of all of them."""
+
+
+# --- producer ---------------------------------------------------------------------------------------------------------
 
 HURRIED_FLUSH_S = 5.0
 """How long a cancelled producer continues to deliver its buffered records."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Generic, NamedTuple
 
 from ottla.log.batch.batch_format import Header
 from ottla.log.model import TopicPartitionKey as TopicPartitionKey
-from ottla.protocol.json_fields import whole_number
+from ottla.protocol.json_text import whole_number
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar

@@ -21,21 +21,19 @@ from pathlib import Path
 from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Self, overload
 
-from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
 
 from . import client as _client
-from .blocking.admin import Admin
-from .blocking.consumer import Consumer
-from .blocking.group_consumer import GroupConsumer
+from .blocking.consumer import Consumer, GroupConsumer
 from .blocking.producer import Producer, Transaction
 from .blocking.queue import Job, Queue
 from .blocking.threads import CallbackThread, LoopThread
-from .blocking.wrapper import BlockingWrapper
+from .blocking.wrapper import Admin, BlockingWrapper
 from .client import KeyKind, ValueKind
 from .cluster.login import TokenFunction
 from .cluster.option_names import only_known_arguments
-from .consume.group_starts import GroupStart
+from .consume.arguments import GroupStart
 from .consume.reader import Decode, OnConsume, OnError
 from .metrics import ClientMetrics
 from .produce.encoding import OnSend

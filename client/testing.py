@@ -25,9 +25,8 @@ from ottla.protocol.addresses import Address
 
 from .cluster.bulk_loading import without_collector
 from .errors import ConfigError, OttlaError
-from .test_cluster.network_cuts import SeverableLoop
+from .test_cluster.network_partitions import SeverableLoop, check_node, sides_to_cut
 from .test_cluster.node_thread import NodeThread
-from .test_cluster.partitions import check_node, sides_to_cut
 
 QUICK: dict[str, Any] = {
     "group_consumer_heartbeat_interval_ms": 200,

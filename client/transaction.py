@@ -13,19 +13,15 @@ from .cluster.metadata import Cluster
 from .consume.arguments import by_pair, check_number, check_offset
 from .consume.options import check_name
 from .errors import BufferFull, ConfigError, Fenced, OttlaError, TransactionAborted
-from .group.commits import OffsetAndMetadata
-from .group.consumed import Consumed
-from .group.transaction_offsets import commit_in_transaction
+from .group.commits import OffsetAndMetadata, commit_in_transaction
+from .group.partitions import Consumed
 from .group_consumer import GroupConsumer
 from .limits import SECONDS_MAX
-from .produce.delivery import with_delivery
-from .produce.encoded_columns import EncodedColumns, OutgoingColumns
-from .produce.encoding import HeadersLike, RecordEncoding
+from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
 from .produce.open_transaction import CurrentTransaction
-from .produce.options import ProducerOptions
-from .produce.send_columns import SendsColumns
+from .produce.options import ProducerOptions, with_delivery
 from .produce.transactional_id import TransactionalId
-from .producer import Encoded, Producer, RecordFuture, RecordMetadata
+from .producer import Encoded, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
 
 GROUP_MAX = 255

@@ -13,8 +13,7 @@ from .connector import Sink, Source
 from .model import Bad, Batch, CaughtUp, Item, Position, Record, Records, Waiting
 from .secrets import hide
 from .tasks.calls import call, iterate
-from .tasks.encoding import encoded
-from .tasks.schemas import Form, SchemaForm
+from .tasks.encoding import Form, SchemaForm, encoded
 from .tasks.transforms import Transform, chain
 
 QUIET_S = 5.0

@@ -11,10 +11,10 @@ from ottla.client import Client, ConfigError, Fenced, connect
 from .configuration import Configured
 from .connector import Sink, Source
 from .tasks.dead_letters import bury, bury_in_transaction, dead_letters_of
+from .tasks.encoding import SchemaForm
 from .tasks.group_inputs import group_inputs
-from .tasks.ledger import ClusterOffsetStore
+from .tasks.offset_store import ClusterOffsetStore
 from .tasks.progress import TaskProgress
-from .tasks.schemas import SchemaForm
 from .tasks.sink_task import SinkTask
 from .tasks.source_task import SourceTask
 from .tasks.supervisor import ConnectorStatus, Supervisor

@@ -18,7 +18,7 @@ from .connector import Sink, Source
 from .model import Bad, Batch, Record, Records
 from .tasks.calls import call
 from .tasks.encoding import encoded, position_of, position_value, unit_key
-from .tasks.ledger import SourceOutputs
+from .tasks.offset_store import SourceOutputs
 from .tasks.sink_task import SinkTask, stores_offsets
 from .tasks.source_task import SILENT, SourceTask
 from .tasks.transforms import UNCHANGED, Transform

@@ -1,6 +1,6 @@
 """Admin requests and responses: topics, replica placement, leader elections and configs.
 
-records.py exports these names with those of all other messages.
+requests.py exports these names with those of all other messages.
 """
 
 from typing import Annotated, Literal
@@ -10,8 +10,7 @@ import msgspec
 from ottla.log.model import BrokerId, Offset, TopicId
 
 from .error_codes import ErrorCode
-from .group_fields import GroupId
-from .message import Int32, Many, Message, Name
+from .message import GroupId, Int32, Many, Message, Name
 
 # --- topics ----------------------------------------------------------------------------------------------------------
 

@@ -5,8 +5,7 @@ from typing import Annotated
 import msgspec
 
 from .error_codes import ErrorCode
-from .group_fields import FEW, MAX_MEMBERS, GroupId, InstanceId, MemberId, OpaqueBytes, Text
-from .message import Int32, Message
+from .message import FEW, MAX_MEMBERS, GroupId, InstanceId, Int32, MemberId, Message, OpaqueBytes, Text
 
 
 class JoinProtocol(Message):

@@ -5,8 +5,7 @@ from typing import Annotated
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
 
 from .error_codes import ErrorCode
-from .group_fields import GroupId, InstanceId, MemberId
-from .message import FetchOffset, Int32, Many, Message, Name
+from .message import FetchOffset, GroupId, InstanceId, Int32, Many, MemberId, Message, Name
 
 
 class CommitPartition(Message):

@@ -7,8 +7,7 @@ import msgspec
 from ottla.log.model import TopicId
 
 from .error_codes import ErrorCode
-from .group_fields import GroupId, InstanceId, MemberId, Text
-from .message import Int32, Many, Message, Name
+from .message import GroupId, InstanceId, Int32, Many, MemberId, Message, Name, Text
 
 
 class TopicPartitions(Message):

@@ -8,7 +8,7 @@ from .admin import AlterPartitionReassignmentsRequest, DrainBrokerRequest, Elect
 from .message import Message, Name
 from .offsets import DeleteRecordsRequest
 from .schemas import SchemasRequest
-from .security.acls import Operation, ResourceType
+from .security.requests import Operation, ResourceType
 
 ALL = "*"
 """The name of all resources of a type."""

@@ -14,7 +14,7 @@ import msgspec
 
 from ottla.log.model import new_tuple
 
-from .records import Request, Response
+from .requests import Request, Response
 
 PREFIX = struct.Struct(">II")
 _PREFIX_BYTES = PREFIX.size

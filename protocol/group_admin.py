@@ -6,8 +6,7 @@ from ottla.log.model import BrokerId
 
 from .consumer_groups import TopicPartitions
 from .error_codes import ErrorCode
-from .group_fields import FEW, GroupId
-from .message import Message
+from .message import FEW, GroupId, Message
 
 
 class FindCoordinatorRequest(Message, tag="find_coordinator"):

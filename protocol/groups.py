@@ -41,7 +41,7 @@ from .group_admin import (
     ListGroupsRequest,
     ListGroupsResponse,
 )
-from .queues import OpenQueueRequest, OpenQueueResponse
+from .jobs import OpenQueueRequest, OpenQueueResponse
 from .share_groups import (
     AlterShareOffsetsRequest,
     AlterShareOffsetsResponse,

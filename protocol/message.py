@@ -15,3 +15,36 @@ Many = msgspec.Meta(max_length=MAX_REQUEST_PARTITIONS)
 
 class Message(msgspec.Struct, array_like=True):
     """Base class of every request and response, and of every struct inside them."""
+
+
+# --- group fields -----------------------------------------------------------------------------------------------------
+# Field types of group requests with their limits, and the member epochs with a special meaning.
+
+GROUP_ID_BYTES_MAX = 2**15 - 1
+"""The longest group id that Kafka's protocol and its format of committed offsets can hold."""
+
+GroupId = Annotated[str, msgspec.Meta(max_length=GROUP_ID_BYTES_MAX)]
+"""A group's name. An empty one, or one with more bytes, is refused with INVALID_GROUP_ID."""
+MemberId = Annotated[str, msgspec.Meta(max_length=300)]
+InstanceId = Annotated[str, msgspec.Meta(min_length=1, max_length=249)]
+"""A static member's name (KIP-345). It outlives the process, so a restart needs no rebalance."""
+Text = Annotated[str, msgspec.Meta(max_length=4096)]
+MAX_MEMBERS = msgspec.Meta(max_length=10_000)
+FEW_MAX = 100
+FEW = msgspec.Meta(max_length=FEW_MAX)
+OpaqueBytes = Annotated[bytes, msgspec.Meta(max_length=16 << 20)]
+"""A member's subscription or assignment in the classic protocol. Only members read its content."""
+
+JOIN_EPOCH = 0
+"""Member epoch of a first heartbeat, and of a fenced member that joins again (KIP-848)."""
+LEAVE_EPOCH = -1
+"""Member epoch of the last heartbeat of a member that leaves for good."""
+STATIC_LEAVE_EPOCH = -2
+"""Member epoch of the last heartbeat of a static member that will return. Its partitions are kept for one session."""
+AUDIT_TOPIC, SCHEMA_TOPIC = "__audit", "__schemas"
+INTERNAL_TOPICS = frozenset(
+    {AUDIT_TOPIC, "__consumer_offsets", SCHEMA_TOPIC, "__share_group_state", "__transaction_state"}
+)
+"""Topics that only the cluster itself writes. Clients may read them, but not write, create or delete them."""
+CLASSIC, CONSUMER, SHARE, STREAMS = "classic", "consumer", "share", "streams"
+"""The types of groups, with the names that ListGroups uses."""

@@ -9,8 +9,7 @@ from typing import Annotated
 import msgspec
 
 from .error_codes import ErrorCode
-from .group_fields import FEW, GroupId, InstanceId, MemberId, Text
-from .message import Int32, Many, Message, Name
+from .message import FEW, GroupId, InstanceId, Int32, Many, MemberId, Message, Name, Text
 
 Pairs = Annotated[tuple[tuple[Text, Text], ...], Many]
 """Keys with their values."""

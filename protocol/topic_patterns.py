@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any
 
-from .group_fields import INTERNAL_TOPICS
+from .message import INTERNAL_TOPICS
 
 PATTERN_CHARACTERS_MAX = 1_000
 PROGRAM_BYTES_MAX = 1 << 20

@@ -1,12 +1,12 @@
-"""A registry's questions about schemas, as values, so that another process can answer them: see aside.py."""
+"""A registry's questions about schemas, as values, so that another process can answer them: see subprocess_runner.py."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
 
 import msgspec
 
+from .compatibility import CompatibilityResult, compare
 from .formats import format_of
-from .levels import CompatibilityResult, compare
 from .model import Break, Direction, InvalidSchema, SchemaText, StoredSchema, check_deadline
 
 

@@ -3,13 +3,13 @@
 An application describes what happens to records; any number of workers run it. See docs/streams.md.
 """
 
-from .aggregates import Collect, Count, Distinct, First, Last, Max, Mean, Min, Sum, Top
 from .app import App
+from .dsl.aggregates import Collect, Count, Distinct, First, Last, Max, Mean, Min, Sum, Top
+from .dsl.stream import Stream
+from .dsl.table import Table
 from .errors import Retry, StateRefused, StateTooLarge, StepFailed, StoreUnreadable
-from .joins.table import Table
 from .rows import Record, Window
 from .state.store import Store
-from .stream import Stream
 from .windows.kinds import calendar, hopping, session, sliding, tumbling, until
 
 __all__ = [

@@ -9,22 +9,20 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, Unp
 from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
 
-from .building import read_topic
-from .durations import duration_ms, duration_or_zero_ms
+from .arguments import check_name, duration_ms, duration_or_zero_ms
+from .dsl.builder import read_topic
+from .dsl.graph import Graph, Resource
+from .dsl.stream import StoreOf, Stream
+from .dsl.table import Table, keep_table, whole_table
+from .dsl.topic_codecs import TopicKind, codec_of_topic
 from .errors import OnError, check_on_error
-from .event_time import MARGIN_MS, IdlePolicy
-from .graph import Graph
-from .joins.everywhere import GlobalTableSpec
-from .joins.table import Table, keep_table, whole_table
-from .names import check_name
-from .queries.asking import Queries, QueryTime
-from .resources import Resource
-from .schedules import Schedule
+from .joins.global_table import GlobalTableSpec
+from .queries.in_process import Queries, QueryTime
+from .runtime.schedules import Schedule
+from .runtime.watermarks import MARGIN_MS, IdlePolicy
 from .state.codecs import store_codec
 from .steps.source import InputTopic
 from .steps.topic_limits import TopicLimits
-from .stream import StoreOf, Stream
-from .topic_codecs import TopicKind, codec_of_topic
 
 if TYPE_CHECKING:
     from .testing import World
@@ -245,7 +243,7 @@ class App(Queries):
         """
         from ottla.client.cluster.worker_port import tls_options
 
-        from .worker import ApplicationWorker
+        from .runtime.worker import ApplicationWorker
 
         if is_loading.get():
             raise ConfigError(

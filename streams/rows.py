@@ -9,7 +9,7 @@ from ottla.client import ConsumerRecord
 from ottla.client.durations import Duration
 from ottla.client.records import TopicPartitionKey
 
-from .durations import duration_or_zero_ms
+from .arguments import duration_or_zero_ms
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -23,16 +23,15 @@ from ottla.client import ConfigError, RequestFailed
 from ottla.client.durations import Duration, seconds_of
 
 from .app import App
-from .queries.asking import QueryTime, moment_ms
+from .dsl.topic_codecs import codec_of_topic, without_schema
+from .queries.in_process import QueryTime, moment_ms
 from .rows import Headers, InputRecordOrigin, Record, made_rows
-from .simulation.group import SimulatedGroup
+from .simulation.group import SimulatedGroup, VirtualLoop
 from .simulation.memory import DEFAULTS, MemoryTopics
-from .simulation.virtual_time import VirtualLoop
 from .state.storage import Storages, in_memory
 from .state.timers import WaitingTimer
 from .steps.send import encode
-from .topic_codecs import codec_of_topic, without_schema
-from .windows.ports import WindowResult
+from .windows.step import WindowResult
 
 log = logging.getLogger("ottla.streams")
 

@@ -1,8 +1,7 @@
 """Budgets for tests of a single port."""
 
-from ottla.broker.concurrency.budgets import Budgets
-from ottla.broker.concurrency.file_budget import FileBudget
-from ottla.broker.concurrency.memory_budget import MemoryBudget
+from ottla.broker.resources.file_budget import Budgets, FileBudget
+from ottla.broker.resources.memory_budget import MemoryBudget
 from ottla.log.environment.clock import SystemClock
 
 

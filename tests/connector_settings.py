@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from ottla.connect.configuration import BUILT_IN, find_connector
-from ottla.connect.described import describe_settings
+from ottla.connect.settings import describe_settings
 
 PAGE = Path(__file__).parents[1] / "docs" / "connectors.md"
 

@@ -6,12 +6,134 @@ place. Small payloads are copied out of a buffer that all readers of an event lo
 
 import enum
 import struct
+import sys
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
-from .masks import KEY_BYTES, apply_mask
-from .message_memory import MessageMemory
-from .spare_buffer import SpareBuffer
+from ottla.log.environment.randomness import RandomSource
+
+# --- masks ------------------------------------------------------------------------------------------------------------
+# Masking of client frames with XOR (RFC 6455, section 5.3).
+#
+# It is no encryption. It prevents that data sent by a program looks like HTTP to a proxy that does not know WebSockets.
+
+KEY_BYTES = 4
+DRAWN_BYTES = 4096
+"""Number of random bytes fetched at once, because each fetch is a system call."""
+
+
+class MaskingKeys:
+    """Source of masking keys: each frame gets a new, unguessable one (RFC 6455, section 5.3)."""
+
+    def __init__(self, chance: RandomSource) -> None:
+        self._chance = chance
+        self._drawn = b""
+        self._at = 0
+
+    def next(self) -> bytes:
+        """Return the next key, four bytes."""
+        at = self._at
+        if at == len(self._drawn):
+            self._drawn, at = self._chance.token_bytes(DRAWN_BYTES), 0
+        self._at = at + KEY_BYTES
+        return self._drawn[at : self._at]
+
+
+def mask_in_python(key: bytes, data: bytearray) -> None:
+    """XOR ``data`` in place with the repeated ``key``. This treats both as one long number."""
+    size = len(data)
+    pad = key * (size // KEY_BYTES + 1)
+    data[:] = (int.from_bytes(data, "little") ^ int.from_bytes(pad[:size], "little")).to_bytes(size, "little")
+
+
+def _fastest() -> Callable[[bytes, bytearray], None]:
+    # aiohttp's compiled function is forty times as fast, but its module is not part of aiohttp's public interface.
+    try:
+        from aiohttp._websocket.helpers import websocket_mask
+    except ImportError:
+        return mask_in_python
+    return websocket_mask
+
+
+apply_mask = _fastest()
+"""XOR a bytearray in place with a key of four bytes."""
+
+
+# --- spare buffer -----------------------------------------------------------------------------------------------------
+# Reuses the buffer of the last large message. A new buffer must be cleared first, which costs as much as a copy.
+
+SPARE_BYTES_MIN, SPARE_BYTES_MAX = 256 << 10, 5 << 20
+"""Smaller buffers are cheap, and larger ones are rare."""
+
+
+class SpareBuffer:
+    """Remembers one buffer that was passed on, and returns it again once nothing else refers to it.
+
+    A memoryview refers to its buffer, so a receiver may keep any part of a message for as long as it wants.
+    """
+
+    __slots__ = ("_buffer", "_unshared")
+
+    def __init__(self) -> None:
+        self._buffer = bytearray()
+        self._unshared = sys.getrefcount(self._buffer)  # the number depends on the version of Python
+
+    def offer(self, buffer: bytearray) -> None:
+        """Remember the buffer of a complete message."""
+        if SPARE_BYTES_MIN <= len(buffer) <= SPARE_BYTES_MAX:
+            self._buffer = buffer
+
+    def take(self, size: int) -> bytearray | None:
+        """Return a buffer of ``size`` bytes, or None if the spare one is in use or its size is too different.
+
+        The returned buffer still has an earlier message. The caller must overwrite all of it before passing it on.
+        """
+        missing = size - len(self._buffer)
+        if not -size < missing < size >> 3 or sys.getrefcount(self._buffer) != self._unshared:
+            return None
+        buffer, self._buffer = self._buffer, bytearray()
+        if missing > 0:
+            buffer += bytes(missing)
+        else:
+            del buffer[size:]
+        return buffer
+
+
+# --- message memory ---------------------------------------------------------------------------------------------------
+# The interface through which a connection reserves memory for a message that is still arriving.
+
+TIGHT_READ_BYTES = 8 << 10
+"""Size of a read while memory is short. Each connection may get one read before it is paused."""
+
+
+class Budget(Protocol):
+    """The memory of all connections."""
+
+    is_tight: bool
+    """Whether memory is short."""
+
+
+class MessageMemory(Protocol):
+    """The reservation of one connection."""
+
+    is_waiting: bool
+    """Whether the reservation was asked for but is not granted yet. Meanwhile the connection must not be read."""
+
+    @property
+    def budget(self) -> Budget:
+        """The budget of which the reservation is a part."""
+
+    def reserve(self, size: int) -> bool:
+        """Reserve ``size`` bytes in place of any earlier ones. Returns False if the connection must wait for them."""
+
+    def release(self) -> None:
+        """Give up the reservation, or the wait for it."""
+
+    def close(self) -> None:
+        """Release the reservation for good, because the connection is lost."""
+
+
+# --- frames -----------------------------------------------------------------------------------------------------------
 
 Payload: TypeAlias = bytes | bytearray
 

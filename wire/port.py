@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
-from .tls_transport import TlsTransport, handshake, linger
+from .tls import TlsTransport, handshake, linger
 from .traffic import traffic_of
 
 HANDSHAKE = b"\x16"

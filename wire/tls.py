@@ -1,10 +1,20 @@
 """The parts of TLS connections that both sides share."""
 
 import asyncio
+import contextlib
+import contextvars
 import hashlib
+import logging
+import socket
 import ssl
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from ottla.log.environment.file_piece import FileRegion
+
+log = logging.getLogger(__name__)
 
 WORKER_URI = "urn:ottla-worker:"
 """So begin the names of workers in certificates of a cluster's own CA. The cluster's id and the group follow."""
@@ -66,3 +76,325 @@ def server_certificate(transport: asyncio.BaseTransport) -> bytes:
         return context.certificate
     shown = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
     return hashlib.sha256(shown or b"").digest()
+
+
+# --- tls transport ----------------------------------------------------------------------------------------------------
+# The server side of a TLS connection, on a non-blocking socket.
+#
+# The TLS transports of asyncio and uvloop pass all data through buffers that grow to the size of the largest message
+# and never shrink. Here OpenSSL reads and writes the socket itself, one record at a time. Data that the protocol does
+# not read stays in the kernel, and pieces of files are read only as fast as the client accepts them. So a connection
+# holds at most one record in each direction, besides the bytes that were given to ``write``.
+
+T = TypeVar("T")
+
+RECORD_BYTES = 16 << 10
+"""The most data in one TLS record."""
+FILE_READ_BYTES = 128 << 10
+HIGH_WATERMARK_BYTES = 64 << 10
+KERNEL_UNSENT_BYTES = 256 << 10
+"""Otherwise the kernel would keep megabytes for each slow reader, which count against a container's limit."""
+FLUSH_S = 60.0
+"""How long a connection that this side closes may take to send its remaining data."""
+GOODBYE_S = 10.0
+"""How long it then waits for the client to close."""
+
+_CORK: int | None = getattr(socket, "TCP_CORK", None)  # Linux only
+_WOULD_BLOCK = (ssl.SSLWantReadError, ssl.SSLWantWriteError, BlockingIOError)
+
+
+async def handshake(sock: ssl.SSLSocket, turns: asyncio.Semaphore) -> None:
+    """Complete the handshake of a non-blocking socket. Raises OSError.
+
+    ``turns`` limits the steps of all handshakes in one pass of the event loop.
+    """
+    await _when_ready(sock, sock.do_handshake, turns)
+
+
+async def linger(sock: ssl.SSLSocket, timeout_s: float) -> None:
+    """Discard what a client sends until it closes, after TLS has failed or ended.
+
+    Closing a socket with unread data would reset the connection, and the client could lose the last bytes or the alert.
+    """
+    with contextlib.suppress(OSError):
+        sock.shutdown(socket.SHUT_WR)  # from here on it is a plain socket
+        async with asyncio.timeout(timeout_s):
+            while await _when_ready(sock, partial(sock.recv, FILE_READ_BYTES)):  # noqa: ASYNC110 - others run
+                await asyncio.sleep(0)
+
+
+async def _when_ready(sock: ssl.SSLSocket, call: Callable[[], T], turns: asyncio.Semaphore | None = None) -> T:
+    """Repeat a call until it does not block."""
+    loop, descriptor = asyncio.get_running_loop(), sock.fileno()
+    while True:
+        if turns is not None:
+            async with turns:
+                await asyncio.sleep(0)
+        try:
+            return call()
+        except (ssl.SSLWantReadError, BlockingIOError):
+            watch, unwatch = loop.add_reader, loop.remove_reader
+        except ssl.SSLWantWriteError:
+            watch, unwatch = loop.add_writer, loop.remove_writer
+        ready = asyncio.Event()
+        watch(descriptor, ready.set)
+        try:
+            await ready.wait()
+        finally:
+            if sock.fileno() == descriptor:  # otherwise it may be another connection's by now
+                unwatch(descriptor)
+
+
+class TlsTransport(asyncio.Transport):
+    """Connects ``protocol`` to a socket whose handshake is complete. ``on_closed`` is called with the socket's end.
+
+    Besides bytes, ``write`` and ``writelines`` accept pieces of files.
+    """
+
+    def __init__(self, sock: ssl.SSLSocket, protocol: asyncio.BaseProtocol, on_closed: Callable[[], None]) -> None:
+        """Raises OSError if the client has disconnected."""
+        extra = {"socket": sock, "ssl_object": sock, "sslcontext": sock.context, "cipher": sock.cipher()}
+        extra |= {"peername": sock.getpeername(), "sockname": sock.getsockname(), "peercert": sock.getpeercert()}
+        super().__init__(extra)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES)
+        self._sock = sock
+        self._descriptor = sock.fileno()
+        self._on_closed = on_closed
+        self._loop = asyncio.get_running_loop()
+        self._context = contextvars.copy_context()  # callbacks must not see the variables of whoever resumes reading
+        self._protocol: Any = protocol
+        self._unsent: deque[memoryview | FileRegion] = deque()
+        self._unsent_bytes = 0
+        self._high, self._low = HIGH_WATERMARK_BYTES, HIGH_WATERMARK_BYTES // 4
+        self._is_reading = self._awaits_room = self._is_protocol_paused = False
+        self._is_closing = self._is_lost = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._goodbye: asyncio.Task[None] | None = None
+        self.resume_reading()
+        protocol.connection_made(self)
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        """Pass all further events to another protocol."""
+        self._protocol = protocol
+
+    def get_protocol(self) -> asyncio.BaseProtocol:
+        """Return the current protocol."""
+        protocol: asyncio.BaseProtocol = self._protocol
+        return protocol
+
+    # --- reading -----------------------------------------------------------------------------------------------------
+
+    def is_reading(self) -> bool:
+        """Return whether data is passed to the protocol."""
+        return self._is_reading
+
+    def pause_reading(self) -> None:
+        """Leave further data in the socket."""
+        if self._is_reading:
+            self._is_reading = False
+            self._loop.remove_reader(self._descriptor)
+
+    def resume_reading(self) -> None:
+        """Continue after ``pause_reading``."""
+        if not self._is_reading and not self._is_closing:
+            self._is_reading = True
+            self._context.copy().run(self._watch)
+
+    def _watch(self) -> None:
+        self._loop.add_reader(self._descriptor, self._read)
+        if self._sock.pending():  # the rest of a record, which the socket does not report
+            self._loop.call_soon(self._read)
+
+    def _read(self) -> None:
+        if not self._is_reading:
+            return
+        try:
+            self._pass_on_data()
+        except Exception as error:
+            self._loop.call_exception_handler({"message": "a protocol failed", "exception": error, "transport": self})
+            self._lose(error)
+        if self._is_reading and self._sock.pending():
+            self._loop.call_soon(self._read)
+
+    def _pass_on_data(self) -> None:
+        protocol = self._protocol
+        is_buffered = isinstance(protocol, asyncio.BufferedProtocol)
+        buffer = memoryview(protocol.get_buffer(-1) if is_buffered else bytearray(RECORD_BYTES))
+        filled, size, failure = 0, RECORD_BYTES, None
+        try:
+            while size == RECORD_BYTES and filled < len(buffer):  # after a short record, more data is unlikely
+                size = self._sock.recv_into(buffer[filled:])
+                filled += size
+        except _WOULD_BLOCK:
+            pass
+        except OSError as error:
+            failure = error
+        if filled and is_buffered:
+            protocol.buffer_updated(filled)
+        elif filled:
+            protocol.data_received(buffer[:filled].tobytes())
+        if failure is not None:
+            self._lose(failure)
+        elif not size and not self._is_closing:
+            self._protocol.eof_received()
+            self.close()
+
+    # --- writing -----------------------------------------------------------------------------------------------------
+
+    def get_write_buffer_size(self) -> int:
+        """Return the number of unsent bytes, those of files included."""
+        return self._unsent_bytes
+
+    def get_write_buffer_limits(self) -> tuple[int, int]:
+        """Return the low and the high watermark."""
+        return self._low, self._high
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Set the watermarks at which the protocol pauses and resumes writing."""
+        self._high = HIGH_WATERMARK_BYTES if high is None else high
+        self._low = self._high // 4 if low is None else low
+
+    def can_write_eof(self) -> bool:
+        """Return False, because not all TLS clients support half-closed connections."""
+        return False
+
+    def write(self, data: bytes | bytearray | memoryview | FileRegion) -> None:
+        """Send data, or keep it until the socket has room."""
+        self.writelines((data,))
+
+    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview | FileRegion]) -> None:
+        """Send several parts in their order."""
+        if self._is_closing:
+            return
+        for data in list_of_data:
+            if part := data if isinstance(data, FileRegion) else _unchanging(data):
+                self._unsent.append(part)
+                self._unsent_bytes += len(part)
+        if not self._awaits_room:
+            self._flush()
+        if self._unsent_bytes > self._high and not self._is_protocol_paused:
+            self._is_protocol_paused = True
+            self._protocol.pause_writing()
+
+    def _flush(self) -> None:
+        """Send data while the socket has room."""
+        corks = _CORK is not None and self._unsent_bytes > RECORD_BYTES  # otherwise each record is a TCP segment
+        try:
+            if corks:
+                self._sock.setsockopt(socket.IPPROTO_TCP, _CORK or 0, 1)
+            with contextlib.suppress(*_WOULD_BLOCK):
+                while self._unsent:
+                    self._send_first()
+            if corks:
+                self._sock.setsockopt(socket.IPPROTO_TCP, _CORK or 0, 0)
+        except OSError as error:
+            if not isinstance(error, ConnectionError | TimeoutError | ssl.SSLError):
+                log.warning("a connection ends because stored records could not be sent: %s", error)
+            self._lose(error)
+            return
+        if self._unsent and not self._awaits_room:
+            self._awaits_room = True
+            self._context.copy().run(self._loop.add_writer, self._descriptor, self._write_on)
+
+    def _send_first(self) -> None:
+        """Send the first part, or some of it. After SSLWantWriteError, OpenSSL needs the same bytes again."""
+        unsent = self._unsent
+        first = unsent[0]
+        if isinstance(first, FileRegion):
+            data = memoryview(first.peek(FILE_READ_BYTES))
+        else:
+            while len(first) < RECORD_BYTES and len(unsent) > 1 and _is_short(second := unsent[1]):
+                unsent.popleft()
+                first = unsent[0] = memoryview(b"".join((first, second)))  # type: ignore[arg-type]
+            data = first
+        sent = 0
+        try:
+            while sent < len(data):
+                sent += self._sock.send(data[sent:])
+        finally:
+            self._unsent_bytes -= sent
+            if sent == len(first):
+                unsent.popleft()
+            elif isinstance(first, FileRegion):
+                first.skip(sent)
+            else:
+                unsent[0] = first[sent:]
+
+    def _write_on(self) -> None:
+        self._flush()
+        if self._is_lost:
+            return
+        if not self._unsent:
+            self._awaits_room = False
+            self._loop.remove_writer(self._descriptor)
+            if self._is_closing:
+                self._shut_down()
+        if self._is_protocol_paused and self._unsent_bytes <= self._low and not self._is_lost:
+            self._is_protocol_paused = False
+            self._protocol.resume_writing()
+
+    # --- closing -----------------------------------------------------------------------------------------------------
+
+    def is_closing(self) -> bool:
+        """Return whether the connection is closed, or is being closed."""
+        return self._is_closing
+
+    def close(self) -> None:
+        """Send the remaining data and the alert close_notify, then wait for the client to close."""
+        if self._is_closing:
+            return
+        self._is_closing = True
+        self.pause_reading()
+        if self._unsent:
+            self._timer = self._loop.call_later(FLUSH_S, self.abort)
+        else:
+            self._shut_down()
+
+    def _shut_down(self) -> None:
+        self._goodbye = self._loop.create_task(self._exchange_alerts())
+        self._goodbye.add_done_callback(lambda _: self._lose(None))
+
+    async def _exchange_alerts(self) -> None:
+        """TCP stays open until the client answers, because some clients drop unread data at its end."""
+        try:
+            async with asyncio.timeout(GOODBYE_S):
+                await _when_ready(self._sock, self._sock.unwrap)
+        except ssl.SSLError:  # the client has sent more data
+            await linger(self._sock, GOODBYE_S)
+        except OSError:
+            pass
+
+    def abort(self) -> None:
+        """Close the connection at once. Unsent data is lost."""
+        self._lose(None)
+
+    def _lose(self, error: Exception | None) -> None:
+        if self._is_lost:
+            return
+        self._is_lost = self._is_closing = True
+        self._is_reading = False
+        self._unsent.clear()
+        self._unsent_bytes = 0
+        for pending in (self._timer, self._goodbye):
+            if pending is not None:
+                pending.cancel()
+        self._loop.remove_reader(self._descriptor)
+        self._loop.remove_writer(self._descriptor)
+        self._sock.close()
+        self._on_closed()
+        self._loop.call_soon(self._report_loss, error, context=self._context.copy())
+
+    def _report_loss(self, error: Exception | None) -> None:
+        protocol, self._protocol = self._protocol, None
+        protocol.connection_lost(error)
+
+
+def _unchanging(data: bytes | bytearray | memoryview) -> memoryview:
+    view = memoryview(data).cast("B")
+    return view if view.readonly else memoryview(view.tobytes())
+
+
+def _is_short(part: memoryview | FileRegion) -> bool:
+    return not isinstance(part, FileRegion) and len(part) < RECORD_BYTES

@@ -13,13 +13,13 @@ from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, De
 from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.groups import GroupRequest
 from ottla.protocol.jobs import TakeJobsRequest
-from ottla.protocol.records import Request
-from ottla.raft.metadata.security.quotas import CONSUME, MUTATIONS, PRODUCE, REQUESTS
+from ottla.protocol.requests import Request
+from ottla.raft.metadata.security.state import CONSUME, MUTATIONS, PRODUCE, REQUESTS
 
-from ..observability.request_metrics import waiting_as
-from ..quota.processor_time import CpuTime
-from ..security.caller import Caller
+from ..metrics.request_metrics import waiting_as
+from ..security.access import Caller
 from ..security.http_logins import BY_HTTP
+from ..security.quotas import CpuTime
 
 if TYPE_CHECKING:
     from .dispatch import Api

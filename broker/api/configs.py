@@ -1,10 +1,11 @@
 """The requests AlterConfigs and DescribeConfigs, for topics, brokers and groups (KIP-133, KIP-226, KIP-339)."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Literal
 
 import msgspec
 
-from ottla.broker.errors import ApiError
 from ottla.protocol.admin import (
     AlterConfigsRequest,
     ConfigEntry,
@@ -23,21 +24,117 @@ from ottla.raft.metadata.commands import (
     ConfigChange,
     LongConfigChange,
 )
+from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, ConfigTables, tables_at
-from ottla.raft.metadata.config_values import canonical
+from ottla.raft.metadata.feature_levels import NEWEST, level_to_use
+from ottla.raft.metadata.group_configs import group_configs_at
 from ottla.raft.metadata.image import ALL_BROKERS, Topic
-from ottla.raft.metadata.levels import level_to_use
 from ottla.raft.metadata.placement import count_machines
-from ottla.raft.metadata.topic_rules import DEFAULT_REPLICATION_FACTOR
+from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
 
-from ..group.group_configs import describe_configs
+from ..config import in_milliseconds
+from ..coordinator.group.decision import describe_configs
+from ..errors import ApiError
 from ..replication.log_configs import topic_settings
 from ..replication.replica_manager import ReplicaManager
 from ..settings import Settings, setting_name
-from .later_settings import hint_at_level
-from .quorum_door import ControllerClient
-from .setting_places import misplaced_broker_config, misplaced_topic_config
-from .setting_values import spelled
+from .controller_client import ControllerClient
+
+# --- setting places ---------------------------------------------------------------------------------------------------
+# Finds the right place for a setting that was given in a wrong one: a topic, the cluster, or a node at its start.
+
+
+def misplaced_topic_config(names: Iterable[str], tables: ConfigTables = NEWEST_TABLES) -> str | None:
+    """Return why one of these names is no config of a topic but another setting. None: there is no such name."""
+    for name in names:
+        if name not in tables.topic and name in tables.defaults:
+            return f"{name} is the default of all topics; for one topic, set {tables.defaults[name]}"
+        if name not in tables.topic and (where := _where_else(name, tables)) is not None:
+            return where
+    return None
+
+
+def misplaced_broker_config(names: Iterable[str], tables: ConfigTables = NEWEST_TABLES) -> str | None:
+    """Return why one of these names is no config of the cluster but another setting. None: there is no such name."""
+    defaults = {topic_name: name for name, topic_name in tables.defaults.items()}
+    for name in names:
+        if name in tables.broker:
+            continue
+        if name in defaults:
+            return f"{name} is a config of topics; to change their default, set {defaults[name]}"
+        if name in tables.topic:
+            return f"{name} is a config of topics: ottla topic set TOPIC {name}=VALUE"
+        if (where := _where_else(name, tables)) is not None:
+            return where
+    return None
+
+
+def _where_else(name: str, tables: ConfigTables) -> str | None:
+    if (in_ms := in_milliseconds(name)) in tables.broker:
+        return f"{name} is not supported; use {in_ms}, with a unit: ottla config set {in_ms}=168h"
+    if name in tables.broker:
+        return f"{name} is a setting of the cluster: ottla config set {name}=VALUE"
+    if name.replace(".", "_") in Settings.__struct_fields__:
+        return (
+            f"a node reads {name} when it starts; put it into the node's ottla.toml, or use: "
+            f"ottla start --set {name}=VALUE"
+        )
+    return None
+
+
+# --- setting values ---------------------------------------------------------------------------------------------------
+# Other spellings of a setting's value that Kafka accepts.
+
+BOOLEANS = ("true", "false")
+
+
+def spelled(value: str, level: int) -> str:
+    """Return a boolean in small letters: Python and Ansible write ``False``.
+
+    Only level 2 needs this. At level 1 the quorum answers as the first release, and from level 3 on it parses values.
+    """
+    plain = value.strip().lower()
+    return plain if level == CONFIG_TABLES_LEVEL and plain in BOOLEANS else value
+
+
+# --- later settings ---------------------------------------------------------------------------------------------------
+# Adds to a refusal how to get the settings that only a later level of the cluster knows.
+#
+# The quorum cannot say this: below that level, it answers word for word as the release before.
+
+ConfigResourceType = Literal["topic", "broker", "group"]
+_OF_VALUES = (ErrorCode.INVALID_CONFIG, ErrorCode.INVALID_REQUEST)  # the second for a value that is too long
+
+
+@contextmanager
+def hint_at_level(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> Iterator[None]:
+    """Complete a refusal of these new values if it is only due to the cluster's level."""
+    try:
+        yield
+    except ApiError as refused:
+        if refused.error not in _OF_VALUES or (needed := _level_needed(level, configs, what)) is None:
+            raise
+        hint = f"{refused}; this change needs a cluster of level {needed}: ottla upgrade finalize"
+        raise ApiError(refused.error, hint) from refused
+
+
+def _level_needed(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> int | None:
+    """Return the lowest level that accepts the first value that this level refuses, or None."""
+    refused = [(name, value) for name, value in sorted(configs.items()) if not _accepts(level, what, name, value)]
+    return next((at for at in range(level, NEWEST + 1) if refused and _accepts(at, what, *refused[0])), None)
+
+
+def _accepts(level: int, what: ConfigResourceType, name: str, value: str) -> bool:
+    tables = tables_at(level)
+    rule = {"topic": tables.topic, "broker": tables.broker, "group": group_configs_at(level)}[what].get(name)
+    if rule is None:
+        return False
+    if level >= CANONICAL_CONFIGS_LEVEL:
+        value = canonical(rule, value)
+    return rule.why_illegal(value if what == "group" else spelled(value, level)) is None
+
+
+# --- configs ----------------------------------------------------------------------------------------------------------
 
 _REPLICATION_FACTORS = (
     "default_replication_factor",

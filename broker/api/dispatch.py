@@ -23,77 +23,69 @@ from ottla.protocol.admin import (
     SaveMetadataRequest,
     SetLevelRequest,
 )
-from ottla.protocol.backup.requests import BackupRequest
-from ottla.protocol.clients import ClientMetricsRequest, ClientMetricsResponse, ListClientsRequest
+from ottla.protocol.backups import BackupRequest
 from ottla.protocol.dry_runs import CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest, FetchResponse
 from ottla.protocol.frames import split_batches
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.groups import GroupRequest
-from ottla.protocol.hanging_transactions import HangingRequest
 from ottla.protocol.jobs import JobRequest
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import (
+    ClientMetricsRequest,
+    ClientMetricsResponse,
     DescribeNodeRequest,
     DescribeNodeResponse,
     HistoryRequest,
     HistoryResponse,
     KafkaMetricsRequest,
     KafkaMetricsResponse,
+    ListClientsRequest,
 )
 from ottla.protocol.offsets import DeleteRecordsRequest, ListOffsetsRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest, ProduceResponse
-from ottla.protocol.records import ErrorResponse, Request, Response
 from ottla.protocol.replicas import (
     AlterReplicaLogDirsRequest,
     DescribeLogDirsRequest,
     OffsetForLeaderEpochRequest,
     ReplicaRequest,
 )
+from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.security.requests import SecurityRequest
-from ottla.protocol.transactions import ListTransactionsRequest, TransactionRequest
+from ottla.protocol.transactions import HangingRequest, ListTransactionsRequest, TransactionRequest
 from ottla.wire.deadlines import Deadlines
 
-from ..concurrency.memory_budget import MemoryBudget
-from ..observability.connected_clients import ConnectedClients
-from ..observability.metrics import Metrics
-from ..observability.topic_traffic import STEP_S, MetricsHistory
-from ..quota.meter import QuotaManager
+from ..metrics.clients import ConnectedClients
+from ..metrics.node_metrics import Metrics
+from ..metrics.topic_traffic import STEP_S, MetricsHistory
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
-from ..security.security_log import SecurityLog
+from ..resources.memory_budget import MemoryBudget
+from ..security.audit import SecurityLog
+from ..security.quotas import QuotaManager
 from ..settings import Settings
-from .backup.api import BackupApi
-from .batch_gate import BatchValidator
+from .backups import BackupApi
+from .batch_validator import BatchSource, BatchValidator, TransactionVerifier
 from .configs import ConfigsApi
-from .delete_records import delete_records
-from .fetch import LongPolls, fetch
-from .fetch_pacer import FetchPacer
+from .feature_levels import FeatureLevelsApi
+from .fetch import FastFetchPartition, FastFetchResult, FetchPacer, LongPolls, fetch, read_usual
 from .groups import GroupsApi
-from .levels import FeatureLevelsApi
 from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
 from .new_partitions import NewPartitionWaiter
-from .partitions import PartitionsApi
-from .produce import PendingProduce
-from .produce_wait import DelayedProduce
-from .producer_ids import ProducerIdManager
-from .queues.jobs import ShareApi
-from .record_sampling import BatchSource
-from .replicas import answer_of_replicas
-from .schema_gate import SchemaValidator
-from .security.api import SecurityApi
+from .partitions import PartitionsApi, answer_of_replicas, delete_records
+from .produce import DelayedProduce, PendingProduce, begin_usual
+from .schema_validator import SchemaValidator
+from .security.handlers import SecurityApi
+from .share import ShareApi
 from .topics import TopicsApi
-from .transaction_gate import TransactionVerifier
-from .transactions import TransactionsApi
-from .usual_fetch import FastFetchPartition, FastFetchResult, read_usual
-from .usual_produce import begin_usual
+from .transactions import ProducerIdManager, TransactionsApi
 
 if TYPE_CHECKING:
-    from ..observability.client_metrics import ClientTelemetry
+    from ..metrics.clients import ClientTelemetry
 
 log = structlog.get_logger(__name__)
 

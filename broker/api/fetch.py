@@ -1,24 +1,75 @@
 """The request Fetch of consumers: whole batches that are committed. Waits for data if too little is available."""
 
 import asyncio
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterable, Sequence
 from operator import attrgetter
+from typing import TypeAlias
 
-from ottla.broker.errors import ApiError
 from ottla.log.environment.file_piece import Content
 from ottla.log.errors import LogError
-from ottla.log.model import Offset, TopicIdPartition
+from ottla.log.model import Offset, TopicId, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse, FetchResult
 
-from ..observability.request_metrics import waiting_as
-from ..replication.follower_reads import read_as_follower, read_replica
-from ..replication.partition_reads import read
+from ..errors import ApiError
+from ..metrics.request_metrics import waiting_as
+from ..replication.partition_reads import read, read_as_follower, read_replica
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
-from .fetch_pacer import FetchPacer
+from ..resources.memory_budget import MemoryBudget
 from .new_partitions import NewPartitionWaiter
+
+# --- fetch pacer ------------------------------------------------------------------------------------------------------
+# Limits the work for consumers in one pass of the event loop, and the size of their responses.
+#
+# A fetch of some megabytes takes milliseconds. If hundreds were answered in the same pass, the node would miss the
+# heartbeats of the quorum. Work is counted in bytes, not in time, so that no clock is read and simulations repeat.
+
+PASS_BYTES = 16 << 20
+"""After so much work, further fetches wait for the next pass."""
+PARTITION_BYTES = 32 << 10
+"""Reading a partition costs about as much as sending so many bytes."""
+WOKEN_MIN, WOKEN_MAX = 4, 512
+
+
+class FetchPacer:
+    """Lets fetches wait in turn while ``is_busy`` is true."""
+
+    def __init__(self, memory: MemoryBudget) -> None:
+        self.response_bytes_max = memory.response_bytes_max
+        self.is_busy = False
+        self._work_bytes = 0
+        self._woken = 0  # in the last pass
+        self._waiting: deque[asyncio.Future[None]] = deque()
+
+    def count(self, partitions: int, size: int) -> None:
+        """Count a read of ``size`` bytes."""
+        self._work_bytes += size + partitions * PARTITION_BYTES
+        if self._work_bytes >= PASS_BYTES and not self.is_busy:
+            self.is_busy = True
+            asyncio.get_running_loop().call_soon(self._next_pass)
+
+    async def wait(self) -> None:
+        """Wait for the turn of a fetch. Call this only while ``is_busy`` is true."""
+        self._waiting.append(turn := asyncio.get_running_loop().create_future())
+        await turn
+
+    def _next_pass(self) -> None:
+        """Wake as many fetches as fit into a pass, if they are like those of the last one."""
+        fitting = self._woken * PASS_BYTES // max(self._work_bytes, 1)
+        count = min(len(self._waiting), max(WOKEN_MIN, min(fitting, 2 * self._woken, WOKEN_MAX)))
+        self._work_bytes, self._woken = 0, count
+        for _ in range(count):
+            if not (turn := self._waiting.popleft()).done():
+                turn.set_result(None)
+        self.is_busy = count > 0
+        if self.is_busy:
+            asyncio.get_running_loop().call_soon(self._next_pass)
+
+
+# --- fetch ------------------------------------------------------------------------------------------------------------
 
 FetchOutput = tuple[FetchResponse, list[Content]]
 
@@ -220,3 +271,64 @@ def _is_available(
         if size is None or (min_bytes := min_bytes - max(result.size, min(size, asked.max_bytes))) <= 0:
             return True
     return False
+
+
+# --- usual fetch ------------------------------------------------------------------------------------------------------
+# The short path of the usual Fetch request: a consumer reads from the leader, and enough records are there.
+#
+# This path answers at once or not at all. fetch.py handles errors, waits, followers and aborted transactions.
+
+FastFetchPartition: TypeAlias = tuple[int, int, Offset, int, int, int]
+"""Partition, leader epoch, offset, last fetched epoch, log start offset and byte limit, as in Kafka's protocol.
+
+A negative epoch is an unknown one. The log start offset is ignored.
+"""
+FastFetchResult: TypeAlias = tuple[Replica, Offset, Offset, Content, int]
+"""Replica, high watermark, last stable offset, batches, and their size."""
+
+
+def read_usual(
+    manager: ReplicaManager,
+    topic_id: TopicId,
+    wanted: Iterable[FastFetchPartition],
+    budget: int,
+    min_bytes: int,
+    committed: bool,
+) -> list[FastFetchResult] | None:
+    """Read and count the committed batches of some partitions of a topic, up to ``budget`` bytes or one larger batch.
+
+    Returns None if the request is not usual, or if there are fewer than ``min_bytes``. Then nothing was counted.
+    """
+    found: list[FastFetchResult] = []
+    total = 0
+    for partition, epoch, offset, last_epoch, _, max_bytes in wanted:
+        replica = manager.replicas.get(new_tuple(TopicIdPartition, (topic_id, partition)))
+        if replica is None or (leader := replica.leader) is None or 0 <= epoch != leader.leader_epoch:
+            return None
+        log = replica.log
+        if not log.log_start_offset <= offset <= log.log_end_offset or 0 <= last_epoch != log.latest_epoch:
+            return None
+        if committed and log.has_aborted:
+            return None
+        high_watermark = leader.high_watermark
+        stable = log.last_stable_offset(high_watermark)
+        limit, room = stable if committed else high_watermark, budget - total
+        if max_bytes <= 0 or budget <= 0:
+            return None  # the first batch is returned whatever the limits are
+        if max_bytes > room:
+            max_bytes = room
+        try:
+            data = log.read_without_empty(offset, max_bytes, limit) if offset < limit and max_bytes > 0 else b""
+        except (LogError, OSError):
+            return None
+        size = len(data)
+        if total and size > room:
+            data, size = b"", 0  # a larger batch needs a response of its own
+        total += size
+        found.append((replica, high_watermark, stable, data, size))
+    if total < min_bytes:
+        return None
+    for replica, _, _, _, size in found:
+        replica.traffic.reads += 1
+        replica.traffic.bytes_out += size
+    return found

@@ -1,15 +1,21 @@
 """The requests of consumer groups. Each one is passed to the shard that coordinates the group."""
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from itertools import islice
 from typing import Any, TypeVar
 
-from ottla.broker.errors import ApiError
+import msgspec
+
 from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
 from ottla.protocol.committed_offsets import (
+    FetchedOffset,
     OffsetCommitRequest,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetFetchRequest,
+    OffsetFetchResponse,
+    OffsetPartition,
 )
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
@@ -32,9 +38,9 @@ from ottla.protocol.group_admin import (
     ListGroupsRequest,
     ListGroupsResponse,
 )
-from ottla.protocol.group_fields import CLASSIC, CONSUMER
 from ottla.protocol.groups import GroupRequest, GroupResponse
-from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.message import CLASSIC, CONSUMER
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     DeleteShareOffsetsRequest,
@@ -51,27 +57,76 @@ from ottla.protocol.streams_groups import (
     StreamsGroupHeartbeatRequest,
     StreamsGroupHeartbeatResponse,
 )
-from ottla.raft.metadata.levels import level_to_use
+from ottla.raft.metadata.feature_levels import level_to_use
 
-from ..control.controller_channel import ControllerUnavailable
-from ..group import consumer_group
-from ..group.classic_state import ClassicGroup
-from ..group.consumer_state import ConsumerGroupState
-from ..group.consumer_target import assignor_of
-from ..group.coordinator import GroupCoordinator, why_illegal_id
-from ..group.hosted import GroupCoordinatorContext
-from ..group.internal_topic import INTERNAL_TOPIC, leaderless
-from ..group.outcome import GroupResult
-from ..group.progress import GroupProgress, progress_of
-from ..group.refusals import DirectRequest, refusal
-from ..group.share.describe import describe as describe_share_group
-from ..group.share.service import ShareService
-from ..group.share.state import ShareGroupState
-from ..group.streams.internal_topics import SendCreateTopic, create_missing
-from ..group.streams.state import StreamsGroupState
+from ..coordinator.group import consumer
+from ..coordinator.group.classic_state import ClassicGroup
+from ..coordinator.group.consumer import assignor_of
+from ..coordinator.group.consumer_state import ConsumerGroupState
+from ..coordinator.group.coordinator import (
+    GroupCoordinator,
+    GroupCoordinatorContext,
+    GroupProgress,
+    progress_of,
+    why_illegal_id,
+)
+from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupResult, leaderless, refusal
+from ..coordinator.group.offsets import OffsetMetadataManager
+from ..coordinator.group.share.protocol import describe as describe_share_group
+from ..coordinator.group.share.service import ShareService
+from ..coordinator.group.share.state import ShareGroupState
+from ..coordinator.group.streams.internal_topics import SendCreateTopic, create_missing
+from ..coordinator.group.streams.state import StreamsGroupState
+from ..coordinator.transaction.add_partitions import AddPartitions, join_transaction
+from ..errors import ApiError
+from ..peers.controller_channel import ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
-from ..txn.joining import AddPartitions, join_transaction
-from .committed_offsets import fetch_in_steps
+
+# --- committed offsets ------------------------------------------------------------------------------------------------
+# Answers a request for many committed offsets in steps, so that other tasks run in between.
+
+STEP = 1_000
+"""Partitions that are looked up at once, which takes a few milliseconds."""
+
+
+async def fetch_in_steps(
+    request: OffsetFetchRequest,
+    offsets: OffsetMetadataManager,
+    answer: Callable[[OffsetFetchRequest], Awaitable[GroupResponse]],
+) -> GroupResponse:
+    """Return the committed offsets that the request asks for, or the first error.
+
+    ``answer`` handles a request with few partitions. Commits between the steps may be seen by the later ones.
+    """
+    held = offsets.places(request.group_id)
+    if len(held if request.partitions is None else request.partitions) <= STEP:
+        return await answer(request)
+    wanted = iter(_sorted(held) if request.partitions is None else request.partitions)
+    found: list[FetchedOffset] = []
+    while some := tuple(islice(wanted, STEP)):
+        response = await answer(msgspec.structs.replace(request, partitions=some))
+        if not isinstance(response, OffsetFetchResponse) or response.error is not ErrorCode.NONE:
+            return response
+        found += (
+            each
+            for each in response.partitions
+            if request.partitions is not None
+            or (each.offset, each.pending) != (None, None)
+            or each.error is not ErrorCode.NONE
+        )
+        await asyncio.sleep(0)
+    return OffsetFetchResponse(ErrorCode.NONE, tuple(found))
+
+
+def _sorted(held: Iterable[tuple[str, int]]) -> Iterator[OffsetPartition]:
+    """Iterate over partitions by topic and number. Sorting all of them at once would take too long."""
+    topics: dict[str, list[int]] = {}
+    for topic, partition in held:
+        topics.setdefault(topic, []).append(partition)
+    return (OffsetPartition(topic, number) for topic in sorted(topics) for number in sorted(topics[topic]))
+
+
+# --- groups -----------------------------------------------------------------------------------------------------------
 
 BARRIER_S = 5.0
 """How long an OffsetFetch waits for the confirmation that this broker is still the coordinator."""
@@ -323,8 +378,8 @@ class GroupsApi:
                 client_id=member.said.client_id,
                 client_host=member.said.client_host,
                 subscribed_topic_names=member.said.topics,
-                assignment=consumer_group.as_topics(member.held),
-                target_assignment=consumer_group.as_topics(group.target.get(member_id, frozenset())),
+                assignment=consumer.as_topics(member.held),
+                target_assignment=consumer.as_topics(group.target.get(member_id, frozenset())),
                 subscribed_topic_regex=member.said.regex,
                 member_type=CLASSIC if member.classic else CONSUMER,
             )
@@ -333,7 +388,7 @@ class GroupsApi:
         return DescribedConsumerGroup(
             group_id,
             ErrorCode.NONE,
-            consumer_group.state_of(group),
+            consumer.state_of(group),
             group.epoch,
             group.target_epoch,
             assignor_of(group),

@@ -8,7 +8,7 @@ from pathlib import Path
 from ottla.broker.errors import ApiError
 from ottla.log.directory.log_move import check_room
 from ottla.log.directory.manager import LogManager
-from ottla.log.environment.turns import in_turns
+from ottla.log.environment.scheduling import in_turns
 from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -22,7 +22,7 @@ from ottla.protocol.replicas import (
     ReplicaDirectory,
     ReplicaDirectoryResult,
 )
-from ottla.raft.metadata.levels import level_to_use
+from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..replication.directory_moves import DirectoryMoves
 from ..replication.replica import Replica

@@ -1,9 +1,9 @@
 """Administration of replicas and leaders: reassignments, elections, drained brokers (KIP-455, KIP-460)."""
 
+import asyncio
 from collections.abc import Iterable
 
-from ottla.broker.errors import ApiError
-from ottla.log.model import TopicId
+from ottla.log.model import Offset, ProducerId, TopicId
 from ottla.protocol.admin import (
     AlterPartitionReassignmentsRequest,
     ConfigsAltered,
@@ -16,8 +16,25 @@ from ottla.protocol.admin import (
     ReplicaProgress,
     ReplicasResult,
 )
-from ottla.protocol.dry_runs import ValidateRequest
+from ottla.protocol.dry_runs import ValidateDeleteRecordsRequest, ValidateRequest
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.offsets import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteRecordsResult,
+)
+from ottla.protocol.replicas import (
+    ActiveProducer,
+    DescribeProducersRequest,
+    DescribeProducersResponse,
+    EpochEnd,
+    EpochQuery,
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+    PartitionProducers,
+    ReplicaResponse,
+)
 from ottla.raft.metadata.commands import (
     AlterPartitionReassignments,
     Body,
@@ -28,10 +45,12 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.results import PartitionsChanged
 
+from ..errors import ApiError
 from ..replication.partition_leader import PartitionLeader
+from ..replication.partition_reads import check_epoch
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .quorum_door import ControllerClient
+from .controller_client import ControllerClient
 
 
 class PartitionsApi:
@@ -114,3 +133,126 @@ def _described(replica: Replica, leader: PartitionLeader) -> ReplicasResult:
             *(ReplicaProgress(broker, log_end, broker in isr) for broker, log_end in followers),
         ),
     )
+
+
+# --- replicas ---------------------------------------------------------------------------------------------------------
+# Requests about the logs of this broker: ends of leader epochs, and active producers.
+
+
+def answer_of_replicas(
+    manager: ReplicaManager, request: OffsetForLeaderEpochRequest | DescribeProducersRequest
+) -> ReplicaResponse:
+    """Answer the request, with one result per partition in order."""
+    if isinstance(request, OffsetForLeaderEpochRequest):
+        return OffsetForLeaderEpochResponse(tuple(_epoch_end(manager, query) for query in request.partitions))
+    return DescribeProducersResponse(tuple(_producers(manager, *place) for place in request.partitions))
+
+
+def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
+    try:
+        replica = manager.require(query.topic_id, query.partition)
+        check_epoch(replica, query.current_leader_epoch)
+    except ApiError as refused:
+        leader, _ = manager.leader_of(query.topic_id, query.partition)
+        return EpochEnd(query.topic_id, query.partition, refused.error, message=str(refused), leader=leader)
+    end = replica.log.end_offset_for_epoch(query.leader_epoch)
+    if end is None:
+        return EpochEnd(query.topic_id, query.partition, ErrorCode.NONE)
+    return EpochEnd(query.topic_id, query.partition, ErrorCode.NONE, end.leader_epoch, end.offset)
+
+
+def _producers(manager: ReplicaManager, topic_id: TopicId, partition: int) -> PartitionProducers:
+    try:
+        replica = manager.require(topic_id, partition)
+    except ApiError as refused:
+        return PartitionProducers(topic_id, partition, refused.error, message=str(refused))
+    newest = {entry.producer_id: entry for entry in replica.log.producers()}  # a producer's last batch comes last
+    active = tuple(
+        ActiveProducer(
+            ProducerId(entry.producer_id),
+            entry.producer_epoch,
+            entry.last_sequence,
+            entry.timestamp,
+            entry.coordinator_epoch,
+            entry.current_txn_first_offset,
+        )
+        for _, entry in sorted(newest.items())
+    )
+    return PartitionProducers(topic_id, partition, ErrorCode.NONE, active)
+
+
+# --- delete records ---------------------------------------------------------------------------------------------------
+# The request DeleteRecords: it raises the log start offset of partitions.
+#
+# The response is sent once every live replica has the new log start (Kafka's low watermark) and this broker has written
+# it to disk. So deleted records do not come back with another leader or a restart.
+
+WAIT_S_MAX = 300.0
+"""Limit of the time that a request can wait for the followers."""
+
+
+async def delete_records(manager: ReplicaManager, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
+    """Delete records as requested. Returns one result per partition, in order."""
+    validate_only = isinstance(request, ValidateDeleteRecordsRequest)
+    pending = [_Trim(manager, target, validate_only) for target in request.partitions]  # all before any waiting
+    try:
+        if any(trim.wanted is not None for trim in pending):
+            await manager.run_blocking(manager.logs.checkpoint_log_starts)
+    except OSError as error:
+        for trim in pending:
+            trim.refuse(ErrorCode.KAFKA_STORAGE_ERROR, f"the log start offset cannot be written to disk: {error}")
+    timeout_s = min(request.timeout_ms / 1000, WAIT_S_MAX)
+    return DeleteRecordsResponse(tuple(await asyncio.gather(*(trim.finish(timeout_s) for trim in pending))))
+
+
+class _Trim:
+    """One partition of a request. ``wanted`` is its new log start offset, or None if the result is known."""
+
+    def __init__(self, manager: ReplicaManager, target: DeleteRecordsPartition, validate_only: bool) -> None:
+        self.wanted: Offset | None = None
+        self._manager = manager
+        self._target = target
+        self._news = asyncio.Event()
+        try:
+            self._replica = manager.require(target.topic_id, target.partition)
+            offset = None if target.offset is None else Offset(target.offset)
+            wanted = self._replica.delete_below(offset, validate_only=validate_only)
+        except ApiError as refused:
+            self._result = self._refusal(refused.error, str(refused))
+            return
+        if validate_only:
+            start = max(wanted, self._replica.log.log_start_offset)
+            self._result = DeleteRecordsResult(target.topic_id, target.partition, ErrorCode.NONE, start)
+        else:
+            self.wanted = wanted
+
+    def readable(self, replica: Replica) -> None:
+        """Check the low watermark again: it may have risen, or the role changed."""
+        self._news.set()
+
+    def refuse(self, error: ErrorCode, message: str) -> None:
+        """Answer with this error, unless there is one already."""
+        if self.wanted is not None:
+            self.wanted, self._result = None, self._refusal(error, message)
+
+    async def finish(self, timeout_s: float) -> DeleteRecordsResult:
+        """Return the result once every live replica's log starts at the new offset, or after ``timeout_s``."""
+        if self.wanted is None:
+            return self._result
+        self._replica.watch_trims(self)
+        try:
+            async with asyncio.timeout(timeout_s):
+                while (low := self._replica.low_watermark(self._manager.may_join_isr)) < self.wanted:
+                    self._news.clear()
+                    await self._news.wait()
+        except TimeoutError:
+            return self._refusal(ErrorCode.REQUEST_TIMED_OUT, "not all live replicas deleted the records in time")
+        except ApiError as refused:
+            return self._refusal(refused.error, str(refused))
+        finally:
+            self._replica.unwatch(self)
+        return DeleteRecordsResult(self._target.topic_id, self._target.partition, ErrorCode.NONE, low)
+
+    def _refusal(self, error: ErrorCode, message: str) -> DeleteRecordsResult:
+        leader, _ = self._manager.leader_of(self._target.topic_id, self._target.partition)
+        return DeleteRecordsResult(self._target.topic_id, self._target.partition, error, message=message, leader=leader)

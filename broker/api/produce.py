@@ -1,12 +1,13 @@
 """The request Produce: the leader appends each batch at once, then waits for the requested acknowledgements."""
 
+import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from ottla.broker.errors import ApiError
-from ottla.log.model import Offset
+from ottla.log.model import Offset, TopicIdPartition, new_tuple
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.group_fields import AUDIT_TOPIC
+from ottla.protocol.message import AUDIT_TOPIC, INTERNAL_TOPICS
 from ottla.protocol.produce import (
     ACKS_ALL,
     ACKS_LEADER,
@@ -18,13 +19,96 @@ from ottla.protocol.produce import (
 )
 from ottla.wire.deadlines import Deadlines
 
-from ..group.internal_topic import is_internal
+from ..coordinator.group.decision import is_internal
+from ..errors import ApiError
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .batch_gate import BatchValidator
-from .produce_wait import WAIT_S_MAX as WAIT_S_MAX, DelayedProduce
-from .record_sampling import BatchSource
-from .transaction_gate import TransactionVerifier
+from .batch_validator import BatchSource, BatchValidator, TransactionVerifier
+
+# --- produce wait -----------------------------------------------------------------------------------------------------
+# The base class of Produce requests that wait for their responses, on the short and on the general path.
+
+WAIT_S_MAX = 300.0
+"""Limit of the time that a request can wait for its commit."""
+_WITH_LOG_START = frozenset(
+    {
+        ErrorCode.INVALID_PRODUCER_EPOCH,
+        ErrorCode.INVALID_RECORD,
+        ErrorCode.INVALID_TIMESTAMP,
+        ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
+        ErrorCode.UNKNOWN_PRODUCER_ID,
+    }
+)
+"""Errors that come with the log start offset, as in Kafka. It tells a producer if retention has deleted its batches."""
+
+
+class DelayedProduce(ABC):
+    """A Produce request whose batches have been appended, or wait at a gate."""
+
+    has_refused = False  # a partition was refused before its batch reached a gate or a log
+    deferred = 0  # batches that wait at a gate
+    _manager: ReplicaManager
+    _request: ProduceRequest
+
+    @abstractmethod
+    def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
+        """Call ``tell``, which must not raise, once all results are known or the request has timed out.
+
+        If they are known already, this call does it. No task is involved: the response is sent in the same call that
+        receives the last acknowledgement.
+        """
+
+    @abstractmethod
+    def forget(self) -> None:
+        """Do not report the response any more. The appended records remain."""
+
+    @property
+    @abstractmethod
+    def failed(self) -> bool:
+        """Whether a batch has been refused already."""
+
+    async def response(self, deadlines: Deadlines | None = None) -> ProduceResponse:
+        """Wait for the response and return it."""
+        deadlines = Deadlines() if deadlines is None else deadlines
+        answered: asyncio.Future[ProduceResponse] = asyncio.get_running_loop().create_future()
+        self.when_done(lambda response: None if answered.done() else answered.set_result(response), deadlines)
+        try:
+            return await answered
+        finally:
+            self.forget()
+
+    def _deposed(self, target: ProducePartition, replica: Replica, error: ErrorCode) -> ProduceResult:
+        """Return the result of a batch whose leader changed before the commit."""
+        return self._refusal(target, error, f"{replica.name} has a new leader; the records may be stored or not")
+
+    def _uncommitted(self, target: ProducePartition, replica: Replica) -> ProduceResult:
+        """Return the result of a batch that was not committed in time."""
+        too_few = replica.leader is not None and not replica.leader.enough_replicas
+        error = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND if too_few else ErrorCode.REQUEST_TIMED_OUT
+        waited = f"not committed within {self._request.timeout_ms} ms; it may still be committed"
+        return self._refusal(target, error, waited)
+
+    def _refused(self, target: ProducePartition, replica: Replica, refused: ApiError) -> ProduceResult:
+        """Return the result of a batch that was not appended."""
+        result = self._refusal(target, refused.error, str(refused))
+        result.record_errors = tuple(refused.record_errors)
+        if refused.error in _WITH_LOG_START:
+            result.log_start_offset = replica.log.log_start_offset
+        return result
+
+    def _refusal(self, target: ProducePartition, error: ErrorCode, message: str) -> ProduceResult:
+        leader, epoch = self._manager.leader_of(target.topic_id, target.partition)
+        return ProduceResult(
+            topic_id=target.topic_id,
+            partition=target.partition,
+            error=error,
+            message=message,
+            leader=leader,
+            leader_epoch=epoch,
+        )
+
+
+# --- produce ----------------------------------------------------------------------------------------------------------
 
 
 class PendingProduce(DelayedProduce):
@@ -233,3 +317,110 @@ class PendingProduce(DelayedProduce):
                 waited = f"not checked within {self._request.timeout_ms} ms; it may still be stored"
                 self._results[index] = self._refusal(target, ErrorCode.REQUEST_TIMED_OUT, waited)
         self._finish()
+
+
+# --- usual produce ----------------------------------------------------------------------------------------------------
+# The short path of the usual Produce request: one batch for one partition, with acks=all, and without a transaction.
+#
+# The batch gets the same checks as in any request. This path only saves the bookkeeping for several partitions and for
+# transactions. produce.py handles all other requests.
+
+_NO_ERROR = ErrorCode.NONE
+_WAIT_MS_MAX = WAIT_S_MAX * 1000
+_is_transactional = TransactionVerifier.concerns
+
+
+def begin_usual(
+    manager: ReplicaManager,
+    gate: BatchValidator,
+    request: ProduceRequest,
+    batch: memoryview,
+    source: BatchSource,
+    may_be_forgotten: bool,
+) -> DelayedProduce | None:
+    """Append the batch of a request with one partition. Returns None if it is not usual; then nothing was written."""
+    target = request.partitions[0]
+    replica = manager.replicas.get(new_tuple(TopicIdPartition, (target.topic_id, target.partition)))
+    if (
+        replica is None
+        or request.acks != ACKS_ALL
+        or request.timeout_ms > _WAIT_MS_MAX
+        or replica.name.topic in INTERNAL_TOPICS
+        or _is_transactional(batch)
+    ):
+        return None
+    admitted = gate.admit(replica, batch, source)
+    if admitted is not None:
+        return FastPathProduce(manager, request, replica, admitted, may_be_forgotten)
+    pending = PendingProduce(manager, gate, request, source, may_be_forgotten=may_be_forgotten)
+    pending.defer(replica, batch)
+    return pending
+
+
+class FastPathProduce(DelayedProduce):
+    """A request with one batch, which the constructor appends to ``replica``."""
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        request: ProduceRequest,
+        replica: Replica,
+        batch: memoryview | ApiError,
+        may_be_forgotten: bool,
+    ) -> None:
+        self._manager = manager
+        self._request = request
+        self._waits_at: Replica | None = replica  # None once the result counts
+        self._asked: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # by ``when_done``
+        replica.traffic.batches += 1
+        try:
+            if isinstance(batch, ApiError):
+                raise batch
+            first, last, time_ms, log_start, _ = replica.append(batch, need_all=True, may_be_forgotten=may_be_forgotten)
+        except ApiError as why:
+            replica.traffic.refused_batches += 1
+            self._waits_at, self._result = None, self._refused(request.partitions[0], replica, why)
+            return
+        self._result = ProduceResult(replica.topic_id, replica.partition, _NO_ERROR, first, log_start)
+        self._result.log_append_time_ms = time_ms
+        replica.when_committed(Offset(last + 1), self)
+
+    @property
+    def failed(self) -> bool:
+        """See DelayedProduce.failed."""
+        return self._result.error is not _NO_ERROR
+
+    def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
+        """See DelayedProduce.when_done."""
+        if self._waits_at is None:
+            tell(ProduceResponse((self._result,)))
+        else:
+            self._asked = tell, deadlines, deadlines.add(self._request.timeout_ms / 1000, self._give_up)
+
+    def forget(self) -> None:
+        """See DelayedProduce.forget."""
+        if self._asked is not None:
+            (_, deadlines, deadline), self._asked = self._asked, None
+            deadlines.discard(deadline)
+        if self._waits_at is not None:
+            self._waits_at.stop_waiting(self)
+
+    def committed(self, replica: Replica) -> None:
+        """Report the result. The replica calls this when the high watermark has passed the batch."""
+        self._waits_at = None
+        if self._asked is not None:
+            (tell, deadlines, deadline), self._asked = self._asked, None
+            deadlines.discard(deadline)
+            tell(ProduceResponse((self._result,)))
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        """Report that the leader changed before the batch was committed. The batch may survive or not."""
+        self._result = self._deposed(self._request.partitions[0], replica, error)
+        self.committed(replica)
+
+    def _give_up(self) -> None:
+        replica = self._waits_at
+        assert replica is not None, "a result ends the deadline"
+        replica.stop_waiting(self)
+        self._result = self._uncommitted(self._request.partitions[0], replica)
+        self.committed(replica)

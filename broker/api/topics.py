@@ -2,14 +2,14 @@
 
 from collections.abc import Callable
 
-from ottla.broker.errors import ApiError
-from ottla.log.environment.chance import RandomSource, new_id
+from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.model import TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.group_fields import AUDIT_TOPIC, SCHEMA_TOPIC
+from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.raft.metadata.commands import (
     Body,
+    Command,
     CreatePartitions,
     CreatePartitionsAssigned,
     CreateTopic3,
@@ -18,12 +18,18 @@ from ottla.raft.metadata.commands import (
     DeleteTopic,
 )
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
+from ottla.raft.metadata.events import PartitionsAdded, TopicCreated
+from ottla.raft.metadata.image import Partition
+from ottla.raft.metadata.placement import ReplicaIndex
 from ottla.raft.metadata.results import TopicCreation
+from ottla.raft.metadata.state_machine import decide
 
-from ..group.internal_topic import is_internal
-from .later_settings import hint_at_level
-from .quorum_door import ControllerClient
-from .setting_values import spelled
+from ..coordinator.group.decision import is_internal
+from ..errors import ApiError
+from ..replication.replica_manager import ReplicaManager
+from ..resources.file_budget import HINT, FileBudget
+from .configs import hint_at_level, spelled
+from .controller_client import ControllerClient
 
 _CONTENTS = {
     "__consumer_offsets": "the offsets of all consumer groups",
@@ -120,3 +126,27 @@ class TopicsApi:
         self._check_limit(body, request.count - len(topic.partitions))
         _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index, request.count, topic.replication_factor)
+
+
+# --- replica limit ----------------------------------------------------------------------------------------------------
+# Refuses new partitions for which this node has no files.
+#
+# A node knows only its own limit. Replicas are spread evenly, so with equal limits this protects the others as well. A
+# node that gets too many replicas nevertheless leaves the last ones closed; see concurrency/file_budget.py.
+
+
+def check_replica_limit(manager: ReplicaManager, files: FileBudget, body: Body, partitions: int) -> None:
+    """Raise Refused if a command that adds at most so many partitions would give this node too many replicas."""
+    if partitions <= files.free_replicas(manager.assigned_replicas):
+        return
+    image, local = manager.image, manager.local
+    index = ReplicaIndex(image.topics)
+    added: list[Partition] = []
+    for event in decide(image, image.index + 1, Command(manager.clock.now_ms(), None, body), index).events:
+        if isinstance(event, TopicCreated | PartitionsAdded):
+            added += event.topic.partitions if isinstance(event, TopicCreated) else event.partitions
+    count, free = sum(local in each.replicas for each in added), files.free_replicas(index.load.replicas[local])
+    if count > free:
+        files.note_refusal("topic")
+        why = f"node {local} would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
+        raise ApiError(ErrorCode.POLICY_VIOLATION, f"{why}. {HINT}.")

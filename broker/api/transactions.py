@@ -1,31 +1,38 @@
 """Requests about transactions, of clients and of other brokers."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 
-from ottla.broker.errors import ApiError
-from ottla.log.model import BrokerId, Offset
+from ottla.log.model import BrokerId, Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import TRANSACTIONS_LEVEL
 from ottla.protocol.group_admin import Coordinator
-from ottla.protocol.hanging_transactions import (
+from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
+from ottla.protocol.transactions import (
     AbortHangingResponse,
+    AddToTransactionRequest,
     HangingRequest,
     HangingResponse,
+    ListedTransaction,
     ListHangingRequest,
     ListHangingResponse,
-)
-from ottla.protocol.transactions import (
-    AddToTransactionRequest,
-    ListedTransaction,
     ListTransactionsResponse,
     TransactionRequest,
     TransactionResponse,
 )
-from ottla.raft.metadata.levels import level_to_use
+from ottla.raft.metadata.commands import AllocateProducerIds
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.results import ProducerIdBlock
 
-from ..control.controller_channel import LinkLost
-from ..control.queue_messages import FindEndResponse, ShareRequest, ShareResponse
-from ..control.transaction_messages import (
+from ..coordinator.group.coordinator import GroupCoordinator
+from ..coordinator.group.decision import INTERNAL_TOPIC, leaderless
+from ..coordinator.transaction.coordinator import TransactionCoordinator, find_transactions
+from ..coordinator.transaction.hanging import HangingTransactions
+from ..coordinator.transaction.markers import write_markers
+from ..coordinator.transaction.records import STATE_NAMES, TransactionMetadata
+from ..errors import ApiError
+from ..peers.controller_channel import ControllerChannel, ControllerUnavailable, LinkLost
+from ..peers.coordinator_messages import (
     AddPartitionsRequest,
     AddPartitionsResponse,
     CoordinatorRequest,
@@ -35,15 +42,9 @@ from ..control.transaction_messages import (
     WriteMarkersRequest,
     WriteMarkersResponse,
 )
-from ..group.coordinator import GroupCoordinator
-from ..group.internal_topic import INTERNAL_TOPIC, leaderless
+from ..peers.share_messages import FindEndResponse, ShareRequest, ShareResponse
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from ..txn.coordinator import TransactionCoordinator
-from ..txn.hanging import HangingTransactions
-from ..txn.known_transactions import find_transactions
-from ..txn.marker_writer import write_markers
-from ..txn.records import STATE_NAMES, TransactionMetadata
 
 
 class TransactionsApi:
@@ -176,3 +177,42 @@ def _listed(name: str, transaction: TransactionMetadata) -> ListedTransaction:
         updated_ms=transaction.updated_ms,
         partitions=tuple((each.topic, each.partition) for each in sorted(transaction.partitions)),
     )
+
+
+# --- producer ids -----------------------------------------------------------------------------------------------------
+# The request InitProducerId. Producer ids come from blocks that the quorum allocates to each broker (KIP-730).
+
+BLOCK_SIZE = 1_000
+
+
+class ProducerIdManager:
+    """Gives every producer a unique id. The rest of a block is lost when the node restarts."""
+
+    def __init__(self, channel: ControllerChannel, timeout_s: float) -> None:
+        self._channel = channel
+        self._timeout_s = timeout_s
+        self._next = 0
+        self._end = 0
+        self._refill = asyncio.Lock()
+
+    async def init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
+        """Return a new producer id with epoch 0. Raises ApiError if the quorum allocates no block in time."""
+        try:
+            async with asyncio.timeout(self._timeout_s), self._refill:  # the timeout includes the wait for the lock
+                if self._next == self._end:
+                    await self._allocate()
+                self._next += 1
+                return InitProducerIdResponse(ProducerId(self._next - 1), ProducerEpoch(0))
+        except TimeoutError:
+            raise ApiError(
+                ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum allocated no producer ids in time; try again"
+            ) from None
+
+    async def _allocate(self) -> None:
+        try:
+            result, _ = await self._channel.submit(AllocateProducerIds(BLOCK_SIZE), self._timeout_s)
+        except ControllerUnavailable as error:
+            raise ApiError(ErrorCode.REQUEST_TIMED_OUT, str(error)) from error
+        if not isinstance(result, ProducerIdBlock):
+            raise ApiError(ErrorCode.BROKER_NOT_AVAILABLE, f"the metadata quorum allocated no producer ids: {result}")
+        self._next, self._end = result.start, result.start + result.count

@@ -1,1 +1,1 @@
-"""The base of the group and the transaction coordinator. Each keeps its state in an internal topic."""
+"""The coordinator runtime, and the coordinators on it: of groups, transactions, share partitions and schemas."""

@@ -11,7 +11,7 @@ import structlog
 from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
 from ottla.protocol.errors import OttlaError
-from ottla.protocol.group_fields import AUDIT_TOPIC
+from ottla.protocol.message import AUDIT_TOPIC
 
 from ..security.audit import Audit, AuditLine
 

@@ -13,8 +13,8 @@ from ottla.log.batch.batch_format import Record
 from ottla.log.model import Offset
 from ottla.protocol.jobs import DEAD_LETTER_HEADER, TAKING_HEADER
 
-from ..queue.job import InFlightRecord
-from ..queue.served import SharePartition
+from ..share.record_states import InFlightRecord
+from ..share.share_partition import SharePartition
 from .records import LAST_FLUSH_S
 
 log = structlog.get_logger(__name__)

@@ -17,12 +17,10 @@ from ottla.client.consumer import ConsumerRecord, LogTruncated
 from ottla.client.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 
+from .authentication import current_caller, when_revoked
 from .event_format import HEADERS, RETRY_MS, event
-from .event_ids import PARTITIONS_MAX, EventPosition, id_of_partition, id_of_positions
-from .logins.entrance import current_caller, when_revoked
-from .measuring import count_errors
-from .quotas import sending
-from .record_source import OpenConsumer
+from .middleware import count_errors, sending
+from .read_options import PARTITIONS_MAX, EventPosition, OpenConsumer, id_of_partition, id_of_positions
 
 log = structlog.get_logger(__name__)
 

@@ -10,14 +10,14 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from ottla.log.environment.turns import in_slices
+from ottla.log.environment.scheduling import in_slices
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.protocol.features import NODE_REQUESTS_LEVEL
 from ottla.protocol.nodes import KafkaMetricsRequest, KafkaMetricsResponse
-from ottla.protocol.records import ErrorResponse
-from ottla.raft.metadata.levels import level_to_use
+from ottla.protocol.requests import ErrorResponse
+from ottla.raft.metadata.feature_levels import level_to_use
 
-from ..observability.kafka_names import (
+from ..metrics.kafka_names import (
     LogOffsetGauges,
     MetricsPage,
     QuorumGauges,
@@ -30,10 +30,10 @@ from ..observability.kafka_names import (
     add_partitions,
     add_sums,
 )
-from ..observability.request_metrics import RequestMetrics
+from ..metrics.request_metrics import RequestMetrics
 from ..replication.replica_manager import ReplicaManager
 from .group_metrics import GroupMetrics
-from .sdk_doors import SdkHandlers
+from .sdk_handlers import SdkHandlers
 
 ASK_TIMEOUT_S = 5.0
 

@@ -17,9 +17,9 @@ from ottla.log.batch.records import RecordBatch
 from ottla.protocol.errors import OttlaError
 from ottla.wire.traffic import sent_bytes
 
-from ..concurrency.memory_budget import SIZE_CLASSES, MemoryBudget, Reservation
-from ..concurrency.watchdog import LazyTimeout
-from ..observability.request_metrics import waiting_as
+from ..metrics.request_metrics import waiting_as
+from ..resources.idle_timer import LazyTimeout
+from ..resources.memory_budget import SIZE_CLASSES, MemoryBudget, Reservation
 
 T = TypeVar("T")
 

@@ -9,25 +9,23 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
-from ottla.client.administration.queue_documents import queue_document
+from ottla.client.administration.queues import queue_document
 from ottla.client.client import Client
-from ottla.client.produce.delivery import with_delivery
+from ottla.client.produce.options import with_delivery
 from ottla.client.producer import Producer
+from ottla.client.queue.job import AcquiredJob, Lock
 from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
-from ottla.client.queue.lock import Lock
-from ottla.client.queue.taken import AcquiredJob
 from ottla.log.environment.clock import Clock
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY
-from ottla.protocol.json_fields import plain_words
-from ottla.protocol.json_text import documents
+from ottla.protocol.json_text import documents, plain_words
 from ottla.protocol.text_files import read_text
 
 from .groups import takes_no_parameters
-from .measuring import count_errors
 from .memory import parse_body, read_body
+from .middleware import count_errors
 from .problem import problem
+from .produce import position, refuse_other_types
 from .record_json import RECORDS_MAX, Outgoing, RecordBody, outgoing, show_record
-from .write_records import position, refuse_other_types
 
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0

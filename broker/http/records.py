@@ -19,16 +19,62 @@ from ottla.protocol.features import EVENT_ID_STATES_LEVEL
 from ottla.protocol.offsets import EARLIEST
 
 from .event_format import LAST_EVENT_ID, SSE
-from .event_ids import BadEventId, EventPosition, positions_of
 from .events import READ_AHEAD, EventStream
 from .memory import DecodedBatches, request_memory
 from .problem import problem
-from .read_options import ISOLATIONS, LastRecords, ReadOptions, read_options
-from .record_json import show_record
-from .record_source import open_consumer
-from .record_value import send_value
-from .short_records import shorten
-from .write_records import RecordWriter
+from .produce import RecordWriter
+from .read_options import (
+    ISOLATIONS,
+    OFFSET_MAX,
+    PARTITION_MAX,
+    BadEventId,
+    EventPosition,
+    LastRecords,
+    ReadOptions,
+    open_consumer,
+    positions_of,
+    read_options,
+    whole,
+)
+from .record_json import shorten, show_record
+
+# --- record value -----------------------------------------------------------------------------------------------------
+# Sends the value of one record as a file.
+
+BATCH_BYTES = 2 << 20
+"""Memory for the batch with the record and for the next one, at the default limit of their size."""
+
+
+async def send_value(client: Client, request: web.Request, isolation: str) -> web.StreamResponse:
+    """Return the bytes of one record's value as a file, which a browser saves and never shows."""
+    named = request.match_info
+    try:
+        partition = whole(named["partition"], "partition", PARTITION_MAX)
+        offset = whole(named["offset"], "offset", OFFSET_MAX)
+    except ValueError as error:
+        return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md.")
+    topic = named["topic"]
+    options = ReadOptions(start=offset, partition=partition, isolation=isolation)
+    found = await request_memory().read(BATCH_BYTES, partial(_first_record, client, topic, options))
+    if found is None or found.offset != offset:
+        return problem(404, "OTTLA-NO-SUCH-RECORD", f"{topic}-{partition} has no record at {offset}")
+    headers = {
+        "Content-Disposition": f'attachment; filename="{topic}-{partition}-{offset}"',
+        "X-Content-Type-Options": "nosniff",
+    }
+    return web.Response(body=found.value or b"", content_type="application/octet-stream", headers=headers)
+
+
+async def _first_record(client: Client, topic: str, options: ReadOptions) -> ConsumerRecord | None:
+    with DecodedBatches() as batches:
+        async with open_consumer(client, topic, options, batches, fetch_bytes=1, prefetch_bytes=1) as source:
+            async for record in source.consumer.read_to_end():
+                request_memory().grow(len(record.value or b""))
+                return record
+    return None
+
+
+# --- records ----------------------------------------------------------------------------------------------------------
 
 READ_LIMIT_DEFAULT = 100
 READ_BYTES_MAX = 8 << 20

@@ -9,10 +9,10 @@ from aiohttp import web
 from ottla.client.client import Client
 from ottla.client.errors import ConnectFailed
 from ottla.client.version import VERSION
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
-from .logins.entrance import current_caller
+from .authentication import current_caller
 from .memory import read_body
 
 TIMEOUT_S = 10.0

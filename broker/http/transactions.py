@@ -6,11 +6,7 @@ import msgspec
 from aiohttp import web
 
 from ottla.client.admin import Admin
-from ottla.client.administration.transaction_documents import (
-    hanging_document,
-    transaction_document,
-    transaction_row,
-)
+from ottla.client.administration.transactions import hanging_document, transaction_document, transaction_row
 from ottla.client.client import Client
 from ottla.log.environment.clock import Clock
 from ottla.log.model import BrokerId
@@ -18,8 +14,7 @@ from ottla.protocol.error_codes import ErrorCode
 
 from .groups import takes_no_parameters
 from .problem import problem
-from .write_records import refuse_other_types
-from .write_transaction import TransactionWriter
+from .produce import TransactionWriter, refuse_other_types
 
 
 class TransactionHandlers:

@@ -26,18 +26,16 @@ from aiohttp import web
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
-from ottla.protocol.records import Request, Response
+from ottla.protocol.requests import Request, Response
 from ottla.protocol.security.refusals import refusal_text
 from ottla.raft.metadata.image import Broker, MetadataImage
-from ottla.raft.metadata.security.acl_decisions import CLUSTER
-from ottla.raft.peers.http_body import BodyTooLarge, read_body
+from ottla.raft.metadata.security.decisions import CLUSTER
+from ottla.raft.peers.session import BodyTooLarge, read_body
 from ottla.wire.tls import WORKER_URI
 
-from ..security.access import ANONYMOUS
-from ..security.caller import Caller
-from ..tls.certificates import Certificates
+from ..security.access import ANONYMOUS, Caller
+from ..tls.certificates import Certificates, OwnCertificate
 from ..tls.issue import NotIssued
-from ..tls.sources import OwnCertificate
 from .problem import problem
 
 log = structlog.get_logger(__name__)

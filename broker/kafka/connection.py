@@ -5,7 +5,7 @@ the same time. All other requests wait for the earlier ones, as in Kafka, where 
 a client may rely on a commit being complete before its next request is handled.
 
 On the general path, a task answers the requests. The usual Fetch and Produce requests use a short path without a task
-(usual_requests.py). A request may use the short path only if no request on the general path is before it.
+(fast_path.py). A request may use the short path only if no request on the general path is before it.
 """
 
 import asyncio
@@ -19,23 +19,104 @@ from typing import Protocol, cast
 import structlog
 
 from ottla.raft.metadata.image import KAFKA
-from ottla.wire.spare_buffer import SpareBuffer
+from ottla.wire.frames import SpareBuffer
 from ottla.wire.tls import certified_user, has_tls
+from ottla.wire.traffic import sent_bytes
+from ottla.wire.zero_copy import PartWriter, copied_bytes
 
-from ..api.produce_wait import DelayedProduce
-from ..concurrency.memory_budget import ArrivingMessage, MemoryBudget
-from ..observability.request_metrics import RequestMetrics, RequestTiming
+from ..api.produce import DelayedProduce
+from ..metrics.request_metrics import RequestMetrics, RequestTiming
+from ..resources.idle_timer import LazyTimeout
+from ..resources.memory_budget import ArrivingMessage, MemoryBudget
 from ..security.accounts import certified_login
-from .caller import CloseConnection, FinalResponse, KafkaClient, Postponed, ResponseBuffers
-from .codec.frames import SMALLEST_REQUEST, HttpRequestDetected, RequestFrameReader
-from .codec.header import RequestHeader, read_header
-from .codec.wire import Malformed, WithErrors
-from .limits import ConnectionLimits
-from .produce import is_unacknowledged
-from .responses import ResponseWriter
+from .apis.produce import is_unacknowledged
+from .codec.frames import SMALLEST_REQUEST, HttpRequestDetected, RequestFrameReader, RequestHeader, read_header
+from .codec.primitives import INT32, Malformed, WithErrors
+from .request_context import CloseConnection, ConnectionLimits, FinalResponse, KafkaClient, Postponed, ResponseBuffers
 from .versions import OF_LOGINS, ApiKey
 
 log = structlog.get_logger(__name__)
+
+
+# --- responses --------------------------------------------------------------------------------------------------------
+# Writes the responses of one Kafka connection, and watches a client that does not read them.
+
+JOINED_BYTES_MAX = 16 << 10
+WRITE_BUFFER_BYTES = 16 << 10
+"""Unsent bytes up to this size are not counted."""
+
+
+class ResponseWriter:
+    """Writes responses with their length.
+
+    ``unread_bytes`` is the size of a response that has filled the transport's buffer. While ``unread_bytes`` is not 0,
+    the connection must write no other response. ``count_unsent`` gets each change of ``unread_bytes``. ``on_stuck`` is
+    called if the client reads nothing of such a response for ``timeout_s``, and ``on_drained`` when the transport has
+    room again. What such a response has in memory counts against ``memory``.
+    """
+
+    def __init__(
+        self,
+        transport: asyncio.Transport,
+        memory: MemoryBudget,
+        timeout_s: float,
+        count_unsent: Callable[[int], None],
+        on_stuck: Callable[[], None],
+        on_drained: Callable[[], None],
+    ) -> None:
+        self._transport = transport
+        transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
+        self._parts = PartWriter(transport, self._drained)
+        self._memory = memory.reservation("responses")
+        self._on_drained = on_drained
+        self._count_unsent = count_unsent
+        self._watchdog = LazyTimeout(timeout_s, on_stuck, lambda: sent_bytes(transport))
+        self.unread_bytes = 0
+
+    def write(self, parts: ResponseBuffers) -> None:
+        """Write one response, unless the connection is closing."""
+        if self._transport.is_closing():
+            return
+        size = sum(map(len, parts))
+        length, message = INT32.pack(size), cast(list[bytes], parts)  # pieces of files come later in a long one
+        if size <= JOINED_BYTES_MAX and not self._parts.is_full:
+            self._transport.write(b"".join((length, *message)))
+        else:
+            self._parts.write((length + message[0], *message[1:]))
+        if self._parts.is_full:
+            self._memory.hold(self._memory.size + copied_bytes(parts))
+            self._memory.depend_on(self._transport)
+            self.unread_bytes += size
+            self._count_unsent(size)
+            self._watchdog.guard()
+
+    def pause(self) -> None:
+        """Note that the transport's buffer is full."""
+        self._parts.pause()
+
+    def resume(self) -> None:
+        """Note that the transport's buffer has room again."""
+        self._parts.resume()
+
+    def _drained(self) -> None:
+        self._release()
+        self._on_drained()
+
+    def _release(self) -> None:
+        self._memory.release()
+        self._watchdog.rest()
+        unread, self.unread_bytes = self.unread_bytes, 0
+        self._count_unsent(-unread)
+
+    def close(self) -> None:
+        """Stop counting and watching, because the connection is lost."""
+        self._parts.close()
+        self._on_drained = lambda: None  # without cycles, the connection's objects are freed at once
+        self._release()
+        self._watchdog.stop()
+
+
+# --- connection -------------------------------------------------------------------------------------------------------
 
 LOGIN_BYTES_MAX = 64 << 10
 """Limit of a request during a login, or before it if clients must log in."""

@@ -5,16 +5,15 @@ from dataclasses import replace
 from typing import Any
 
 from ottla.broker.errors import ApiError
-from ottla.raft.metadata.security.acl_decisions import CLUSTER
+from ottla.raft.metadata.security.decisions import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
-from .caller import KafkaClient
-from .codec.entities import HandlerResponse, KafkaMessage, ResponseFields, id_of
-from .codec.refusals import refused_element
-from .codec.sources import GROUP, TOPIC
+from .apis.configs import GROUP, TOPIC
+from .codec.errors import refused_element
+from .codec.messages import HandlerResponse, KafkaMessage, ResponseFields, id_of
 from .permissions import ERRORS, Filtered, KafkaPermission, PerElement, PerRequest
+from .request_context import BrokerView, KafkaClient
 from .versions import ApiKey
-from .view import BrokerView
 
 RefusedElements = dict[str, list[ResponseFields]]
 """Elements for the response's arrays, by the array's name."""

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Iterator, Mapping
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.security.acl_decisions import CLUSTER
+from ottla.raft.metadata.security.decisions import CLUSTER
 from ottla.raft.metadata.security.state import ResourceType
 
-from .caller import KafkaClient
 from .codec.acls import OPERATIONS
-from .codec.entities import ResponseFields
+from .codec.messages import ResponseFields
+from .request_context import KafkaClient
 from .versions import ApiKey
 
 UNKNOWN_OPERATIONS = -(2**31)

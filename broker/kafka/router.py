@@ -9,15 +9,24 @@ import structlog
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 
-from .caller import CloseConnection, KafkaClient, ResponseBuffers
-from .codec.aside import LARGE_REQUEST_BYTES, RunInExecutor, is_large
-from .codec.entities import HandlerResponse, KafkaMessage, decode, duration, encode, is_loaded, load
-from .codec.header import RequestHeader, response_header
-from .codec.refusals import encode_error
+from .codec.errors import encode_error
+from .codec.frames import RequestHeader, response_header
+from .codec.messages import (
+    LARGE_REQUEST_BYTES,
+    HandlerResponse,
+    KafkaMessage,
+    RunInExecutor,
+    decode,
+    duration,
+    encode,
+    is_large,
+    is_loaded,
+    load,
+)
+from .codec.primitives import Malformed, TooLarge
 from .codec.schema_reader import GROUP_ELEMENTS_MAX
-from .codec.wire import Malformed, TooLarge
+from .request_context import BrokerView, CloseConnection, KafkaClient, ResponseBuffers
 from .versions import ApiKey
-from .view import BrokerView
 
 log = structlog.get_logger(__name__)
 
@@ -88,32 +97,42 @@ def _handlers() -> dict[ApiKey, KafkaHandler]:
 
     They are loaded at first use: a node without Kafka clients does not need them.
     """
-    from .checked_requests import answer_checked
-    from .requests import (
+    from .apis import (
         acls,
-        cluster,
-        commits,
+        client_quotas,
         configs,
-        group_admin,
-        groups,
-        hanging_transactions,
-        offsets,
-        partitions,
-        producers,
-        quotas,
+        create_topics,
+        describe_cluster,
+        describe_groups,
+        join_group,
+        list_offsets,
+        offset_commit,
+        partition_reassignments,
+        push_telemetry,
         share_fetch,
-        share_groups,
-        streams_groups,
-        telemetry,
-        topics,
-        transaction_offsets,
+        share_group_heartbeat,
+        streams_group_heartbeat,
         transactions,
-        users,
+        user_scram_credentials,
     )
+    from .authorization import answer_checked
 
     modules = (
-        *(cluster, commits, configs, groups, group_admin, offsets, partitions, producers, topics),
-        *(transactions, transaction_offsets, hanging_transactions, share_fetch, share_groups, streams_groups),
-        *(acls, quotas, users, telemetry),
+        acls,
+        client_quotas,
+        configs,
+        create_topics,
+        describe_cluster,
+        describe_groups,
+        join_group,
+        list_offsets,
+        offset_commit,
+        partition_reassignments,
+        push_telemetry,
+        share_fetch,
+        share_group_heartbeat,
+        streams_group_heartbeat,
+        transactions,
+        user_scram_credentials,
     )
     return {key: partial(answer_checked, handler) for module in modules for key, handler in module.HANDLERS.items()}

@@ -11,8 +11,8 @@ from enum import Enum, auto
 from ottla.protocol.error_codes import ErrorCode
 
 from ..security.accounts import Authentication
-from ..security.bearer import BearerExchange
 from ..security.scram import ScramExchange
+from ..security.tokens import BearerExchange
 from .versions import ApiKey
 
 ILLEGAL_SASL_STATE = 34

@@ -10,13 +10,12 @@ from typing import Any
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.security.quotas import MUTATIONS, REQUESTS
+from ottla.raft.metadata.security.state import MUTATIONS, REQUESTS
 
-from ..quota.processor_time import CpuTime
-from .caller import KafkaClient, ResponseBuffers
-from .codec.header import RequestHeader
+from ..security.quotas import CpuTime
+from .codec.frames import RequestHeader
+from .request_context import BrokerView, KafkaClient, ResponseBuffers
 from .versions import ApiKey
-from .view import BrokerView
 
 PAUSE_S_MAX, GROUP_PAUSE_S_MAX = 10.0, 2.0
 """The longest pauses. What is left is added to the next one.

@@ -1,1 +1,1 @@
-"""Partition replicas: appends on leaders, fetches by followers, the in-sync replicas and the high watermark."""
+"""Replicas: leaders and followers, the ISR and the high watermark, and the maintenance of their logs."""

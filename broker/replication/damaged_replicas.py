@@ -14,18 +14,19 @@ from pathlib import Path
 
 import structlog
 
-from ottla.log.environment.ticks import next_tick
+from ottla.log.environment.scheduling import next_tick
 from ottla.log.errors import CorruptLog, LogError
-from ottla.log.model import BrokerEpoch, TopicIdPartition, TopicPartition
+from ottla.log.model import BrokerEpoch, LeaderEpoch, TopicIdPartition, TopicPartition
 from ottla.protocol.features import REPLICA_RETURN_LEVEL
+from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.metadata.commands import ReplicasReturn
-from ottla.raft.metadata.levels import level_to_use
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import ANY_REPLICA
 
-from ..control.controller_channel import ControllerChannel, ControllerUnavailable
+from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from .replica_manager import ReplicaManager
 
 log = structlog.get_logger(__name__)
-
 
 LOOK_S = 1.0
 SUBMIT_S = 10.0
@@ -86,3 +87,18 @@ class DamagedReplicas:
         if len(found) == TIMES_MAX:
             log.error("disk.unreliable", path=str(path), hint="Replace the disk: several logs on it were damaged.")
         return True
+
+
+# --- log ends ---------------------------------------------------------------------------------------------------------
+# The ends of this node's logs, by which a recovered quorum chooses leaders.
+
+
+def log_ends(manager: ReplicaManager) -> list[LogEnd]:
+    """Return the ends of all logs here whose partitions wait for a leader since the recovery."""
+    ends = []
+    for key, replica in manager.replicas.items():
+        partition = manager.image.partition(*key)
+        if partition is not None and partition.last_known_leader == ANY_REPLICA:
+            epoch = replica.log.latest_epoch
+            ends.append(LogEnd(*key, LeaderEpoch(-1) if epoch is None else epoch, replica.log.log_end_offset))
+    return ends

@@ -9,12 +9,10 @@ from typing import Any, NamedTuple
 
 from ottla.log.config import LogConfig
 from ottla.log.model import BrokerId
-from ottla.raft.metadata.config_rules import LONG_MAX
-from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, tables_at
-from ottla.raft.metadata.config_values import canonical, elements
+from ottla.raft.metadata.config_rules import LONG_MAX, canonical, elements
+from ottla.raft.metadata.config_tables import INTERNAL_SEGMENT_BYTES, NEWEST_TABLES, RETENTION_GROUPS, tables_at
+from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
-from ottla.raft.metadata.levels import level_to_use
-from ottla.raft.metadata.queue_configs import RETENTION_GROUPS
 
 _RULES = NEWEST_TABLES.topic  # an older level has no other defaults, and lacks values for the configs of a newer one
 _BROKER_NAMES: Mapping[str, str] = {topic_name: name for name, topic_name in NEWEST_TABLES.defaults.items()}

@@ -3,28 +3,79 @@
 Every method is one whole step between two awaits: when it returns, log, role and waiting requests agree.
 """
 
+import asyncio
+from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Protocol
+from typing import Generic, Protocol, TypeVar
 
 import structlog
 
-from ottla.broker.errors import ApiError
 from ottla.log.batch.markers import Marker
+from ottla.log.batch.rebuilding import in_epoch
 from ottla.log.batch.records import RecordBatch
-from ottla.log.batch.restored import in_epoch
 from ottla.log.environment.failpoints import failpoint
+from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.partition_log import AppendResult, PartitionLog
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import Partition
 
-from ..observability.topic_traffic import TopicStats
+from ..errors import ApiError
+from ..metrics.topic_traffic import TopicStats
+from ..resources.background_tasks import BackgroundTasks, OnBug
 from .partition_follower import FollowerStep, PartitionFollower
 from .partition_leader import PartitionLeader, SessionClock
-from .waiting_requests import ProducePurgatory
 
 log = structlog.get_logger(__name__)
+
+
+# --- waiting requests -------------------------------------------------------------------------------------------------
+# Produce requests that wait until the high watermark passes them. No callbacks are called from here.
+#
+# The caller takes released requests out of the queue first. It answers them once its own state is consistent.
+
+Waiter = TypeVar("Waiter")
+
+
+class ProducePurgatory(Generic[Waiter]):
+    """Requests that wait for an offset, in the order of these offsets."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[tuple[Offset, Waiter]] = deque()
+
+    def __len__(self) -> int:
+        """Return the number of waiting requests."""
+        return len(self._waiting)
+
+    def add(self, required: Offset, waiter: Waiter) -> None:
+        """Add a request that is released when the high watermark reaches ``required``."""
+        if not self._waiting or required >= self._waiting[-1][0]:
+            self._waiting.append((required, waiter))
+            return
+        # A retried batch waits for its original offset, which is before the end of the queue.
+        at = next(i for i, (offset, _) in enumerate(self._waiting) if offset > required)
+        self._waiting.insert(at, (required, waiter))
+
+    def release(self, high_watermark: Offset) -> list[Waiter]:
+        """Remove and return all requests that the high watermark has reached."""
+        released: list[Waiter] = []
+        while self._waiting and self._waiting[0][0] <= high_watermark:
+            released.append(self._waiting.popleft()[1])
+        return released
+
+    def discard(self, waiter: Waiter) -> None:
+        """Remove a request that gave up waiting."""
+        self._waiting = deque(entry for entry in self._waiting if entry[1] is not waiter)
+
+    def drain(self) -> list[Waiter]:
+        """Remove and return all requests, because the partition's leader changed."""
+        released = [waiter for _, waiter in self._waiting]
+        self._waiting.clear()
+        return released
+
+
+# --- replica ----------------------------------------------------------------------------------------------------------
 
 
 class AckWaiter(Protocol):
@@ -423,3 +474,72 @@ def _nothing(replica: Replica) -> None:
 
 def _nobody_looks(replica: Replica, offset: Offset) -> None:
     """Default of ``on_suspicion``: nothing checks the log."""
+
+
+# --- flush policy -----------------------------------------------------------------------------------------------------
+# Syncs logs as their topics demand (``flush=ack``, ``flush.messages`` and ``flush.ms``).
+#
+# With ``flush=ack`` an append counts only once it is synced. A log has one sync at a time, and records appended
+# meanwhile wait for the next one (group commit).
+
+
+class GroupSync:
+    """Syncs the logs of all replicas of a node."""
+
+    def __init__(self, run_blocking: RunBlocking, on_failure: Callable[[], None], on_bug: OnBug) -> None:
+        """``on_failure`` is called when a sync failed; the log directory is marked as failed by then."""
+        self._run_blocking = run_blocking
+        self._on_failure = on_failure
+        self._wanted: dict[Replica, bool] = {}  # replicas being synced, and whether another sync is needed afterwards
+        self._timers: dict[Replica, asyncio.TimerHandle] = {}
+        self._tasks = BackgroundTasks(on_bug)
+
+    def appended(self, replica: Replica) -> None:
+        """Sync the replica's log if its topic demands it, now or after ``flush.ms``. Call this after each append."""
+        if not replica.log.may_need_syncs:
+            return
+        config = replica.log.config
+        limit = config.flush_messages
+        if replica.log.counts_once_durable or (limit is not None and _unsynced_records(replica) >= limit):
+            self.want(replica)
+        elif config.flush_ms is not None and replica not in self._timers:
+            loop = asyncio.get_running_loop()
+            self._timers[replica] = loop.call_later(config.flush_ms / 1000, self._due, replica)
+
+    def want(self, replica: Replica) -> None:
+        """Sync the replica's log as soon as possible, and settle its flush setting (``PartitionLog.settle_flush``)."""
+        if replica in self._wanted:
+            self._wanted[replica] = True
+            return
+        self._wanted[replica] = False
+        self._tasks.begin(self._drive(replica), f"sync-{replica.name}")
+
+    async def stop(self) -> None:
+        """Cancel all timers and syncs."""
+        for timer in self._timers.values():
+            timer.cancel()
+        await self._tasks.stop()
+
+    def _due(self, replica: Replica) -> None:
+        del self._timers[replica]
+        self.want(replica)
+
+    async def _drive(self, replica: Replica) -> None:
+        try:
+            again = True
+            while again:
+                self._wanted[replica] = False
+                await self._run_blocking(replica.log.sync)
+                if not replica.log.flush_is_settled:
+                    await self._run_blocking(replica.log.settle_flush)
+                replica.synced()
+                again = self._wanted[replica]
+        except LogError as error:  # the log directory has failed, and reports it everywhere
+            log.error("log.sync.failed", partition=str(replica.name), problem=str(error))
+            self._on_failure()
+        finally:
+            del self._wanted[replica]
+
+
+def _unsynced_records(replica: Replica) -> int:
+    return replica.log.log_end_offset - replica.log.recovery_point

@@ -13,15 +13,15 @@ import structlog
 
 from ottla.log.errors import CorruptBatch, LogError, UnexpectedOffset
 from ottla.log.model import BrokerId, LeaderEpoch, TopicIdPartition, new_tuple
+from ottla.protocol.compact_fetch import CompactPosition, CompactResponse, PartitionNumbers
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import BadFrame, ResponseFrame, split_batches
-from ottla.protocol.short_fetches import CompactPosition, CompactResponse, PartitionNumbers
 
-from ..concurrency.background_tasks import BackgroundTasks, OnBug
-from ..concurrency.watchdog import LazyTimeout
-from ..control.controller_channel import LinkLost
-from ..control.node_streams import ReplicaLink
+from ..peers.controller_channel import LinkLost
+from ..peers.node_streams import ReplicaLink
+from ..resources.background_tasks import BackgroundTasks, OnBug
+from ..resources.idle_timer import LazyTimeout
 from .partition_follower import FollowerStep, PartitionFollower
 from .replica import Replica
 from .replica_session import HELD_BACK_S_MAX, RESPONSE_BYTES_MAX

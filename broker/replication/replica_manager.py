@@ -9,18 +9,18 @@ newest image.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from itertools import compress, filterfalse, islice
+from operator import is_not
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 import structlog
 
-from ottla.broker.errors import ApiError
 from ottla.log.config import LogConfig
 from ottla.log.directory.directories import Logs
 from ottla.log.environment.clock import Clock
-from ottla.log.environment.run_blocking import RunBlocking
-from ottla.log.environment.turns import in_turns
+from ottla.log.environment.scheduling import RunBlocking, in_turns
 from ottla.log.errors import LogError, StorageFailed, StorageFull
 from ottla.log.model import (
     BrokerEpoch,
@@ -38,16 +38,13 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import NO_REPLICA
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
 
-from ..concurrency.background_tasks import BackgroundTasks, OnBug
-from ..observability.topic_traffic import TopicStats
-from .deletion_writer import DeletionWriter
-from .flush_policy import GroupSync
-from .image_changes import NamedPartition, UnappliedPartitions, changed_topics, replaced_topics
+from ..errors import ApiError
+from ..metrics.topic_traffic import TopicStats
+from ..resources.background_tasks import BackgroundTasks, OnBug
 from .log_configs import log_config
-from .log_opener import LogOpener
-from .log_remover import LogRemover
+from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .partition_leader import PartitionLeader
-from .replica import Replica
+from .replica import GroupSync, Replica
 from .throttle import (
     FOLLOWER_RATE,
     FOLLOWER_REPLICAS,
@@ -59,6 +56,74 @@ from .throttle import (
 )
 
 log = structlog.get_logger(__name__)
+
+
+# --- image changes ----------------------------------------------------------------------------------------------------
+# Compares two metadata images, so that a broker applies only the differences to its replicas.
+
+
+class NamedPartition(NamedTuple):
+    """A partition by the name of its topic, which may be another topic in a newer image."""
+
+    topic: str
+    partition: int
+
+
+def changed_topics(before: Mapping[str, Topic], now: Mapping[str, Topic]) -> list[Topic]:
+    """Return the topics of ``now`` that are new or another object than before.
+
+    Each command of the quorum changes a topic or two of perhaps thousands, so this loop runs in C.
+    """
+    return list(compress(now.values(), map(is_not, now.values(), map(before.get, now))))
+
+
+def replaced_topics(before: Mapping[str, Topic], now: Mapping[str, Topic], changed: Iterable[Topic]) -> list[str]:
+    """Return the names of the topics that were deleted, also if another topic has the name now."""
+    known = [(topic, before[topic.name]) for topic in changed if topic.name in before]
+    replaced = [topic.name for topic, old in known if old.topic_id != topic.topic_id]
+    return [*filterfalse(now.__contains__, before), *replaced]
+
+
+class UnappliedPartitions:
+    """The partitions whose newest state the broker has not applied yet, in the order in which they changed.
+
+    Usually a command changes one partition. But when a broker dies, one command changes thousands.
+    """
+
+    def __init__(self) -> None:
+        self._places: dict[NamedPartition, None] = {}
+
+    def __len__(self) -> int:
+        return len(self._places)
+
+    def note(self, topic: Topic, known: Topic | None) -> None:
+        """Add the partitions of ``topic`` that have changed since ``known``, or all of them if that is None."""
+        as_before: tuple[Partition, ...] = ()
+        if known is not None and known.topic_id == topic.topic_id and known.configs == topic.configs:
+            as_before = known.partitions
+        for number, state in enumerate(topic.partitions):
+            if number >= len(as_before) or as_before[number] is not state:
+                self._places[NamedPartition(topic.name, number)] = None
+
+    def take(self, count: int) -> list[NamedPartition]:
+        """Remove up to ``count`` partitions, and return them."""
+        taken = list(islice(self._places, count))
+        for place in taken:
+            del self._places[place]
+        return taken
+
+    def discard(self, place: NamedPartition) -> bool:
+        """Remove one partition. Returns whether it was there."""
+        waited = place in self._places
+        self._places.pop(place, None)
+        return waited
+
+    def clear(self) -> None:
+        """Remove all partitions."""
+        self._places.clear()
+
+
+# --- replica manager --------------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 

@@ -6,7 +6,12 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from .trial import TEXT_MAX, MissingPermission, TrialSender
+from ottla.log.environment.clock import Clock
+from ottla.protocol.security.refusals import resource_text
+from ottla.raft.metadata.security.state import AclEntry, Mode
+
+from .plain import FailedLogins, Hashing
+from .trial import NO_LOGIN, TEXT_MAX, MissingPermission, Trial, TrialSender
 
 WAITING_MAX = 10_000
 """Limit for the lines that wait to be written. Further ones are counted and dropped."""
@@ -104,3 +109,54 @@ class Audit:
 def resource_of(lack: MissingPermission) -> str:
     """Return a resource as people write it."""
     return "cluster" if lack.resource_type == "cluster" else f"{lack.resource_type}:{lack.name}"
+
+
+# --- security log -----------------------------------------------------------------------------------------------------
+# A node's notes about logins and permissions.
+
+
+class Attempt(NamedTuple):
+    """A client that has tried to log in."""
+
+    principal: str
+    host: str
+    program: str
+    port: str
+
+
+class SecurityLog:
+    """Both ports of a node share it."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.trial = Trial(clock.now_ms)
+        self.audit = Audit(clock.now_ms)
+        self.failed = FailedLogins(clock.monotonic)
+        self.hashing = Hashing()
+
+    def not_logged_in(self, mode: Mode, asking: TrialSender) -> None:
+        """Note a request without a login, which is refused or would be in mode ``on``."""
+        if mode == "trial":
+            self.trial.note(asking, NO_LOGIN)
+        elif mode == "on":
+            self.audit.refused(asking, NO_LOGIN, str)
+
+    def login_failed(self, asking: TrialSender, user: str, why: str) -> None:
+        """Note a failed login as this user."""
+        self.audit.login_failed(Attempt(f"User:{user}" if user else "", asking.host, asking.program, asking.port), why)
+
+    def mode_is(self, mode: Mode) -> None:
+        """Follow the cluster's mode. The refusals of a trial are forgotten with it."""
+        if mode != "trial":
+            self.trial.forget()
+
+
+# --- acl text ---------------------------------------------------------------------------------------------------------
+# An ACL entry in words, for the audit log.
+
+
+def entry_text(entry: AclEntry) -> str:
+    """Return an ACL entry as a sentence: ``allow User:a read topic:orders``."""
+    star = "*" if entry.pattern_type == "prefixed" else ""
+    host = "" if entry.host == "*" else f" from {entry.host}"
+    resource = resource_text(entry.resource_type, entry.name)
+    return f"{entry.permission} {entry.principal} {entry.operation} {resource}{star}{host}"

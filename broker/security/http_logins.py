@@ -10,21 +10,18 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
 from ottla.protocol.security.scram import SECRET_OWNER
 from ottla.raft.metadata.security.state import Security
 
-from .access import ANONYMOUS, AccessControl, is_private
-from .accounts import NO_ROLES, Authentication, LoginFailed, certified_login
-from .bearer import Tokens
-from .caller import Caller
+from .access import ANONYMOUS, AccessControl, Caller, is_private
+from .accounts import NO_ROLES, AccountsAndOwner, Authentication, LoginFailed, certified_login
+from .audit import SecurityLog
 from .issuer.tokens import IssuedTokens
 from .plain import Passwords, read_plain
 from .scram import ScramExchange
-from .secret_owner import AccountsAndOwner
-from .security_log import SecurityLog
-from .session_tokens import SessionTokens
+from .tokens import SessionTokens, Tokens
 
 CHALLENGE_MS = 30_000
 """A client must answer a challenge within this time."""

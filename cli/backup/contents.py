@@ -14,6 +14,9 @@ import msgspec
 
 from ottla.client.errors import OttlaError
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
+from ottla.raft.consensus.snapshot import SnapshotDamaged, decode_snapshot
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.image_codec import UnreadableImage, decode_image
 
 FORMAT = 1
 BACKUPS, DATA, DAMAGED = "backups/", "data/", "damaged/"
@@ -143,3 +146,17 @@ def name_in(file: str) -> str | None:
     """Return the name of the backup whose manifest is called ``file``, or None if it is not a manifest."""
     name = file.removeprefix(BACKUPS).removesuffix(SUFFIX)
     return name if _NAME.fullmatch(name) and file == f"{BACKUPS}{name}{SUFFIX}" else None
+
+
+# --- metadata ---------------------------------------------------------------------------------------------------------
+# The metadata in a backup.
+
+
+def image_in(snapshot: bytes, cluster_id: str) -> MetadataImage:
+    """Return the metadata in a snapshot of this cluster. Raises BackupDamaged."""
+    try:
+        return decode_image(decode_snapshot(snapshot, cluster_id).state)
+    except SnapshotDamaged as damage:
+        raise BackupDamaged(f"the metadata cannot be read: {damage.message}.") from damage
+    except UnreadableImage as error:
+        raise BackupDamaged(f"the metadata cannot be read: {error}.", hint="Use the release that made it.") from error

@@ -1,7 +1,7 @@
 """Sends the requests of backups to the nodes of a cluster."""
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TypeVar
 
 from ottla.client.client import Client
@@ -9,7 +9,7 @@ from ottla.client.cluster.connection import ConnectionLost
 from ottla.client.errors import OttlaError, RequestFailed, error_for
 from ottla.log.environment.clock import Clock
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
-from ottla.protocol.backup.requests import (
+from ottla.protocol.backups import (
     BackupRequest,
     BackupResponse,
     DescribedLog,
@@ -21,10 +21,10 @@ from ottla.protocol.backup.requests import (
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 from ottla.protocol.metadata import TopicMetadata
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
 
-from .metadata import image_in
+from .contents import image_in
 
 TIMEOUT_S = 30.0
 PATIENCE_S = 60.0
@@ -174,3 +174,28 @@ def _refusal(response: ErrorResponse) -> OttlaError:
 
 def _leader(topic: TopicMetadata, partition: int) -> BrokerId | None:
     return topic.partitions[partition].leader
+
+
+# --- together ---------------------------------------------------------------------------------------------------------
+# Runs a few of many tasks at a time.
+
+T = TypeVar("T")
+
+
+async def together(at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
+    """Return the results of all calls, in their order. The first error ends the others, and is raised."""
+    left = iter(enumerate(calls))
+    results: dict[int, T] = {}
+
+    async def work() -> None:
+        for number, call in left:
+            results[number] = await call()
+
+    workers = [asyncio.create_task(work()) for _ in range(at_once)]
+    try:
+        await asyncio.gather(*workers)
+    finally:
+        for worker in workers:
+            worker.cancel()
+        await asyncio.gather(*workers, return_exceptions=True)
+    return [results[number] for number in range(len(results))]

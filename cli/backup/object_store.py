@@ -71,7 +71,7 @@ def open_store(url: str, access: StoreAccess) -> "BucketLocation":
     """Return the place for backups at ``s3://BUCKET/PREFIX``. Raises OttlaError."""
     keys = keys_from(access.key_file, os.environ)
     try:
-        from ottla.connect.connectors.objects.store import connected
+        from ottla.connect.connectors.objects.sink import connected
     except ImportError as error:
         raise UsageProblem("obstore is not installed.", hint="Install it: pip install 'ottla[objects]'") from error
     from ottla.connect.secrets import Secret

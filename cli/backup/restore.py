@@ -7,33 +7,30 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.protocol.group_fields import INTERNAL_TOPICS, SCHEMA_TOPIC
+from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.topic_patterns import matching
+from ottla.raft.metadata.config_tables import RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.queue_configs import RETENTION_GROUPS, groups_of
 
 from ..incomplete import some_of
 from ..output import counted, show_bytes, talk
 from ..problems import NotFound
 from ..progress import progress
 from ..sdk import require_permission
-from .contents import DATA, Backup, BackupDamaged
-from .inherited_settings import keep_inherited, warn_of_retention
-from .metadata import image_in
-from .nodes import Nodes
-from .places import BackupLocation
+from .contents import DATA, Backup, BackupDamaged, image_in
+from .locations import BackupLocation, newest_complete, newest_with_records, read_backup, read_stored
+from .nodes import Nodes, together
 from .restored_groups import read_progress, restore_offsets, restore_queues
-from .restored_logs import LogRestorer
 from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
 from .restored_security import restore_security
 from .restored_settings import (
     groups_without_progress,
+    keep_inherited,
     restore_cluster_settings,
     restore_group_settings,
+    warn_of_retention,
 )
-from .restored_topics import RestoreTarget, begin_topics, count_machines, finish_topics, unfinished_topics
-from .stored import newest_complete, newest_with_records, read_backup, read_stored
-from .together import together
+from .restored_topics import LogRestorer, RestoreTarget, begin_topics, count_machines, finish_topics, unfinished_topics
 
 if TYPE_CHECKING:
     from ottla.client.client import Client

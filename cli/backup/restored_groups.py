@@ -3,29 +3,28 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from ottla.broker.coordinator.record_wire import BadCoordinatorRecord
-from ottla.broker.group.hosted import decode_batches
-from ottla.broker.group.offsets import OffsetMetadataManager
-from ottla.broker.group.records import CommittedOffset, OffsetCommitKey
-from ottla.broker.queue.keeper import ShareCoordinatorContext
-from ottla.broker.queue.keeper_shard import ShareCoordinatorShard
-from ottla.broker.queue.records import StateRecord, encode_record
+from ottla.broker.coordinator.group.coordinator import decode_batches
+from ottla.broker.coordinator.group.offsets import OffsetMetadataManager
+from ottla.broker.coordinator.group.records import CommittedOffset, OffsetCommitKey
+from ottla.broker.coordinator.record_format import BadCoordinatorRecord
+from ottla.broker.coordinator.share.coordinator import ShareCoordinatorContext
+from ottla.broker.coordinator.share.records import StateRecord, encode_record
+from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
 from ottla.client.administration.group_requests import ask, check_answer
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
 from ottla.log.batch.markers import Marker
 from ottla.log.model import ProducerEpoch, TopicId
-from ottla.protocol.backup.restoring import QueueRestored, RestoreQueueRequest
+from ottla.protocol.backups import QueueRestored, RestoreQueueRequest
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest, OffsetCommitResponse
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 from ottla.protocol.offsets import EARLIEST
-from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
 
 from .contents import Backup, BackupDamaged
+from .locations import BackupLocation, read_stored
 from .nodes import Nodes
-from .places import BackupLocation
-from .stored import read_stored
 
 OFFSETS, QUEUES = "__consumer_offsets", "__share_group_state"
 

@@ -5,30 +5,27 @@ Records name their schema by id, so they are decoded correctly only if each id h
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
-from ottla.broker.coordinator.record_wire import BadCoordinatorRecord
-from ottla.broker.schemas.records import SchemaVersion, decode_record
+from ottla.broker.coordinator.record_format import BadCoordinatorRecord
+from ottla.broker.coordinator.schemas.records import SchemaVersion, decode_record
 from ottla.client.errors import OttlaError
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.records import batches_in
 from ottla.log.environment.storage import Buffer
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.protocol.backup.requests import LogRead, ReadLogRequest
-from ottla.protocol.group_fields import SCHEMA_TOPIC
-from ottla.protocol.schema_framing import id_in
-from ottla.protocol.schemas import context_of, in_context
-from ottla.raft.metadata.config_tables import RESTORE_BACKUP
+from ottla.protocol.backups import LogRead, ReadLogRequest
+from ottla.protocol.message import SCHEMA_TOPIC
+from ottla.protocol.schemas import context_of, id_in, in_context
+from ottla.raft.metadata.config_tables import BY_BOTH, BY_RECORD, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.schema_configs import BY_BOTH, BY_RECORD
 
 from ..incomplete import incomplete, some_of
 from ..output import talk
 from .contents import Backup, LogManifest
+from .locations import BackupLocation, read_stored
 from .log_copier import READ_BYTES
 from .nodes import Nodes
-from .places import BackupLocation
 from .restored_topics import RESTORING, RestoreTarget
-from .stored import read_stored
 
 VersionsBySubject = Mapping[tuple[str, int], SchemaVersion]
 """The content of a registry, by subject and version."""

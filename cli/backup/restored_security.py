@@ -8,16 +8,23 @@ import msgspec
 from ottla.broker.security.authorizer import ANY, EVERYBODY, ROLE
 from ottla.client.client import Client
 from ottla.client.errors import error_for
-from ottla.log.environment.chance import new_id
+from ottla.log.environment.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
-from ottla.protocol.group_fields import INTERNAL_TOPICS
-from ottla.protocol.security import acls
-from ottla.protocol.security.logins import AddTokenRequest
-from ottla.protocol.security.quotas import AlterQuotasRequest, QuotaChange, QuotasAltered
-from ottla.protocol.security.users import AT_ONCE, AlterUsersRequest, ScramCredential, UserChange, UsersAltered
+from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.security import requests
+from ottla.protocol.security.requests import (
+    AT_ONCE,
+    AddTokenRequest,
+    AlterQuotasRequest,
+    AlterUsersRequest,
+    QuotaChange,
+    QuotasAltered,
+    ScramCredential,
+    UserChange,
+    UsersAltered,
+)
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.quotas import ANY as DEFAULT, QuotaEntity, Quotas
-from ottla.raft.metadata.security.state import AclEntry, Security, User
+from ottla.raft.metadata.security.state import ANY as DEFAULT, AclEntry, QuotaEntity, Quotas, Security, User
 
 from ..incomplete import some_of
 from ..output import counted, talk
@@ -38,8 +45,8 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     _name_existing_users(image, present, now_ms)
     others = [name for name in present.topics if name not in restored and name not in INTERNAL_TOPICS]
     for entries in _pieces(_acls_to_add(security, present.security, others)):
-        created = tuple(acls.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
-        await send_change(client, acls.CreateAclsRequest(created, new_id(chance)), ConfigsAltered)
+        created = tuple(requests.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
+        await send_change(client, requests.CreateAclsRequest(created, new_id(chance)), ConfigsAltered)
     for entities in _pieces(_quotas_to_add(image.quotas, present.quotas, present.security.users)):
         changes = tuple(QuotaChange(entity, dict(image.quotas[entity])) for entity in entities)
         for problem in (await send_change(client, AlterQuotasRequest(changes), QuotasAltered)).failed:

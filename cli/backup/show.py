@@ -1,21 +1,30 @@
 """`ottla backup ls` and `ottla backup verify`."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
 from ottla.client.errors import OttlaError
-from ottla.protocol.group_fields import INTERNAL_TOPICS
+from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..incomplete import incomplete, some_of
 from ..output import Output, counted, show_bytes, show_rows, talk
-from ..problems import EXIT_DONE, EXIT_FAILED
+from ..problems import EXIT_DONE, EXIT_FAILED, NotFound, UsageProblem
 from ..progress import progress
-from .contents import BACKUPS, DATA, Backup, BackupDamaged, StoredFile, name_in
-from .places import BackupLocation
-from .stored import existing_names, marked_files, marker_of, names_of, read_backup, read_stored
-from .together import together
+from .contents import BACKUPS, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, name_in
+from .locations import (
+    BackupLocation,
+    existing_names,
+    marked_files,
+    marker_of,
+    names_of,
+    newest_complete,
+    newest_with_records,
+    read_backup,
+    read_stored,
+)
+from .nodes import together
 
 COLUMNS = ("name", "made", "topics", "size", "cluster", "problem")
 CHECKS_AT_ONCE = 4
@@ -123,3 +132,52 @@ async def _damaged(place: BackupLocation, files: dict[str, StoredFile]) -> dict[
 
         found = await together(CHECKS_AT_ONCE, (partial(problem_of, file) for file in files.values()))
     return {file: problem for file, problem in zip(files, found, strict=True) if problem is not None}
+
+
+# --- remove -----------------------------------------------------------------------------------------------------------
+# `ottla backup rm`: removes old backups, and the files that no other backup has.
+
+REMOVALS_AT_ONCE = 8
+
+
+async def chosen(place: BackupLocation, names: Sequence[str], keep: int | None) -> list[str]:
+    """Return the backups to remove: these, or all but the newest ``keep``.
+
+    Unless ``keep`` is 0, the newest full backup and the newest with records stay. Raises NotFound and UsageProblem.
+    """
+    if bool(names) == (keep is not None):
+        raise UsageProblem("it is not clear which backups to remove.", hint="Name them, or use --keep N.")
+    present = await existing_names(place)
+    if unknown := [name for name in names if name not in present]:
+        raise NotFound(f"{place} has no backup {unknown[0]}.", hint=f"List all: ottla backup ls {place}")
+    if keep is None:
+        return list(names)
+    old = present[: max(0, len(present) - keep)]
+    for find, kind in ((newest_complete, "full backup"), (newest_with_records, "backup with records")):
+        if keep and old and (last := await find(place)) in old:
+            talk(f"Keeping {last}, too: it is the newest {kind}.")
+            old = [name for name in old if name != last]
+    return old
+
+
+async def needed_files(place: BackupLocation, names: Sequence[str]) -> set[str]:
+    """Return the files of all backups but these. Raises BackupDamaged if one cannot be read."""
+    needed: set[str] = set()
+    for name in await existing_names(place):
+        if name not in names:
+            needed |= (await read_backup(place, name))[1].files().keys()
+    return needed
+
+
+async def remove(place: BackupLocation, names: Sequence[str]) -> None:
+    """Remove these backups. Raises BackupDamaged if another one cannot be read, because it needs files, too."""
+    needed = await needed_files(place, names)
+    for name in names:  # first, so that no backup is ever without its files
+        await place.remove(f"{BACKUPS}{name}{SUFFIX}")
+    sizes = await place.sizes(DATA)
+    unused = [file for file in sizes if file not in needed]
+    await together(REMOVALS_AT_ONCE, (partial(place.remove, file) for file in unused))
+    for file in await marked_files(place) - needed:
+        await place.remove(marker_of(file))
+    freed = show_bytes(sum(sizes[file] or 0 for file in unused))
+    talk(f"Removed {counted(len(names), 'backup')}, and {freed} that no other one has.")

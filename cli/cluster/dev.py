@@ -14,11 +14,20 @@ from ottla.client.errors import OttlaError
 
 from ..output import counted, talk
 from ..problems import EXIT_DONE, EXIT_INTERRUPTED, UsageProblem
-from .dev_nodes import POLL_S, DevNodes, end_on_signals
-from .dev_ports import check_ports, free_ports
-from .dev_security import CA, FILES, PASSWORD, login_options, secure_cluster, write_secret
-from .dev_state import DevState, new_state, read_state, require_state, write_state
-from .processes import send_signal
+from .dev_nodes import (
+    CA,
+    FILES,
+    PASSWORD,
+    POLL_S,
+    DevNodes,
+    check_ports,
+    end_on_signals,
+    free_ports,
+    login_options,
+    secure_cluster,
+    write_secret,
+)
+from .dev_state import DevState, new_state, read_state, require_state, send_signal, write_state
 
 DEFAULT_DIRECTORY = Path("ottla-dev")
 DEFAULT_NODES = 3

@@ -1,23 +1,77 @@
 """Starts, stops and kills the node processes of `ottla dev` and `make demo`."""
 
+import asyncio
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
+from shlex import quote
 from types import FrameType
 
 import msgspec
 
 from ottla.client.errors import OttlaError
+from ottla.log.environment.randomness import RandomSource, SystemRandomSource, new_id
 
-from .dev_security import SECRET
-from .dev_state import DevNode, DevState, read_state, write_state
+from .dev_state import DevNode, DevState, identify, is_alive, read_state, send_signal, write_state
 from .http_probe import describe, is_ready
-from .port_owner import listens
-from .processes import identify, is_alive, send_signal
+from .port_owner import listens, port_owner
+
+# --- dev security -----------------------------------------------------------------------------------------------------
+# `ottla dev --secure`: a development cluster in mode on, with a super user and a CA.
+
+SECRET, PASSWORD, CA = "cluster.key", "admin.password", "ca.pem"
+FILES = (SECRET, PASSWORD, CA)
+ADMIN = "admin"
+
+
+def write_secret(directory: Path) -> None:
+    """Make the cluster's secret, unless there is one."""
+    if not (directory / SECRET).exists():
+        _write(directory / SECRET, SystemRandomSource().token_bytes(32).hex())
+
+
+def _write(path: Path, text: str) -> None:
+    """Write a file that only its owner can read."""
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+        file.write(text + "\n")
+
+
+def secure_cluster(directory: Path, state: DevState) -> None:
+    """Make the super user and set mode on, unless that was done before. Then log in for the rest of this process."""
+    if not (directory / PASSWORD).exists():
+        password = new_id(SystemRandomSource())
+        _set_up(directory, state, password)
+        _write(directory / PASSWORD, password)
+        shutil.copyfile(directory / "n1" / "tls" / CA, directory / CA)
+    os.environ.update({"OTTLA_USER": ADMIN, "OTTLA_PASSWORD_FILE": str(directory / PASSWORD)})
+
+
+def _set_up(directory: Path, state: DevState, password: str) -> None:
+    """Log in with the cluster's secret, which is possible in every mode."""
+    from ottla.client import sync
+    from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
+
+    owner = password_of_secret((directory / SECRET).read_bytes())
+    with sync.connect([node.address for node in state.nodes], user=SECRET_OWNER, password=owner) as client:
+        if ADMIN in [user.name for user in client.admin.list_users()]:
+            client.admin.change_user(ADMIN, password=password, is_super=True)
+        else:
+            client.admin.add_user(ADMIN, password, is_super=True)
+        client.admin.set_security_mode("on")
+
+
+def login_options(directory: Path) -> str:
+    """Return the options with which a command logs in."""
+    return f" --user {ADMIN} --password-file {quote(str(directory / PASSWORD))}"
+
+
+# --- dev nodes --------------------------------------------------------------------------------------------------------
 
 POLL_S = 0.03
 READY_TIMEOUT_S = 60.0
@@ -222,3 +276,65 @@ def _clean_environment() -> dict[str, str]:
         "OTTLA_ADVERTISE",
     )
     return {name: value for name, value in os.environ.items() if name not in personal}
+
+
+# --- dev ports --------------------------------------------------------------------------------------------------------
+# The ports of `ottla dev`: finds free ones, and refuses those that another process uses.
+
+PORTS = range(12_000, 32_000)
+"""Ports for nodes. Outgoing connections use higher ones, so that a killed node finds its port free again."""
+
+
+def free_ports(count: int, chance: RandomSource | None = None) -> list[int]:
+    """Return ports of the loopback interface that no process listens on now."""
+    return asyncio.run(_find_free_ports(count, chance or SystemRandomSource()))
+
+
+async def _find_free_ports(count: int, chance: RandomSource) -> list[int]:
+    found: list[int] = []
+    while len(found) < count:
+        port = PORTS[chance.randbelow(len(PORTS))]
+        if port not in found and await _is_free(port):
+            found.append(port)
+    return found
+
+
+async def _is_free(port: int) -> bool:
+    try:
+        server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", port)
+    except OSError:
+        return False
+    server.close()
+    await server.wait_closed()
+    return True
+
+
+async def _first_taken(ports: Sequence[int]) -> int | None:
+    for port in ports:
+        if not await _is_free(port):
+            return port
+    return None
+
+
+def check_ports(state: DevState, *, is_new: bool) -> None:
+    """Check that no other process uses the cluster's ports. Raises OttlaError with options that help.
+
+    Otherwise the nodes of another cluster could answer in place of these. A cluster that is not ``is_new`` keeps its
+    ports, because its voters know each other by address.
+    """
+    doors = {
+        "http": [node.port for node in state.nodes],
+        "kafka": [node.kafka_port for node in state.nodes if node.kafka_port is not None],
+    }
+    taken = {door: port for door, ports in doors.items() if (port := asyncio.run(_first_taken(ports))) is not None}
+    if not taken:
+        return
+    port = next(iter(taken.values()))
+    owner = port_owner(port)
+    free = " ".join(f"--base-{door} 0" for door in taken)
+    instead = f"use free ports: {free}" if is_new else f"start another cluster: --data DIR {free}"
+    raise OttlaError(
+        f"127.0.0.1:{port} is taken by {f'pid {owner.pid} ({owner.name})' if owner else 'another process'}.",
+        code="OTTLA-PORT-IN-USE",
+        hint=f"Stop it, or {instead}",
+    )

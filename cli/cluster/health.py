@@ -22,7 +22,7 @@ def check(servers: str, *, watch: bool, exit_when_healthy: bool, timeout_s: floa
 
     With ``watch`` this repeats until the timeout, or with ``exit_when_healthy`` until the cluster is healthy.
     """
-    from ottla.client.cluster.servers import parse_servers
+    from ottla.client.cluster.connect_options import parse_servers
 
     seeds = [(server.host, server.port) for server in parse_servers(servers)]
     deadline_s = None if timeout_s is None else time.monotonic() + timeout_s

@@ -38,7 +38,7 @@ def get(
 
 def _tls_context(host: str, port: int) -> "ssl.SSLContext | None":
     """Return the TLS context that the options, the environment or a saved login ask for, or None."""
-    from ottla.client.cluster.saved_logins import saved_login
+    from ottla.client.cluster.login import saved_login
     from ottla.protocol.addresses import Address
 
     saved = saved_login([Address(host, port)])
@@ -70,11 +70,11 @@ def _login(host: str, port: int) -> dict[str, str] | None:
 
     import aiohttp
 
+    from ottla.client.cluster.connect_options import reach
     from ottla.client.cluster.login import Login, LoginTimeout
-    from ottla.client.cluster.reach import reach
     from ottla.client.cluster.tls import scheme_of
     from ottla.client.errors import AuthenticationFailed
-    from ottla.log.environment.chance import SystemRandomSource
+    from ottla.log.environment.randomness import SystemRandomSource
     from ottla.protocol.addresses import Address
 
     address = Address(host, port)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import structlog
 
 from ottla.broker.main import reads_certificates_at_hangup
-from ottla.broker.observability.structured_logs import configure_logs
+from ottla.broker.metrics.logs import configure_logs
 from ottla.broker.settings import Settings
 
 from ..problems import EXIT_DONE, EXIT_FAILED

@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from ottla.broker.config import is_machine_name
 from ottla.broker.settings import Settings, setting_name
-from ottla.broker.settings_check import is_machine_name
 from ottla.client.errors import ConfigError, OttlaError
 from ottla.log.directory.manager import PARTITION_NAME
 from ottla.raft.membership.identity import DirectoryIdentity

@@ -29,7 +29,7 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
     """
     with without_collector(), without_unused_parts():
         from ottla.broker.config import load_settings
-        from ottla.broker.kafka.listener import KafkaPortTaken
+        from ottla.broker.kafka.server import KafkaPortTaken
         from ottla.broker.main import run_node
 
         from .machine_settings import check_left_behind
@@ -77,8 +77,7 @@ def parse_pairs(pairs: Sequence[str]) -> dict[str, str]:
 
 def name_the_owner(settings: "Settings", door: str = "http") -> OttlaError:
     """Return the error for a port that is in use, with the process that has it. ``door`` is the settings field."""
-    from ottla.broker.listener_addresses import parse_address
-    from ottla.broker.settings import option_of
+    from ottla.broker.settings import option_of, parse_address
 
     host, port = parse_address(getattr(settings, door), door)
     owner = port_owner(port)

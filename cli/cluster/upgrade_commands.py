@@ -42,7 +42,7 @@ def _finalize(
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
-    from .finalize import finalize
+    from .upgrade_check import finalize
 
     finalize(servers, [node_number(part) for part in without.split(",")] if without else [], yes)
 

@@ -1,19 +1,72 @@
 """`ottla connect ls` and `show`."""
 
+import asyncio
 import sys
 import time
+from collections.abc import Iterator, Mapping
+from functools import partial
+from pathlib import Path
 from typing import Any
 
-from ottla.client import Client, OttlaError
-from ottla.connect.workers.groups import group_of
-from ottla.connect.workers.overview import ConnectorOverview, Overview, overview
-from ottla.connect.workers.properties import is_sink, use_of
+from ottla.client import Client, ConfigError, OttlaError
+from ottla.connect.configuration import find_connector, installed_connectors, read_tables
+from ottla.connect.connector import Source
+from ottla.connect.tasks.calls import call
+from ottla.connect.tasks.offset_store import OFFSETS, stored_positions
+from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, created, removed, restarted, targeted
+from ottla.connect.workers.groups import create_topics, group_of
+from ottla.connect.workers.overview import (
+    ConnectorOverview,
+    DecideConfigChange,
+    Overview,
+    change,
+    check_may_change,
+    overview,
+)
+from ottla.connect.workers.properties import Properties, check_properties, checked, is_sink, properties_of, use_of
 
 from ..cluster.status import CLEAR, REDRAW_S
-from ..output import Output, show_document, show_rows, show_table, talk, visible
+from ..options import confirm
+from ..output import Output, counted, show_bytes, show_document, show_rows, show_table, talk, visible
 from ..problems import NotFound
-from ..sdk import with_client
-from .held_back import tell_held_back
+from ..sdk import advised, run_async, with_client
+
+# --- held back --------------------------------------------------------------------------------------------------------
+# Says how much another system keeps for a source, such as the log behind a replication slot.
+
+PATIENCE_S = 5.0
+
+
+def tell_held_back(name: str, properties: Properties, servers: str | None = None, offsets: str = OFFSETS) -> None:
+    """Print how much it is, if there is anything. Connectors that are not installed are not asked."""
+    use = use_of(properties)
+    if is_sink(properties) or use not in installed_connectors():
+        return
+    own = {key: value for key, value in properties.items() if not key.startswith(("transforms", "predicates"))}
+    try:
+        kind = find_connector(use)
+        if not issubclass(kind, Source) or kind.held_back is Source.held_back:
+            return
+        source: Any = checked(name, own).make()
+        if servers is not None:
+            source.stored_positions = with_client(
+                servers, partial(stored_positions, name=name, topic=offsets, waits=False)
+            )
+        size = run_async(_ask(source))
+    except Exception as error:  # such as a secret that only the workers have, or one of the driver
+        talk(f"What {name} holds back cannot be seen from here: {type(error).__name__}.")
+        return
+    if size is not None:
+        talk(f"The other system keeps {show_bytes(size)} until {name} has read them, or is removed.")
+
+
+async def _ask(source: Any) -> int | None:
+    async with asyncio.timeout(PATIENCE_S):
+        found: int | None = await call(source.held_back)
+        return found
+
+
+# --- connectors -------------------------------------------------------------------------------------------------------
 
 COLUMNS = ("connector", "type", "use", "state", "tasks", "workers")
 
@@ -97,3 +150,108 @@ def _print(each: ConnectorOverview, lag: int | None, output: Output) -> None:
     for number, task in each.tasks.items():
         if task.waiting:
             print(visible(f"Task {number} is waiting for {task.waiting.removesuffix('.')}."))
+
+
+# --- apply ------------------------------------------------------------------------------------------------------------
+# `ottla connect apply`: lets the workers run the connectors of a file.
+
+
+def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool) -> None:
+    """Show the difference between a file and the workers' connectors, and make it so. Others stay as they are."""
+    group, wanted = group_of(group_text), read(Path(file))
+
+    async def look(client: Client) -> Overview:
+        await create_topics(client, group, validate_only=dry_run)
+        return await overview(client, group)
+
+    found = with_client(servers, look)
+    before = {name: each.properties for name, each in found.connectors.items()}
+    changed = {name: properties for name, properties in wanted.items() if before.get(name) != properties}
+    for name, properties in changed.items():
+        for line in difference(name, before.get(name, {}), properties):
+            print(visible(line))
+    if not changed:
+        talk("Nothing changes.")
+        return
+    if dry_run:
+        with_client(servers, lambda client: check_may_change(client, group))
+        return
+    confirm(f"Change {counted(len(changed), 'connector')}?", yes)
+
+    def decide(configs: Configs) -> ConfigRecords:
+        records: ConfigRecords = {}
+        for name, properties in changed.items():
+            if configs.connectors.get(name) != before.get(name):
+                raise OttlaError(f"{name} was changed meanwhile.", hint="Run the command again.")
+            records |= created(name, properties)
+        return records
+
+    with advised(servers):
+        run_async(change(servers, group, decide))
+    talk("Done. See them: ottla connect ls" if found.workers else "No worker runs yet. Start one: ottla connect start")
+
+
+def read(path: Path) -> dict[str, Properties]:
+    """Return the settings of each connector in a file, as workers store them. Raises ConfigError."""
+    found: dict[str, Properties] = {}
+    for name, given in read_tables(path).items():
+        try:
+            if not isinstance(given.get("use"), str):
+                raise ConfigError("use is missing.", hint='Name a connector: use = "files-source".')
+            found[name] = properties_of(name, given)
+            check_properties(name, found[name])
+        except ConfigError as error:
+            raise ConfigError(f"{path}: [{name}]: {error.args[0]}", hint=error.hint) from error
+    return found
+
+
+def difference(name: str, before: Properties, after: Mapping[str, str]) -> Iterator[str]:
+    """Yield the lines that say what changes in a connector."""
+    yield f"[{name}]" if before else f"[{name}] is new"
+    for key in sorted({*before, *after} - {"name"}):
+        if before.get(key) != after.get(key):
+            if key in before:
+                yield f"  - {key} = {before[key]}"
+            if key in after:
+                yield f"  + {key} = {after[key]}"
+
+
+# --- changing ---------------------------------------------------------------------------------------------------------
+# `ottla connect pause`, `resume`, `stop`, `restart` and `rm`.
+
+
+def _change(name: str, decide: DecideConfigChange, servers: str, group: str) -> Properties:
+    """Write records about a connector, and return its settings. Raises NotFound if there is none."""
+    found: Properties = {}
+
+    def find_and_decide(configs: Configs) -> ConfigRecords:
+        nonlocal found
+        if name not in configs.connectors:
+            raise no_connector(name)
+        found = configs.connectors[name]
+        return decide(configs)
+
+    with advised(servers):
+        run_async(change(servers, group_of(group), find_and_decide))
+    return found
+
+
+def set_target(name: str, target: str, servers: str, group: str) -> None:
+    """Start, pause or stop a connector."""
+    properties = _change(name, lambda _: targeted(name, TargetState(target)), servers, group)
+    if target == TargetState.STOPPED:
+        tell_held_back(name, properties, servers, group_of(group).offsets)
+
+
+def restart(name: str, servers: str, group: str) -> None:
+    """Restart all tasks of a connector."""
+    _change(name, lambda _: restarted(name, include_tasks=True, only_failed=False), servers, group)
+
+
+def remove(name: str, servers: str, group: str, *, yes: bool) -> None:
+    """Remove a connector."""
+    confirm(f"Remove the connector {name}?", yes)
+    _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)
+    talk(
+        f"Removed {name}. If it comes back, it goes on where it was, unless it had a replication slot or MQTT session."
+    )

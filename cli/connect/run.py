@@ -1,14 +1,25 @@
 """`ottla connect run` and `try`."""
 
 from pathlib import Path
+from typing import Any
 
-from ottla.connect.configuration import read_file
+import msgspec
+
+from ottla.client import Client, ConfigError, TopicNotFound
+from ottla.connect.configuration import find_connector, installed_connectors, read_file
 from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
 from ottla.connect.secrets import log_to_stderr
+from ottla.connect.settings import Described, describe_settings
+from ottla.connect.tasks.offset_store import forget_positions, read_positions
+from ottla.connect.workers.configs import ConfigRecords, Configs, restarted
+from ottla.connect.workers.groups import group_of
+from ottla.connect.workers.overview import change
 
-from ..output import talk, visible
-from ..sdk import advised, run_async
+from ..options import confirm
+from ..output import Output, Row, counted, show_rows, talk, visible
+from ..problems import NotFound
+from ..sdk import advised, run_async, with_client
 
 
 def run(file: str, servers: str, metrics: str | None = None) -> None:
@@ -27,3 +38,74 @@ def show_first(file: str, servers: str, count: int) -> None:
             lines = run_async(preview(connector, servers, count))
         for line in lines:
             print(visible(line))
+
+
+# --- show -------------------------------------------------------------------------------------------------------------
+# `ottla connect settings` and `offsets`: what connectors need, and how far sources were read.
+
+
+def show_settings(use: str | None, output: Output) -> None:
+    """Print the settings of one connector, or of all that are installed."""
+    rows: list[Row] = []
+    for name in [use] if use else installed_connectors():
+        try:
+            kind = find_connector(name)
+        except ConfigError as error:
+            if use or not error.hint:
+                raise
+            talk(f"{name} is left out. {error.hint}")  # its library is missing
+            continue
+        rows += ({"connector": name, **_setting_row(setting)} for setting in describe_settings(kind))
+    show_rows(rows, ("connector", "setting", "type", "default", "meaning"), output)
+
+
+def _setting_row(found: Described) -> Row:
+    default = "(required)" if found.default is None else found.default
+    return {"setting": found.name, "type": found.type, "default": default, "meaning": found.meaning.replace("``", "")}
+
+
+def show_offsets(name: str, servers: str, group: str, output: Output) -> None:
+    """Print each unit of a source with its position. Raises NotFound."""
+    rows = [{"unit": _text(unit), "position": _text(position)} for unit, position in _found(name, servers, group)]
+    show_rows(rows, ("unit", "position"), output)
+
+
+def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
+    """Let a source begin anew. Raises NotFound."""
+    found = counted(len(_found(name, servers, group)), "position")
+    confirm(f"Forget {found} of {name}, so that it writes everything again?", yes)
+    place = group_of(group)
+    with_client(servers, lambda client: forget_positions(client, name, place.name, place.offsets))
+
+    def restart(configs: Configs) -> ConfigRecords:
+        return restarted(name, include_tasks=True, only_failed=False) if name in configs.connectors else {}
+
+    with advised(servers):
+        in_worker = run_async(change(servers, place, restart)) >= 0
+    later = "" if in_worker else " at its next start. If it runs now, restart it"
+    talk(f"Forgot {found}. {name} begins anew{later}.")
+
+
+def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
+    async def read(client: Client) -> list[tuple[Any, Any]]:
+        try:
+            return await read_positions(client, name, group_of(group).offsets)
+        except TopicNotFound:
+            return []
+
+    found = with_client(servers, read)
+    if not found:
+        hint = (
+            f"The position of a sink is that of its group: ottla group show connect-{name}. postgres-sink, "
+            "sqlite-sink, files-sink and redis-sink follow a position in their destination instead. To move one, stop "
+            f"it, remove that position, and then run: ottla group seek connect-{name}"
+        )
+        raise NotFound(f"no source {name} has stored a position", hint=hint)
+    return found
+
+
+def _text(given: Any) -> str:
+    """Return a unit or position as it is read best: text as it is, all else as JSON."""
+    if isinstance(given, dict) and given.keys() == {"unit"}:
+        given = given["unit"]
+    return given if isinstance(given, str) else msgspec.json.encode(given).decode()

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..output import Output, show_rows, talk
 from ..problems import UsageProblem
-from ..records.places import TimestampPosition, parse_place
+from ..records.positions import TimestampPosition, parse_place
 from ..sdk import validating, with_client
 
 if TYPE_CHECKING:

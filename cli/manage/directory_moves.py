@@ -12,8 +12,7 @@ from ..output import Output, counted, show_bytes, show_document, talk
 from ..problems import NotFound, UsageProblem
 from ..progress import Bar, progress
 from ..sdk import with_client
-from .partitions import POLL_S, check_nodes, find_topic, partition_of
-from .replica_places import ReplicaLocation, replicas_of
+from .partitions import POLL_S, ReplicaLocation, check_nodes, find_topic, partition_of, replicas_of
 
 if TYPE_CHECKING:
     from ottla.client.client import Client

@@ -14,7 +14,7 @@ from ..incomplete import check_complete, incomplete, leaderless_partitions, some
 from ..options import confirm
 from ..output import Output, counted, show_document, show_rows, show_table, talk, visible
 from ..problems import NotFound, UsageProblem
-from ..records.places import parse_place
+from ..records.positions import parse_place
 from ..sdk import with_client
 
 if TYPE_CHECKING:

@@ -135,7 +135,7 @@ def _dead(
     yes: Yes = False,
     output: OutputOption = Output.table,
 ) -> None:
-    from .dead_jobs import list_dead, retry_dead
+    from .queues import list_dead, retry_dead
 
     if retry:
         retry_dead(servers, topic, group, yes=yes)

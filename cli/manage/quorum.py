@@ -1,14 +1,26 @@
 """`ottla quorum ls`: shows the voters of the metadata quorum."""
 
+import asyncio
+from collections.abc import Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+import typer
+
+from ottla.client.errors import ConnectFailed, OttlaError
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
 from ..cluster.upgrade import answers_of
 from ..output import Output, counted, show_rows, talk
-from ..sdk import describe_cluster, with_client
+from ..problems import EXIT_FAILED, NotFound
+from ..sdk import describe_cluster, run_async, with_client
 
 if TYPE_CHECKING:
+    import aiohttp
+
     from ottla.client.admin import ClusterDescription
+    from ottla.raft.membership.unsafe_recovery import Survivor
+
 
 COLUMNS = ("node", "address", "role", "answers", "behind", "rack")
 
@@ -38,3 +50,172 @@ def rows_of(cluster: "ClusterDescription") -> list[dict[str, Any]]:
         }
         for number, address in sorted(voters_of(cluster).items())
     ]
+
+
+# --- quorum recovery --------------------------------------------------------------------------------------------------
+# `ottla quorum recover`: shows what is left of a quorum that lost its majority, and begins a new one.
+
+SURVIVOR_COLUMNS = ("node", "address", "role", "term", "entry", "leader", "problem")
+LEAD_WAIT_S = 60.0
+POLL_S = 0.2
+
+Survivors = Mapping[str, "Survivor | str"]
+"""By address: what a node has, or why it did not answer."""
+
+
+def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | None, secret_file: Path | None) -> None:
+    """Show what the surviving nodes have. With ``chosen``, make that node the only voter of a new quorum."""
+    secret = None if secret_file is None else _read(secret_file)
+    found = run_async(_survey(servers, secret))
+    survivors = newest_generation(found)
+    if not survivors:
+        failed = ConnectFailed([(address, str(why)) for address, why in found.items()])
+        failed.hint = "Start the nodes that are left. A cluster with a secret needs --secret-file FILE."
+        raise failed
+    if chosen is None:
+        show_rows(survivor_rows(found), SURVIVOR_COLUMNS, output)
+        talk(advice(survivors))
+        return
+    node = next((each for each in survivors.values() if each.node_id == chosen), None)
+    if node is None:
+        raise NotFound(f"n{chosen} does not answer", hint="List the nodes that do: ottla quorum recover")
+    _confirm(node, survivors, cluster_id)
+    address = next(address for address, each in survivors.items() if each is node)
+    run_async(_begin(address, node, secret))
+
+
+def newest_generation(found: Survivors) -> "dict[str, Survivor]":
+    """Return the nodes that answered, without those that still follow an older quorum, each once."""
+    answers = {address: each for address, each in found.items() if not isinstance(each, str)}
+    newest = max((each.generation.number for each in answers.values()), default=0)
+    by_id = {each.node_id: address for address, each in answers.items() if each.generation.number == newest}
+    return {address: answers[address] for _, address in sorted(by_id.items())}
+
+
+def best_of(survivors: "Mapping[str, Survivor]") -> "Survivor":
+    """Return the node with the newest metadata. Of equal ones, a voter has more than an observer."""
+    return max(survivors.values(), key=lambda each: (each.term, each.index, each.is_voter, -each.node_id))
+
+
+def survivor_rows(found: Survivors) -> list[dict[str, Any]]:
+    """Return a row for each address that was asked."""
+    return [
+        {
+            "node": None if isinstance(each, str) else each.node_id,
+            "address": address,
+            "role": None if isinstance(each, str) else "voter" if each.is_voter else "observer",
+            "term": None if isinstance(each, str) else each.term,
+            "entry": None if isinstance(each, str) else each.index,
+            "leader": None if isinstance(each, str) else each.leader_id,
+            "problem": each if isinstance(each, str) else None,
+        }
+        for address, each in found.items()
+    ]
+
+
+def advice(survivors: "Mapping[str, Survivor]") -> str:
+    """Return what the operator should do."""
+    led = next((each for each in survivors.values() if each.leader_id is not None), None)
+    if led is not None:
+        return f"n{led.leader_id} leads the quorum. There is nothing to recover."
+    best = best_of(survivors)
+    voters = best.voters
+    answering = {each.node_id for each in survivors.values() if each.is_voter}
+    silent = [f"n{number} ({address})" for number, address in sorted(voters.items()) if number not in answering]
+    if 2 * len(silent) < len(voters):
+        return "A majority of the voters answers. They elect a leader by themselves: ottla health -w"
+    return (
+        f"Missing of {counted(len(voters), 'voter')}: {', '.join(silent)}.\n"
+        "If their disks still exist, start these nodes instead: then nothing is lost.\n"
+        f"Otherwise n{best.node_id} has the newest metadata, up to entry {best.index}: "
+        f"ottla quorum recover --from {best.node_id}\n"
+        "What only the missing nodes have is lost then: later changes of topics, users and settings, and records that "
+        "no other replica has."
+    )
+
+
+def _confirm(node: "Survivor", survivors: "Mapping[str, Survivor]", cluster_id: str | None) -> None:
+    """Let the operator type the cluster's id. Raises typer.Exit if it is another one."""
+    best = best_of(survivors)
+    if (best.term, best.index) > (node.term, node.index):
+        talk(f"n{best.node_id} has newer metadata, up to entry {best.index}; n{node.node_id} ends at {node.index}.")
+    if cluster_id is None:
+        talk(
+            f"n{node.node_id} becomes the only voter of a new quorum. What only the missing nodes have is lost then, "
+            f"even if they return. The cluster's id is {node.cluster_id}"
+        )
+        try:
+            cluster_id = typer.prompt("Type it to continue", err=True)
+        except (EOFError, typer.Abort) as error:
+            if isinstance(error.__context__, KeyboardInterrupt):
+                raise
+            cluster_id = ""
+    if cluster_id.strip() != node.cluster_id:
+        talk("Nothing changed, because this is not the cluster's id.")
+        raise typer.Exit(EXIT_FAILED)
+
+
+def _read(secret_file: Path) -> bytes:
+    try:
+        return secret_file.read_bytes().strip()
+    except OSError as error:
+        raise OttlaError(f"{secret_file} cannot be read: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
+
+
+async def _survey(servers: str, secret: bytes | None) -> Survivors:
+    """Ask these nodes, and all that they know."""
+    import aiohttp
+
+    from ottla.client.cluster.connect_options import parse_servers
+
+    found: dict[str, Survivor | str] = {}
+    left = [str(address) for address in parse_servers(servers)]
+    async with aiohttp.ClientSession() as session:
+        while left:
+            answers = await asyncio.gather(*(_look(session, address, secret) for address in left))
+            found.update(zip(left, answers, strict=True))
+            known = [place for each in answers if not isinstance(each, str) for place in each.members]
+            left = [place for place in dict.fromkeys(known) if place not in found]
+    return found
+
+
+async def _look(session: "aiohttp.ClientSession", address: str, secret: bytes | None) -> "Survivor | str":
+    from ottla.log.environment.randomness import SystemRandomSource
+    from ottla.raft.membership.bootstrap import url_of
+    from ottla.raft.membership.unsafe_recovery import SurvivorUnreachable, ask_survivor
+
+    try:
+        return await ask_survivor(session, url_of(address), secret, SystemRandomSource())
+    except SurvivorUnreachable as problem:
+        return str(problem)
+
+
+async def _begin(address: str, node: "Survivor", secret: bytes | None) -> None:
+    """Begin the new quorum, and wait until the node leads it."""
+    import aiohttp
+
+    from ottla.log.environment.randomness import SystemRandomSource
+    from ottla.raft.membership.bootstrap import url_of
+    from ottla.raft.membership.unsafe_recovery import BeginRecovery, RecoveryRefused, SurvivorUnreachable, ask_survivor
+
+    wish = BeginRecovery(node.challenge, node.cluster_id)
+    async with aiohttp.ClientSession() as session:
+        try:
+            begun = await ask_survivor(session, url_of(address), secret, SystemRandomSource(), wish)
+        except RecoveryRefused as refused:
+            raise OttlaError(f"n{node.node_id} refused: {refused}.", code="OTTLA-RECOVERY-REFUSED") from refused
+        except SurvivorUnreachable as problem:
+            hint = "Look whether it began a new quorum: ottla quorum recover"
+            raise OttlaError(f"n{node.node_id}: {problem}.", code="OTTLA-RECOVERY-UNKNOWN", hint=hint) from problem
+        for _ in range(round(LEAD_WAIT_S / POLL_S)):
+            now = await _look(session, address, secret)
+            if not isinstance(now, str) and now.generation == begun.generation and now.leader_id == node.node_id:
+                break
+            await asyncio.sleep(POLL_S)
+        else:
+            raise OttlaError(f"n{node.node_id} does not lead yet.", code="OTTLA-NOT-READY", hint="See its log.")
+    talk(
+        f"n{node.node_id} leads a new quorum. Partitions get their leaders within 30 s: ottla partition ls\n"
+        f"Now add nodes, which get votes by themselves: ottla start --join {address} ...\n"
+        "Then remove each lost node: ottla node decommission N"
+    )

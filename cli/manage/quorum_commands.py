@@ -49,6 +49,6 @@ def _recover(
     ] = None,
     output: OutputOption = Output.table,
 ) -> None:
-    from .quorum_recovery import recover
+    from .quorum import recover
 
     recover(servers, output, chosen, cluster_id, secret_file)

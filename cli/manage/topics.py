@@ -56,7 +56,7 @@ def preview_removal(servers: str, name: str, output: Output) -> None:
 
 def list_all(servers: str, output: Output, everything: bool = False) -> None:
     """Print a row for each topic. With ``everything``, also for those that the cluster keeps for itself."""
-    from ottla.protocol.group_fields import INTERNAL_TOPICS
+    from ottla.protocol.message import INTERNAL_TOPICS
 
     topics = with_client(servers, lambda client: client.admin.list_topics())
     shown = [topic for topic in topics if everything or topic.name not in INTERNAL_TOPICS]

@@ -44,7 +44,7 @@ def _ls(
     output: OutputOption = Output.table,
 ) -> None:
     if hanging:
-        from .hanging_transactions import list_hanging
+        from .transactions import list_hanging
 
         list_hanging(servers, output)
         return
@@ -79,7 +79,7 @@ def _abort(
     output: OutputOption = Output.table,
 ) -> None:
     if producer is not None:
-        from .hanging_transactions import abort_hanging
+        from .transactions import abort_hanging
 
         abort_hanging(servers, name, producer, dry_run=dry_run, yes=yes, output=output)
         return

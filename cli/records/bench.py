@@ -1,20 +1,24 @@
 """`ottla bench produce`: measures how fast records are written, and the latency of their acknowledgements."""
 
 import asyncio
+import struct
 from collections import deque
+from collections.abc import AsyncIterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from ottla.client.errors import BufferFull
+from ottla.client.errors import BufferFull, OttlaError, RequestFailed
 
-from ..output import Output, counted, show_document
+from ..output import Output, counted, show_document, talk
 from ..progress import Bar, progress
 from ..sdk import with_client
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
+    from ottla.client.consumer import Consumer, ConsumerRecord
     from ottla.client.producer import Producer, RecordFuture
     from ottla.log.environment.clock import Clock
+
 
 SAMPLES_MAX = 100_000
 """Latencies that are kept at most. In a longer run only every n-th record is measured."""
@@ -160,3 +164,235 @@ class _Run:
 
     def _measure(self, sent_s: float, future: "RecordFuture") -> None:
         self.latencies_s.append(self._clock.monotonic() - sent_s)
+
+
+# --- bench read -------------------------------------------------------------------------------------------------------
+# `ottla bench consume` and `ottla bench end-to-end`.
+#
+# They measure how fast records are read, and the time from sending a record to receiving it.
+
+T = TypeVar("T")
+
+BATCH_RECORDS = 5_000
+IDLE_S = 10.0
+"""A benchmark ends if it receives no record for this time."""
+NUMBER = struct.Struct(">Q")
+"""The first bytes of a value: the number of the record. It differs from the numbers of other senders to the topic."""
+
+
+class EndToEndOptions(NamedTuple):
+    """The options of `ottla bench end-to-end`.
+
+    ``size`` is that of a record's value in bytes, at least 8. ``rate`` is in records per second.
+    """
+
+    topic: str
+    size: int
+    records: int
+    rate: float
+    acks: str
+
+
+def bench_consume(servers: str, topic: str, records: int | None, group: str | None, output: Output) -> None:
+    """Read a topic, decode every record, and print the measured speed."""
+    result = with_client(servers, lambda client: measure_consume(client, topic, records, group))
+    if output is not Output.table:
+        show_document(result, output)
+        return
+    print(
+        f"{counted(result['records'], 'record')}, {result['bytes']:,} B in {result['seconds']:.2f} s: "
+        f"{result['records_per_s']:,.0f} records/s, {result['mb_per_s']:.1f} MB/s"
+    )
+
+
+async def measure_consume(client: "Client", topic: str, records: int | None, group: str | None) -> dict[str, Any]:
+    """Read a topic and return the measured figures. Raises OttlaError.
+
+    ``records`` is None for all that the topic has now. A group begins at its committed offsets.
+    """
+    clock = client.cluster.clock
+    begins, ends = await _bounds(client, topic, group)
+    left = sum(max(0, end - begins[number]) for number, end in ends.items())
+    wanted = left if records is None else min(left, records)
+    alone = client.consumer(topic) if group is None else None
+    member = alone if group is None else client.consumer(topic, group=group)
+    assert member is not None
+    started_s = ended_s = clock.monotonic()
+    count = size = 0
+    async with member as consumer:
+        batches = consumer.batches(BATCH_RECORDS, 0.0)
+        with progress("reading", wanted) as bar:
+            while count < wanted and not (alone is not None and _at(ends, alone)):
+                batch = await next_within(batches, IDLE_S)
+                if batch is None:
+                    _ended_early(topic, count, wanted)
+                    break
+                count += len(batch)
+                size += sum(len(record.value or b"") + len(record.key or b"") for record in batch)
+                ended_s = clock.monotonic()
+                bar.advance(len(batch))
+    seconds = max(ended_s - started_s, 1e-9)
+    return {
+        "topic": topic,
+        "group": group,
+        "records": count,
+        "bytes": size,
+        "seconds": round(seconds, 6),
+        "records_per_s": round(count / seconds, 1),
+        "mb_per_s": round(size / 1e6 / seconds, 3),
+    }
+
+
+async def _bounds(client: "Client", topic: str, group: str | None) -> tuple[dict[int, int], dict[int, int]]:
+    """Return the first offset to read, and the end, by partition. Raises OttlaError if the group has read all."""
+    async with client.consumer(topic) as looking:
+        begins, ends = await looking.beginning_offsets(), await looking.end_offsets()
+    if group is None or begins == ends:
+        return begins, ends
+    try:
+        described = await client.admin.describe_group(group)
+    except RequestFailed as error:
+        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
+            raise
+        return begins, ends
+    for known in described.partitions:
+        if known.topic == topic and known.committed is not None:
+            begins[known.partition] = known.committed
+    if all(begins[number] >= end for number, end in ends.items()):
+        hint = f"Reset its offsets: ottla group seek {group} -t {topic} --to start"
+        raise OttlaError(f"group {group} has read all of {topic}.", code="OTTLA-NOTHING-LEFT", hint=hint)
+    return begins, ends
+
+
+def _at(ends: dict[int, int], consumer: "Consumer") -> bool:
+    """Return whether the consumer is at the end. A count of records does not tell, since compaction removes some."""
+    return all((consumer.position(number) or 0) >= end for number, end in ends.items())
+
+
+def _ended_early(topic: str, count: int, wanted: int) -> None:
+    """Report that fewer records than expected were read. Raises OttlaError if there was none at all."""
+    why = (
+        f"No more records of {topic} arrived for {IDLE_S:g} s. "
+        "Other members of the group read them, or compaction has removed them."
+    )
+    if not count:
+        raise OttlaError(why, code="OTTLA-NOTHING-CAME")
+    talk(f"{why} Read {count:,} of {wanted:,}.")
+
+
+async def next_within(iterator: AsyncIterator[T], seconds: float) -> T | None:
+    """Return the next item, or None if it takes longer than ``seconds``.
+
+    This does not use ``asyncio.wait_for``, which loses a cancellation (Ctrl-C) that comes together with the result.
+    """
+    try:
+        async with asyncio.timeout(seconds):
+            return await anext(iterator)
+    except TimeoutError:
+        return None
+
+
+def bench_end_to_end(servers: str, options: EndToEndOptions, output: Output) -> None:
+    """Send and receive records in this process, by one clock, and print how long they took."""
+    result = with_client(servers, lambda client: measure_end_to_end(client, options))
+    if output is not Output.table:
+        show_document(result, output)
+        return
+    print(f"{counted(result['records'], 'record')} of {options.size} B, {result['records_per_s']:,.0f} records/s")
+    print("latency ms  " + "  ".join(f"{name} {value:.2f}" for name, value in result["latency_ms"].items()))
+
+
+async def measure_end_to_end(client: "Client", options: EndToEndOptions) -> dict[str, Any]:
+    """Measure the time from ``send`` to the consumer's loop, and return the figures. Raises OttlaError."""
+    clock = client.cluster.clock
+    await client.cluster.topic(options.topic, auto_create=True)
+    async with client.consumer(options.topic, start="latest") as consumer:
+        for number, end in (await consumer.end_offsets()).items():
+            await consumer.seek(options.topic, number, end)
+        begun_s = clock.monotonic()
+        sender = _Sender(client, clock, options)
+        sending = asyncio.ensure_future(sender.run())
+        receiving = asyncio.ensure_future(receive(consumer, sender.on_their_way, clock, options))
+        try:
+            await asyncio.wait((sending, receiving), return_when=asyncio.FIRST_EXCEPTION)
+            if sending.done():
+                sending.result()
+            latencies_s = await receiving
+        finally:
+            for task in (sending, receiving):
+                task.cancel()
+            await asyncio.gather(sending, receiving, return_exceptions=True)
+        seconds = max(clock.monotonic() - begun_s, 1e-9)
+    return {
+        "topic": options.topic,
+        "records": len(latencies_s),
+        "record_bytes": options.size,
+        "acks": options.acks,
+        "rate": options.rate,
+        "seconds": round(seconds, 6),
+        "records_per_s": round(len(latencies_s) / seconds, 1),
+        "latency_ms": summarize_latencies(latencies_s),
+    }
+
+
+class _Sender:
+    """Sends the numbered records. ``on_their_way`` has the send time of each record that is not received yet."""
+
+    def __init__(self, client: "Client", clock: "Clock", options: EndToEndOptions) -> None:
+        self._client = client
+        self._clock = clock
+        self._options = options
+        self._first = client.cluster.chance.randbelow(1 << 63)
+        self._failure: BaseException | None = None
+        self.on_their_way: dict[bytes, float] = {}
+
+    async def run(self) -> None:
+        """Send all records at the chosen rate. Raises the error of the first record that failed."""
+        options, clock = self._options, self._clock
+        async with self._client.producer(acks=options.acks, linger_ms=0) as producer:
+            begun_s = clock.monotonic()
+            padding = bytes(max(0, options.size - NUMBER.size))
+            for number in range(options.records):
+                await asyncio.sleep(max(0.0, begun_s + number / options.rate - clock.monotonic()))
+                self._check()
+                name = NUMBER.pack(self._first + number)
+                self.on_their_way[name] = clock.monotonic()
+                try:
+                    producer.send_nowait(options.topic, name + padding).add_done_callback(self._settled)
+                except BufferFull as full:
+                    full.hint = "Choose a lower --rate."
+                    raise
+            await producer.flush()
+            await asyncio.sleep(0)  # lets the last callbacks run
+            self._check()
+
+    def _settled(self, future: "RecordFuture") -> None:
+        error = None if future.cancelled() else future.exception()  # asyncio logs errors that are not retrieved
+        self._failure = self._failure or error
+
+    def _check(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+
+
+async def receive(
+    records: "AsyncIterator[ConsumerRecord]", on_their_way: dict[bytes, float], clock: "Clock", options: EndToEndOptions
+) -> list[float]:
+    """Return how many seconds each record took. Records of other senders are ignored. Raises OttlaError."""
+    latencies_s: list[float] = []
+    idle_s = IDLE_S + 1 / options.rate
+    latest_s = clock.monotonic() + idle_s
+    with progress("sending and receiving", options.records) as bar:
+        while len(latencies_s) < options.records:
+            record = await next_within(records, latest_s - clock.monotonic())
+            if record is None:
+                expected = counted(options.records, "record")
+                message = f"only {len(latencies_s):,} of {expected} arrived, and none for {idle_s:g} s"
+                raise OttlaError(message, code="OTTLA-NOTHING-CAME")
+            sent_s = on_their_way.pop((record.value or b"")[: NUMBER.size], None)
+            if sent_s is not None:
+                now_s = clock.monotonic()
+                latencies_s.append(now_s - sent_s)
+                latest_s = now_s + idle_s
+                bar.advance()
+    return latencies_s

@@ -1,28 +1,226 @@
 """`ottla produce`: sends each line of standard input as a record, or whole files."""
 
+import asyncio
 import os
 import stat
+import sys
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.client.errors import OttlaError, RequestFailed
+from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestFailed
 from ottla.protocol.error_codes import ErrorCode
 
 from ..output import talk
 from ..problems import UsageProblem
 from ..progress import Bar, progress
 from ..sdk import with_client
-from .input_records import FileReader, FilledLineReader, JsonReader, LineReader, RecordParser
-from .record_text import line_parser, parse_header
+from .input_records import BadPart, FileReader, FilledLineReader, InputRecord, JsonReader, LineReader, RecordParser
+from .record_text import TextRecord, line_parser, merge_headers, parse_header, typed_bytes
 from .schema_records import SchemaReader
-from .sending import InputSender, ProduceInput, TransactionalInputSender
-from .standard_input import STANDARD_INPUT, check_file, is_utf16, name_of, open_inputs
+from .standard_input import STANDARD_INPUT, check_file, is_utf16, name_of, open_inputs, read_chunks
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
+    from ottla.client.producer import Producer, RecordFuture
     from ottla.client.schemas.from_json import JsonWriter
+    from ottla.client.transaction import Transaction
+    from ottla.log.environment.clock import Clock
+
+
+# --- sending ----------------------------------------------------------------------------------------------------------
+# Sends the records of the input of `ottla produce`, one by one or in a transaction.
+
+PROGRESS_S = 0.2
+
+
+class ProduceInput(NamedTuple):
+    """An input, and the function that makes its reader."""
+
+    descriptor: int
+    make_reader: Callable[[], RecordParser]
+
+
+_Sent = tuple["RecordFuture", RecordParser, InputRecord]
+"""A record that waits for its acknowledgement, with its reader. A plain tuple is the fastest."""
+
+
+def _name_place(error: OttlaError, place: str) -> None:
+    """Add the record's place to an error that this record caused, as opposed to an error of the cluster."""
+    if isinstance(error, RecordTooLarge) or "has partitions" in str(error.args[0]):
+        error.args = (f"{place}: {error.args[0]}", *error.args[1:])
+
+
+class _Sender:
+    """Reads the input and sends its records, through a producer or in a transaction."""
+
+    sends_parts = True  # the records before a bad one count
+
+    def __init__(
+        self,
+        target: "Producer | Transaction",
+        options: "ProduceOptions",
+        fixed: tuple[tuple[str, bytes], ...],
+        clock: "Clock",
+        bar: Bar | None = None,
+    ) -> None:
+        self._target = target
+        self._options = options
+        self._fixed = fixed
+        self._key = None if options.key is None else typed_bytes(options.key)
+        self._clock = clock
+        self._bar = bar or Bar()
+        self._read = 0
+        self._started_s = clock.monotonic()
+        self._shown_s = self._started_s
+        self._waiting: deque[_Sent] = deque()
+        self.stored = 0
+        self.stored_bytes = 0
+        self.oldest_ms: int | None = None  # of the timestamps in the input
+
+    async def _send_input(self, descriptor: int, reader: RecordParser) -> None:
+        async for chunk in read_chunks(descriptor):
+            await self._send_part(partial(reader.receive, chunk), reader)
+            self._read += len(chunk)
+            self._settle()
+        await self._send_part(reader.end, reader)
+
+    async def _send_part(self, read: Callable[[], list[InputRecord]], reader: RecordParser) -> None:
+        """Send a part of the input. If a record is bad, those before it are sent only if parts before were."""
+        try:
+            records = read()
+        except BadPart as error:
+            if self.sends_parts and (self._waiting or self.stored):
+                await self._send(error.before, reader)
+                error.hint = f"Those before it were sent. Correct it, and send from there on. {error.hint}".rstrip()
+            raise
+        await self._send(records, reader)
+
+    async def _send(self, records: Sequence[InputRecord], reader: RecordParser) -> None:
+        """Send records. Waits only while the producer's buffer is full."""
+        for given in records:
+            while True:
+                try:
+                    self._waiting.append((self._send_nowait(given[0]), reader, given))
+                    break
+                except BufferFull:
+                    await self._make_room()
+                except OttlaError as error:
+                    _name_place(error, reader.place(given.line))
+                    raise
+
+    def _send_nowait(self, record: TextRecord) -> "RecordFuture":
+        value, key, headers, partition, timestamp_ms = record
+        if timestamp_ms is not None:
+            self.oldest_ms = min(timestamp_ms, self.oldest_ms or timestamp_ms)
+        return self._target.send_nowait(
+            self._options.topic,
+            value,
+            key if self._key is None else self._key,
+            merge_headers(self._fixed, headers) if self._fixed else headers,
+            partition if self._options.partition is None else self._options.partition,
+            timestamp_ms,
+        )
+
+    async def _make_room(self) -> None:
+        if self._waiting:
+            await asyncio.wait([self._waiting[0][0]])
+        self._settle()
+
+    def _settle(self) -> None:
+        """Count and forget the acknowledged records. Raises the first refused record's error."""
+        waiting = self._waiting
+        while waiting and waiting[0][0].done():
+            future, reader, given = waiting.popleft()
+            try:
+                future.result()
+            except OttlaError as error:
+                _name_place(error, reader.place(given.line))
+                raise
+            self.stored += 1
+            self.stored_bytes += given[2]
+        now_s = self._clock.monotonic()
+        if self._bar.drawn and now_s - self._shown_s >= PROGRESS_S:
+            self._shown_s = now_s
+            self._bar.to(self._read, note=self._summary())
+
+    def _count_stored(self) -> None:
+        """At the end, count the stored records among the rest. Only the first error is raised, and that was before."""
+        for future, _, given in self._waiting:
+            if future.done() and not future.cancelled() and future.exception() is None:
+                self.stored += 1
+                self.stored_bytes += given.size
+
+    def _summary(self) -> str:
+        seconds = max(self._clock.monotonic() - self._started_s, 1e-6)
+        rate, megabytes = self.stored / seconds, self.stored_bytes / 1e6 / seconds
+        records = "record" if self.stored == 1 else "records"
+        return f"{self.stored:,} {records} in {seconds:.1f} s ({rate:,.0f}/s, {megabytes:.1f} MB/s)"
+
+
+class InputSender(_Sender):
+    """Sends the records of the input, and counts those that are acknowledged."""
+
+    def __init__(
+        self,
+        producer: "Producer",
+        options: "ProduceOptions",
+        fixed: tuple[tuple[str, bytes], ...],
+        clock: "Clock",
+        bar: Bar | None = None,
+    ) -> None:
+        super().__init__(producer, options, fixed, clock, bar)
+        self._producer = producer
+
+    async def send_all(self, inputs: Sequence[ProduceInput]) -> None:
+        """Send every record of the inputs, and print a summary, also after an error."""
+        try:
+            for one in inputs:
+                await self._send_input(one.descriptor, one.make_reader())
+            await self._producer.flush()
+            self._settle()
+        finally:
+            await self._producer.close(timeout_s=None if sys.exc_info()[0] is None else 5.0)
+            self._count_stored()
+            self._bar.end()
+            talk(self._summary())
+
+
+class TransactionalInputSender(_Sender):
+    """Sends the records of the input in one transaction, and counts them once it is committed."""
+
+    sends_parts = False
+
+    def __init__(
+        self,
+        transaction: "Transaction",
+        options: "ProduceOptions",
+        fixed: tuple[tuple[str, bytes], ...],
+        clock: "Clock",
+        bar: Bar | None = None,
+    ) -> None:
+        super().__init__(transaction, options, fixed, clock, bar)
+        self._transaction = transaction
+
+    async def send_all(self, inputs: Sequence[ProduceInput]) -> None:
+        """Send every record and commit, then print a summary. After any error, nothing counts."""
+        try:
+            async with self._transaction:
+                for one in inputs:
+                    await self._send_input(one.descriptor, one.make_reader())
+                await self._transaction.flush()
+                self._settle()
+        except BaseException:
+            self.stored = self.stored_bytes = 0
+            raise
+        finally:
+            self._bar.end()
+            talk(self._summary())
+
+
+# --- produce ----------------------------------------------------------------------------------------------------------
 
 LONGEST_TRANSACTION = "transaction.max.timeout.ms"
 

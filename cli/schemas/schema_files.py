@@ -1,18 +1,20 @@
 """Schemas in files, and of Python classes."""
 
+import json
 import re
 import sys
 from importlib import import_module
+from keyword import iskeyword
 from pathlib import Path
 from typing import Any
 
 from ottla.client.errors import ConfigError
 from ottla.protocol.text_files import read_text
-from ottla.schemas.aside import do_here_or_aside
+from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.formats import KINDS
 from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
-from ottla.schemas.levels import CompatibilityResult
 from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
+from ottla.schemas.subprocess_runner import do_here_or_aside
 
 from ..problems import UsageProblem
 
@@ -86,3 +88,112 @@ def breaks(old: Path, new: Path, kind: str) -> list[str]:
     job = Compare("BACKWARD", False, schemas[1], ((1, schemas[0]),))
     found: list[CompatibilityResult] = do_here_or_aside(job, list[CompatibilityResult])
     return [str(each) for verdict in found for each in verdict.breaks]
+
+
+# --- as python --------------------------------------------------------------------------------------------------------
+# Prints an Avro schema as the Python classes from which `ottla.Avro` makes it.
+
+_SIMPLE = {
+    "null": "None",
+    "boolean": "bool",
+    "int": "int",
+    "long": "int",
+    "float": "float",
+    "double": "float",
+    "string": "str",
+    "bytes": "bytes",
+}
+_LOGICAL = {
+    "date": ("date", "from datetime import date"),
+    "timestamp-micros": ("datetime", "from datetime import datetime"),
+    "timestamp-millis": ("datetime", "from datetime import datetime"),
+    "uuid": ("UUID", "from uuid import UUID"),
+}
+
+
+def as_python(text: str) -> str:
+    """Return the source of the classes. Raises UsageProblem if a type has no equivalent."""
+    classes = _Classes()
+    schema = json.loads(text)
+    if not isinstance(schema, dict) or schema.get("type") != "record":
+        raise UsageProblem("only a record can be shown as a class")
+    classes.type_of(schema)
+    return "\n".join(sorted(classes.imports)) + "\n\n\n" + "\n\n\n".join(classes.written) + "\n"
+
+
+class _Classes:
+    def __init__(self) -> None:
+        self.imports: set[str] = set()
+        self.written: list[str] = []
+
+    def type_of(self, schema: Any) -> str:
+        """Return the type of a schema as source text, after writing the classes that it needs."""
+        if isinstance(schema, list):
+            return " | ".join(sorted(map(self.type_of, schema), key="None".__eq__))
+        if isinstance(schema, str):
+            return _SIMPLE.get(schema) or _class_name(schema)
+        kind, logical = schema["type"], schema.get("logicalType")
+        if logical in _LOGICAL:
+            name, needed = _LOGICAL[logical]
+            self.imports.add(needed)
+            return name
+        if logical == "decimal":
+            self.imports |= {
+                "from decimal import Decimal",
+                "from typing import Annotated",
+                "import ottla.client as ottla",
+            }
+            return f"Annotated[Decimal, ottla.Digits({schema['precision']}, {schema.get('scale', 0)})]"
+        match kind:
+            case "record":
+                return self._record(schema)
+            case "enum":
+                return self._enum(schema)
+            case "array":
+                return f"list[{self.type_of(schema['items'])}]"
+            case "map":
+                return f"dict[str, {self.type_of(schema['values'])}]"
+            case "fixed":
+                raise UsageProblem(f"{schema['name']} has a fixed length, which no type of Python has")
+        return self.type_of(kind)
+
+    def _record(self, schema: Any) -> str:
+        self.imports.add("from dataclasses import dataclass")
+        name, lines = _class_name(schema["name"]), []
+        for field in sorted(schema["fields"], key=lambda each: "default" in each):  # as Python demands
+            kind, default = self.type_of(field["type"]), field.get("default")
+            if iskeyword(field["name"]):
+                raise UsageProblem(f"{name}.{field['name']} cannot be the name of a field in Python")
+            if "default" not in field:
+                lines.append(f"    {field['name']}: {kind}")
+            elif isinstance(default, list | dict):
+                self.imports.add("from dataclasses import field")
+                made = type(default).__name__ if not default else f"lambda: {default!r}"
+                lines.append(f"    {field['name']}: {kind} = field(default_factory={made})")
+            else:
+                lines.append(f"    {field['name']}: {kind} = {_default(field['type'], kind, default)}")
+        doc = [f'    """{schema["doc"]}"""', ""] if schema.get("doc") else []
+        self.written.append("\n".join(["@dataclass", f"class {name}:", *doc, *(lines or ["    pass"])]))
+        return name
+
+    def _enum(self, schema: Any) -> str:
+        self.imports.add("from enum import Enum")
+        name = _class_name(schema["name"])
+        symbols = [f'    {symbol.upper()} = "{symbol}"' for symbol in schema["symbols"]]
+        self.written.append("\n".join([f"class {name}(Enum):", *symbols]))
+        return name
+
+
+def _default(schema: Any, kind: str, default: Any) -> str:
+    first = schema[0] if isinstance(schema, list) else schema
+    if isinstance(first, dict) and first.get("type") == "enum":
+        return f"{_class_name(first['name'])}.{default.upper()}"
+    if first == "bytes":
+        return repr(default.encode("latin-1"))
+    if isinstance(first, dict) and default is not None:
+        raise UsageProblem(f"the default {default!r} of the type {kind} has no equivalent in Python")
+    return repr(default)
+
+
+def _class_name(name: str) -> str:
+    return name.rpartition(".")[2]

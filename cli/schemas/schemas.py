@@ -19,7 +19,7 @@ from ..output import Output, show_document, show_rows, talk
 from ..problems import NotFound, UsageProblem
 from ..sdk import validating, with_client
 from . import schema_files
-from .as_python import as_python
+from .schema_files import as_python
 
 COLUMNS = ("subject", "type", "versions", "latest_id", "compatibility")
 SETTINGS = ("compatibility", "compatibilityPolicy", "mode", "normalize")

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from ottla.client.errors import TopicNotFound
-from ottla.protocol.group_fields import AUDIT_TOPIC
+from ottla.protocol.message import AUDIT_TOPIC
 
 from ..output import visible
 from ..problems import NotFound

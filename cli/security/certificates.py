@@ -76,7 +76,7 @@ def _get_ca(connection: http.client.HTTPConnection) -> str | None:
 
 def print_ca(servers: str, secret_file: Path | None) -> None:
     """Print the certificate of the cluster's CA. Raises OttlaError."""
-    from ottla.client.cluster.servers import parse_servers
+    from ottla.client.cluster.connect_options import parse_servers
 
     if secret_file is not None:
         pem: str | None = _authority(secret_file).pem.decode()

@@ -3,8 +3,8 @@
 from pathlib import Path
 from shlex import quote
 
-from ottla.client.cluster.saved_logins import SavedLogin, save_login
-from ottla.client.cluster.servers import parse_servers
+from ottla.client.cluster.connect_options import parse_servers
+from ottla.client.cluster.login import SavedLogin, save_login
 from ottla.client.cluster.tls import MACHINE
 from ottla.client.errors import AuthenticationFailed, OttlaError, RequestFailed
 from ottla.protocol.addresses import Address

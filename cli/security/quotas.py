@@ -10,7 +10,7 @@ from ..problems import NotFound, UsageProblem
 from ..sdk import with_client
 
 if TYPE_CHECKING:
-    from ottla.client.administration.quotas import Quota
+    from ottla.client.administration.security_admin import Quota
     from ottla.client.client import Client
 
 COLUMNS = ("user", "client", "ip", "produce", "consume", "requests", "mutations", "connections")
@@ -51,7 +51,7 @@ def _limit(name: str, value: str) -> float:
 
 def unset(servers: str, entity: QuotaTarget, names: Sequence[str]) -> None:
     """Remove limits, or all of them if none is named. Raises ConfigError, and NotFound if none of them is set."""
-    from ottla.client.administration.quotas import NAMES
+    from ottla.client.administration.security_admin import NAMES
 
     known = [name for name in NAMES if (name == "connections") == (entity.ip is not None)]
     limits = dict.fromkeys(names or known)

@@ -6,7 +6,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.administration import security_modes as modes
-from ottla.client.administration.remedies import by_client, refused_row
+from ottla.client.administration.security_modes import by_client, refused_row
 from ottla.client.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 
@@ -18,7 +18,7 @@ from .users import new_password, tell_change
 if TYPE_CHECKING:
     from ottla.client.administration.refusals import RefusalList
     from ottla.client.client import Client
-    from ottla.protocol.security.users import Mode
+    from ottla.protocol.security.requests import Mode
 
 ADMIN = "admin"
 COLUMNS = ("mode", "super_users", "users", "tokens", "without_tls")

@@ -7,7 +7,7 @@ from ..output import Output, show_rows, talk
 from .admin import with_admin
 
 if TYPE_CHECKING:
-    from ottla.protocol.security.logins import TokenDescription
+    from ottla.protocol.security.requests import TokenDescription
 
 COLUMNS = ("token", "user", "expires")
 

@@ -80,7 +80,7 @@ def new_password(name: str, file: Path | None, generate: bool) -> str:
     if file is not None and generate:
         raise UsageProblem("--password-file and --generate exclude each other")
     if generate:
-        from ottla.log.environment.chance import SystemRandomSource, new_id
+        from ottla.log.environment.randomness import SystemRandomSource, new_id
 
         return new_id(SystemRandomSource())
     return _asked(name) if file is None else read_password(file)

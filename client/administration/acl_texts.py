@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, get_args
 
-from ottla.protocol.security.acls import (
+from ottla.protocol.security.requests import (
     CLUSTER,
     PRINCIPAL_MAX,
     RESOURCE_NAME_MAX,

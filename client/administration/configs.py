@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ottla.log.environment.chance import new_id
+from ottla.log.environment.randomness import new_id
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import (
     AlterConfigsRequest,
@@ -14,7 +14,7 @@ from ottla.protocol.admin import (
     DescribeConfigsResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, OttlaError, RequestFailed, error_for

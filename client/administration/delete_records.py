@@ -11,7 +11,7 @@ from ottla.protocol.offsets import (
     DeleteRecordsResponse,
     DeleteRecordsResult,
 )
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster

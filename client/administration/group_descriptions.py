@@ -6,7 +6,7 @@ from typing import Any
 
 from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.group_admin import ListedGroup
-from ottla.protocol.group_fields import CONSUMER
+from ottla.protocol.message import CONSUMER
 
 
 @dataclass(frozen=True, slots=True)

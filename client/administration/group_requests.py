@@ -6,7 +6,7 @@ from typing import TypeVar
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.groups import GroupRequest, GroupResponse
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import backoff_s
 from ..cluster.connection import ConnectionLost

@@ -16,10 +16,10 @@ from ottla.protocol.group_admin import (
     ListGroupsRequest,
     ListGroupsResponse,
 )
-from ottla.protocol.group_fields import CONSUMER, SHARE, STREAMS
+from ottla.protocol.message import CONSUMER, SHARE, STREAMS
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
 from ottla.protocol.subscriptions import decode_assignment
 

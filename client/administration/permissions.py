@@ -2,7 +2,7 @@
 
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.security.acls import Operation, ResourceType
+from ottla.protocol.security.requests import Operation, ResourceType
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError

@@ -1,7 +1,7 @@
 """Describes queues, and changes them."""
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
@@ -14,11 +14,11 @@ from ottla.protocol.jobs import (
     ReviveJobsRequest,
     ReviveJobsResponse,
 )
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
-from ..consume.group_starts import GroupStart, start_of
+from ..consume.arguments import GroupStart, start_of
 from ..consume.offsets import ask_leaders
 from ..errors import ConfigError, OttlaError, RequestFailed, error_for
 from .configs import alter_group_configs, describe_configs
@@ -207,3 +207,47 @@ def _ms(name: str, seconds: object) -> int:
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds < 2**31 / 1000:
         raise ConfigError(f"{name} is {seconds!r:.100}.", hint="Give seconds.")
     return int(seconds * 1000)
+
+
+# --- queue documents --------------------------------------------------------------------------------------------------
+# Queues as documents, for the command line and HTTP.
+
+
+def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
+    """Return a queue as a document. ``now_ms`` is milliseconds since 1970."""
+    return {
+        "topic": found.topic,
+        "group": found.group,
+        "waiting": found.waiting,
+        "held": found.held,
+        "delayed": found.delayed,
+        "dying": found.dying,
+        "oldest_s": _age_s(found.oldest_ms, now_ms),
+        "partitions": [
+            {
+                "partition": each.partition,
+                "waiting": each.waiting,
+                "held": each.held,
+                "delayed": each.delayed,
+                "dying": each.dying,
+                "oldest_s": _age_s(each.oldest_ms, now_ms),
+                "problem": None if each.error is None else str(each.error),
+            }
+            for each in found.partitions
+        ],
+        "jobs": [
+            {
+                "partition": each.partition,
+                "offset": job.offset,
+                "attempt": job.attempt,
+                "lock_s": job.left_ms / 1000,
+                "worker": job.member_id or None,
+            }
+            for each in found.partitions
+            for job in each.jobs
+        ],
+    }
+
+
+def _age_s(time_ms: int | None, now_ms: int) -> float | None:
+    return None if time_ms is None else max(0.0, round((now_ms - time_ms) / 1000, 1))

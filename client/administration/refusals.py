@@ -4,7 +4,7 @@ import asyncio
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId
-from ottla.protocol.security.trial import ListRefusalsRequest, ListRefusalsResponse, Refusal
+from ottla.protocol.security.requests import ListRefusalsRequest, ListRefusalsResponse, Refusal
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError

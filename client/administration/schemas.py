@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ottla.protocol.dry_runs import ValidateSchemasRequest
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
 from ..cluster.metadata import Cluster

@@ -1,19 +1,27 @@
 """Changes users and permissions."""
 
 import hashlib
+import math
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from ottla.log.environment.chance import new_id
+from ottla.log.environment.randomness import new_id
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.records import Request, Response
-from ottla.protocol.security.acls import (
+from ottla.protocol.requests import Request, Response
+from ottla.protocol.security.requests import (
+    ANY,
+    AT_ONCE,
+    DECLARED_LENGTH_MAX,
+    USER_NAME_MAX,
     AclEntry,
     AclFilter,
+    AddTokenRequest,
+    AlterQuotasRequest,
+    AlterUsersRequest,
     CheckAclRequest,
     CheckAclResponse,
     CreateAclsRequest,
@@ -21,40 +29,92 @@ from ottla.protocol.security.acls import (
     DeleteAclsResponse,
     ListAclsRequest,
     ListAclsResponse,
-)
-from ottla.protocol.security.logins import (
-    AddTokenRequest,
+    ListQuotasRequest,
+    ListQuotasResponse,
     ListTokensRequest,
     ListTokensResponse,
-    RemoveTokensRequest,
-    SetModeRequest,
-    TokenDescription,
-    token_id_of,
-)
-from ottla.protocol.security.quotas import ListQuotasRequest, ListQuotasResponse, QuotasAltered
-from ottla.protocol.security.scram import MECHANISMS, SALT_BYTES, credential_for
-from ottla.protocol.security.users import (
-    AT_ONCE,
-    DECLARED_LENGTH_MAX,
-    USER_NAME_MAX,
-    AlterUsersRequest,
     ListUsersRequest,
     ListUsersResponse,
     Mode,
+    QuotaChange,
+    QuotaDescription,
+    QuotasAltered,
+    RemoveTokensRequest,
     RemoveUserRequest,
     ScramCredential,
+    SetModeRequest,
+    TokenDescription,
     UserChange,
     UserDescription,
     UsersAltered,
+    token_id_of,
 )
+from ottla.protocol.security.scram import MECHANISMS, SALT_BYTES, credential_for
 
 from ..cluster.metadata import Cluster
 from ..consume.options import check_name
 from ..errors import ConfigError, RequestFailed, error_for
 from .acl_texts import check_topics, entries_for, operation_of, principal_of, resource_of
 from .configs import CHANGE_TIMEOUT_S, TIMEOUT_S, refusal
-from .quotas import Quota, change_of, quota_of
 from .refusals import RefusalList, list_refusals
+
+# --- quotas -----------------------------------------------------------------------------------------------------------
+# Quotas as people write them: ``produce``, ``consume``, ``requests``, ``mutations`` and ``connections``.
+
+NAMES = {
+    "produce": "producer_byte_rate",
+    "consume": "consumer_byte_rate",
+    "requests": "request_percentage",
+    "mutations": "controller_mutation_rate",
+    "connections": "connection_creation_rate",
+}
+"""Kafka's name of each quota."""
+_SHORT = {name: short for short, name in NAMES.items()}
+EACH = "*"
+"""Stands for each user, client id or address that has no quota of its own."""
+
+
+class Quota(NamedTuple):
+    """The quotas for a user, a client id, both, or an IP address. ``*`` is each one without a quota of its own.
+
+    ``limits`` has bytes a second for ``produce`` and ``consume``, per cent of a processor core for ``requests``,
+    partitions a second for ``mutations``, and ``connections`` a second.
+    """
+
+    user: str | None
+    client: str | None
+    ip: str | None
+    limits: dict[str, float]
+
+
+def quota_of(found: QuotaDescription) -> Quota:
+    """Return quotas with the names that people use."""
+    names = {kind: EACH if name == ANY else name for kind, name in found.entity}
+    limits = {_SHORT.get(name, name): limit for name, limit in found.limits.items()}
+    return Quota(names.get("user"), names.get("client-id"), names.get("ip"), limits)
+
+
+def change_of(
+    cluster: Cluster, limits: Mapping[str, float | None], user: str | None, client: str | None, ip: str | None
+) -> AlterQuotasRequest:
+    """Return the request that sets these limits. Raises ConfigError."""
+    given = {"user": user, "client-id": client, "ip": ip}
+    entity = tuple((kind, ANY if name == EACH else name) for kind, name in sorted(given.items()) if name is not None)
+    if any(name == "" for name in given.values()):
+        raise ConfigError("the name of the user, client or address is empty.", hint="Use * for each one.")
+    if not entity or (ip is not None and len(entity) > 1):
+        raise ConfigError("a quota is for a user, a client id, both, or an IP address.")
+    named: dict[str, float | None] = {}
+    for name, limit in limits.items():
+        if name not in NAMES and name not in _SHORT:
+            raise ConfigError(f"there is no quota {name!r}.", hint=f"Use {', '.join(NAMES)}.")
+        if limit is not None and not 0 < limit < math.inf:
+            raise ConfigError(f"the quota {name} is {limit:g}.", hint="Use a number above 0, or remove the quota.")
+        named[NAMES.get(name, name)] = None if limit is None else float(limit)
+    return AlterQuotasRequest((QuotaChange(entity, named),), new_id(cluster.chance))
+
+
+# --- security admin ---------------------------------------------------------------------------------------------------
 
 MODE_S = 60.0
 """Timeout of a change of the mode, for which all nodes may have to get certificates."""

@@ -6,7 +6,7 @@ from dataclasses import replace
 from ottla.log.model import Offset, TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import ListGroupsRequest, ListGroupsResponse
-from ottla.protocol.group_fields import SHARE
+from ottla.protocol.message import SHARE
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     AlterShareOffsetsResponse,

@@ -1,14 +1,27 @@
 """Lists the transactions of all brokers."""
 
 import asyncio
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.transactions import ListedTransaction, ListTransactionsRequest, ListTransactionsResponse
+from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.transactions import (
+    OPEN_STATES,
+    AbortHangingRequest,
+    AbortHangingResponse,
+    HangingTransaction,
+    ListedTransaction,
+    ListHangingRequest,
+    ListHangingResponse,
+    ListTransactionsRequest,
+    ListTransactionsResponse,
+)
 
+from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
-from ..errors import OttlaError
+from ..consume.offsets import ask_leaders
+from ..errors import OttlaError, TopicNotFound
 from .configs import TIMEOUT_S, refusal
 from .group_descriptions import without_coordinator
 
@@ -43,3 +56,111 @@ async def _list(cluster: Cluster, broker: BrokerId) -> tuple[tuple[ListedTransac
     if response.error is not ErrorCode.NONE:
         problems[broker] = "it is still loading its transactions."
     return response.transactions, problems
+
+
+# --- hanging transactions ---------------------------------------------------------------------------------------------
+# Lists and aborts hanging transactions: those that are open in a partition, but that no coordinator knows.
+
+LIST_TIMEOUT_S = 5.0
+ABORT_TIMEOUT_S = 15.0
+ATTEMPT_S = 8.0
+
+
+class HangingTransactionList(NamedTuple):
+    """All hanging transactions, by partition.
+
+    If a broker did not answer, it is in ``unanswered``, and those in the partitions that it leads are missing.
+    """
+
+    transactions: tuple[HangingTransaction, ...]
+    unanswered: dict[BrokerId, str]
+
+
+async def list_hanging(cluster: Cluster) -> HangingTransactionList:
+    """Ask all live brokers. Raises ConnectFailed."""
+    await cluster.refresh()
+    brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
+    answers = await asyncio.gather(*(_list_hanging(cluster, broker) for broker in brokers))
+    found = sorted(
+        (each for some, _ in answers for each in some), key=lambda each: (each.topic, each.partition, each.first_offset)
+    )
+    problems = {broker: problem for broker, (_, problem) in zip(brokers, answers, strict=True) if problem}
+    return HangingTransactionList(tuple(found), problems)
+
+
+async def _list_hanging(cluster: Cluster, broker: BrokerId) -> tuple[tuple[HangingTransaction, ...], str]:
+    """Return the hanging transactions of a broker's partitions, or the reason if it cannot tell."""
+    attempt, deadline_s = 0, cluster.clock.monotonic() + LIST_TIMEOUT_S
+    while True:
+        try:
+            connection = await cluster.connection(broker, "main")
+            response = (await connection.request(ListHangingRequest(), timeout_s=ATTEMPT_S)).message
+        except OttlaError as error:
+            return (), str(error)
+        if isinstance(response, ListHangingResponse):
+            return response.transactions, ""
+        loading = isinstance(response, ErrorResponse) and response.error is ErrorCode.COORDINATOR_NOT_AVAILABLE
+        if not loading or cluster.clock.monotonic() > deadline_s:
+            return (), str(refusal(response))
+        await asyncio.sleep(backoff_s(attempt, cluster.chance))
+        attempt += 1
+
+
+async def abort_hanging(
+    cluster: Cluster, topic: str, partition: int, producer_id: int, *, validate_only: bool
+) -> HangingTransaction:
+    """Have the partition's leader abort a producer's transaction. Raises TopicNotFound, OttlaError."""
+    found = await cluster.current_topic(topic)
+    assert found.topic_id is not None
+    if not 0 <= partition < len(found.partitions):
+        raise TopicNotFound(f"{topic} has partitions 0 to {len(found.partitions) - 1}, not {partition}.")
+    request = AbortHangingRequest(topic, partition, producer_id, validate_only=validate_only)
+
+    async def ask(broker: BrokerId, numbers: list[int]) -> dict[int, HangingTransaction | OttlaError]:
+        try:
+            connection = await cluster.connection(broker, "main")
+            response = (await connection.request(request, timeout_s=ATTEMPT_S)).message
+        except OttlaError as lost:
+            return {partition: lost}
+        return {partition: response.aborted if isinstance(response, AbortHangingResponse) else refusal(response)}
+
+    answers = await ask_leaders(cluster, found.topic_id, [partition], ask, timeout_s=ABORT_TIMEOUT_S)
+    answer = answers[partition]
+    if isinstance(answer, OttlaError):
+        raise answer
+    return answer
+
+
+# --- transaction documents --------------------------------------------------------------------------------------------
+# Transactions as JSON documents. The command line and HTTP share them.
+
+
+def transaction_row(listed: ListedTransaction, now_ms: int) -> dict[str, Any]:
+    """Return a transactional id with its present or last transaction. ``partitions`` is their number."""
+    is_open = listed.state in OPEN_STATES and listed.started_ms is not None
+    return {
+        "id": listed.transactional_id,
+        "state": listed.state,
+        "producer": listed.producer_id,
+        "epoch": listed.producer_epoch,
+        "open_s": max(0, round((now_ms - (listed.started_ms or 0)) / 1000)) if is_open else None,
+        "timeout_s": listed.timeout_ms / 1000,
+        "partitions": len(listed.partitions),
+    }
+
+
+def transaction_document(listed: ListedTransaction, now_ms: int) -> dict[str, Any]:
+    """Return the same as ``transaction_row``, but with the partitions themselves."""
+    partitions = [{"topic": topic, "partition": partition} for topic, partition in listed.partitions]
+    return {**transaction_row(listed, now_ms), "partitions": partitions}
+
+
+def hanging_document(hanging: HangingTransaction) -> dict[str, Any]:
+    """Return a hanging transaction. ``offset`` is that of its first record."""
+    return {
+        "topic": hanging.topic,
+        "partition": hanging.partition,
+        "producer": hanging.producer_id,
+        "epoch": hanging.producer_epoch,
+        "offset": hanging.first_offset,
+    }

@@ -9,9 +9,8 @@ from typing import Any, Generic
 from .. import producer as _producer, transaction as _transaction
 from ..errors import BufferFull
 from ..metrics import ProducerCounters
-from ..produce.delivery import with_delivery
-from ..produce.encoded_columns import OutgoingColumns
-from ..produce.encoding import HeadersLike
+from ..produce.encoding import HeadersLike, OutgoingColumns
+from ..produce.options import with_delivery
 from ..produce.unflushed import warn_of_unflushed
 from ..producer import RecordMetadata
 from ..records import K, V

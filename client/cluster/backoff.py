@@ -1,6 +1,6 @@
 """The SDK's exponential backoff between retries."""
 
-from ottla.log.environment.chance import RandomSource
+from ottla.log.environment.randomness import RandomSource
 
 FIRST_S = 0.02
 LONGEST_S = 1.0

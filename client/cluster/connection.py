@@ -3,12 +3,14 @@
 import asyncio
 import errno
 import re
+import sys
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import PurePath
 from typing import NamedTuple
 
 import aiohttp
 
-from ottla.log.environment.chance import RandomSource
+from ottla.log.environment.randomness import RandomSource
 from ottla.log.model import new_tuple
 from ottla.protocol.addresses import Address
 from ottla.protocol.frames import (
@@ -20,16 +22,40 @@ from ottla.protocol.frames import (
     encode_frame,
     frame_parts,
 )
-from ottla.protocol.records import ErrorResponse, Request, Response
+from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.wire.deadlines import Deadlines
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import UpgradeRefused, open_stream
 
 from ..errors import AuthenticationFailed, OttlaError
+from ..version import VERSION
 from .login import Login, LoginTimeout, cause_of
-from .program import PROGRAM
 from .tls import tls_problem
+
+# --- program ----------------------------------------------------------------------------------------------------------
+# How this program calls itself, so that people tell its connections from those of others on the same machine.
+
+NAME_MAX = 100
+
+
+def program(arguments: list[str]) -> str:
+    """Return the SDK's version, and the name of the program's file if it has one: ``0.1.0 billing.py``.
+
+    The `ottla` command adds its first word: ``0.1.0 ottla consume``.
+    """
+    name = PurePath(arguments[0]).name if arguments else ""
+    if name == "ottla":
+        name = " ".join([name, *arguments[1:2]])
+    if name.startswith("-") or not name.isascii() or not name.isprintable():  # "-c" has no file
+        return VERSION
+    return f"{VERSION} {name[:NAME_MAX]}".rstrip()
+
+
+PROGRAM = program(sys.argv)
+
+
+# --- connection -------------------------------------------------------------------------------------------------------
 
 STREAM_PATH = "/v1/stream"
 CONNECT_TIMEOUT_S = 2.0

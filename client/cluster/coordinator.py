@@ -7,7 +7,7 @@ from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.groups import GroupRequest
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.transactions import TransactionRequest
 
 from ..errors import OttlaError, error_for

@@ -23,7 +23,7 @@ from ottla.wire.port import Port
 from ottla.wire.tls import require_uris
 
 from ..errors import AuthenticationFailed, ConfigError, NotAuthorized, OttlaError
-from .visitors import REMEMBERED_S, TLS_REQUIRED, HttpAuthenticator, is_loopback
+from .worker_authentication import REMEMBERED_S, TLS_REQUIRED, HttpAuthenticator, is_loopback
 
 log = logging.getLogger("ottla.worker_port")
 

@@ -2,10 +2,14 @@
 
 import math
 from collections.abc import Callable, Iterable, Mapping
+from datetime import timedelta
 from typing import Any
 
-from ottla.log.model import TopicPartition
+from ottla.log.model import TopicId, TopicPartition
+from ottla.protocol.log_ends import with_plain_end
+from ottla.protocol.share_groups import BY_DURATION, is_start
 
+from ..cluster.metadata import Cluster
 from ..errors import ConfigError
 
 OFFSET_MAX = (1 << 63) - 1
@@ -135,3 +139,54 @@ def check_function(name: str, function: Any) -> None:
     """Check for a function or None."""
     if function is not None and not callable(function):
         raise ConfigError(f"{name} is {function!r:.100}.", hint="Give a function or a coroutine function.")
+
+
+# --- subscription -----------------------------------------------------------------------------------------------------
+# A consumer's subscription: topic names, or a regular expression that is matched against the cluster's topics.
+
+
+class Subscribed:
+    """The subscribed topics. ``topics`` has their names; with a pattern it is empty until the first ``look``."""
+
+    def __init__(self, cluster: Cluster, topics: tuple[str, ...], pattern: str | None = None) -> None:
+        self._cluster = cluster
+        self.pattern = pattern
+        self.topics = topics
+        self._noted: list[tuple[str, TopicId | None, int]] | None = None
+
+    async def look(self) -> bool:
+        """Refresh the topics' metadata. Returns whether topics or partition counts differ from those at ``note``.
+
+        Raises ConnectFailed.
+        """
+        if self.pattern is None:
+            await self._cluster.refresh(self.topics)
+        else:
+            self.topics = await self._cluster.matching(self.pattern)
+        return self._noted is not None and self._noted != self._state()
+
+    def note(self) -> None:
+        """Remember the topics and partition counts that the caller now uses, for ``look`` to compare with."""
+        self._noted = self._state()
+
+    def _state(self) -> list[tuple[str, TopicId | None, int]]:
+        known = [(name, self._cluster.known_topic(name)) for name in self.topics]
+        return [(name, found.topic_id, len(found.partitions)) for name, found in known if found is not None]
+
+
+# --- group starts -----------------------------------------------------------------------------------------------------
+# Where a group begins to read a topic that is new for it, as users write it.
+
+GroupStart = str | timedelta
+"""Either "earliest", "latest", or a timedelta: the jobs of the last hour, for example. Kafka has "by_duration:PT1H"."""
+
+
+def start_of(given: GroupStart) -> str:
+    """Return the value of the config ``share.auto.offset.reset``. Raises ConfigError."""
+    text = (
+        f"{BY_DURATION}PT{given / timedelta(seconds=1):.6f}S" if isinstance(given, timedelta) else with_plain_end(given)
+    )
+    if not isinstance(text, str) or not is_start(text):
+        hint = 'Give "earliest", "latest", a timedelta, or an ISO 8601 duration such as "by_duration:PT1H".'
+        raise ConfigError(f"start is {given!r:.100}.", hint=hint)
+    return text

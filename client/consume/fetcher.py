@@ -17,16 +17,14 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame
 from ottla.protocol.offsets import EARLIEST, OffsetResult
 
-from ..cluster.background_jobs import TaskSupervisor
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
+from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, OttlaError, TopicNotFound
-from .fetch_exchange import METADATA_AGE_S, FetchExchange, FetchTarget
-from .offset_lookups import learn_ends
-from .offsets import list_offsets
+from .fetch_exchange import METADATA_AGE_S, FetchBuffer, FetchExchange, FetchTarget
+from .offsets import learn_ends, list_offsets
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, PartitionState, consumer_closed
-from .read_ahead import FetchBuffer
 
 log = logging.getLogger("ottla.client")
 

@@ -31,11 +31,11 @@ from ottla.protocol.subscriptions import (
 )
 
 from ..cluster.backoff import backoff_s
-from ..cluster.callbacks import CallbackFailed, failed
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import NOT_FOUND_PATIENCE_S
+from ..cluster.tasks import CallbackFailed, failed
+from ..consume.arguments import Subscribed
 from ..consume.fetch_exchange import METADATA_AGE_S
-from ..consume.subscription import Subscribed
 from ..errors import OttlaError, error_for
 from .assignors import Assignment, Assignor
 from .commits import MemberIdentity

@@ -17,7 +17,7 @@ from ottla.protocol.consumer_groups import (
     TopicPartitions,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.group_fields import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
+from ottla.protocol.message import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
 
 from ..errors import OttlaError, error_for
 

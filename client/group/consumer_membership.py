@@ -5,14 +5,14 @@ import contextlib
 from collections.abc import Coroutine
 from typing import Any
 
-from ottla.log.environment.chance import new_id
+from ottla.log.environment.randomness import new_id
 from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatResponse
 
 from ..cluster.backoff import backoff_s
-from ..cluster.callbacks import CallbackFailed
 from ..cluster.coordinator import GroupCoordinatorClient
-from ..consume.subscription import Subscribed
+from ..cluster.tasks import CallbackFailed
+from ..consume.arguments import Subscribed
 from ..errors import OttlaError
 from .commits import MemberIdentity
 from .consumer_member import Assign, Lose, MemberStateMachine, PartitionSet, RebalanceStep, Revoke, Subscription

@@ -1,10 +1,16 @@
 """The interfaces between a group consumer and its membership, for all group protocols."""
 
+import asyncio
+import contextlib
 from collections.abc import Collection
 from typing import Protocol
 
 from ottla.log.model import TopicPartition
 
+from ..cluster.backoff import backoff_s
+from ..cluster.metadata import Cluster
+from ..consume.arguments import Subscribed
+from ..consume.fetch_exchange import METADATA_AGE_S
 from ..errors import OttlaError
 from .commits import MemberIdentity
 
@@ -58,3 +64,89 @@ class Membership(Protocol):
 
     async def leave(self) -> None:
         """Leave the group, after the last commit. Never raises."""
+
+
+# --- without group ----------------------------------------------------------------------------------------------------
+# A membership without a group, for consumers that read all partitions of the topics that match a pattern.
+
+
+class StandaloneMembership:
+    """A Membership without a coordinator. It assigns all partitions of the topics, including future ones."""
+
+    def __init__(self, cluster: Cluster, subscribed: Subscribed, reader: RebalanceListener) -> None:
+        self._cluster = cluster
+        self._subscribed = subscribed
+        self._reader = reader
+        self._owned: PartitionNames = frozenset()
+        self._news = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def owned(self) -> PartitionNames:
+        """All partitions that are being read."""
+        return self._owned
+
+    def identity(self) -> MemberIdentity:
+        """Return the identity of a consumer that is in no group."""
+        return MemberIdentity("", None)
+
+    def start(self) -> None:
+        """Start to follow the topics."""
+        self._task = asyncio.create_task(self._guarded(), name="ottla-topics")
+
+    def hurry(self) -> None:
+        """Refresh the topics at once."""
+        self._news.set()
+
+    async def stop(self) -> None:
+        """Stop following the topics."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    async def leave(self) -> None:
+        """Do nothing."""
+
+    async def _guarded(self) -> None:
+        try:
+            await self._follow()
+        except Exception as error:  # also after a bug the reader must not wait for ever
+            ended = error if isinstance(error, OttlaError) else OttlaError(f"{type(error).__name__}: {error}")
+            if ended is not error:
+                ended.__cause__ = error
+            self._reader.end(ended)
+
+    async def _follow(self) -> None:
+        attempt = 0
+        while True:
+            try:
+                await self._subscribed.look()
+            except OttlaError as error:
+                if not error.retriable:
+                    raise
+                await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
+                attempt += 1
+                continue
+            attempt = 0
+            await self._take(self._wanted())
+            self._news.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(METADATA_AGE_S):
+                    await self._news.wait()
+
+    def _wanted(self) -> PartitionNames:
+        known = ((name, self._cluster.known_topic(name)) for name in self._subscribed.topics)
+        return frozenset(
+            TopicPartition(name, state.partition)
+            for name, found in known
+            if found is not None and found.topic_id is not None
+            for state in found.partitions
+        )
+
+    async def _take(self, wanted: PartitionNames) -> None:
+        if gone := (self._owned - wanted) | self._reader.outlived(self._owned):
+            self._owned -= gone
+            await self._reader.lose(gone)
+        if new := wanted - self._owned:
+            self._owned |= await self._reader.assign(new)

@@ -10,7 +10,7 @@ from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
 from ..cluster.metadata import Cluster
 from ..consume.arguments import by_pair, check_offset, check_times, pair
 from ..consume.fetcher import Fetcher
-from ..consume.offset_lookups import look_up
+from ..consume.offsets import look_up
 from ..consume.options import ConsumerOptions, NotAssigned, PartitionState
 from ..consume.unfinished_records import UnfinishedRecords
 from ..errors import ConfigError

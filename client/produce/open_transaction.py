@@ -5,7 +5,7 @@ from collections.abc import Callable
 from ottla.log.model import ProducerIdAndEpoch
 from ottla.protocol.error_codes import ErrorCode
 
-from ..cluster.callbacks import CallbackFailed
+from ..cluster.tasks import CallbackFailed
 from ..errors import OttlaError, TransactionAborted
 from ..serializers import UnencodableRecord
 

@@ -21,18 +21,15 @@ from ottla.protocol.produce import (
     ProduceResponse,
     ProduceResult,
 )
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 
-from ..cluster.background_jobs import TaskSupervisor
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import Connection, ConnectionLost
-from ..cluster.leader_timeout import Writing, answer_from_leader, begin
-from ..cluster.metadata import Cluster
+from ..cluster.metadata import Cluster, Writing, answer_from_leader, begin
+from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, DeliveryTimeout, OttlaError, TopicNotFound, error_for
-from .accumulator import Accumulator
-from .batch import PendingBatch
+from .accumulator import Accumulator, PendingBatch, SendWaiter
 from .open_transaction import CurrentTransaction
-from .outcome import SendWaiter
 
 log = logging.getLogger("ottla.client")
 

@@ -15,6 +15,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import (
     EndTransactionRequest,
     InitTransactionsRequest,
+    ListedTransaction,
     TransactionRequest,
     TransactionResponse,
 )
@@ -197,3 +198,45 @@ class TransactionalId:
                 raise failure
             await asyncio.sleep(pause_s)
         raise AssertionError("unreachable")
+
+
+# --- transactional ids ------------------------------------------------------------------------------------------------
+# The transactional ids that a client has used, so that the next transaction of each goes on at once.
+
+IDS_KEPT = 10_000
+
+
+class TransactionalIds:
+    """Keeps the ids that were used last. One that was dropped asks its coordinator for a new identity."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._known: dict[str, TransactionalId] = {}  # the one that was used last comes last
+
+    def get(self, name: str) -> TransactionalId:
+        """Return the id, which this creates if needed."""
+        found = self._known.pop(name) if name in self._known else TransactionalId(self._cluster, name)
+        self._known[name] = found
+        if len(self._known) > IDS_KEPT:
+            oldest = self._known.pop(next(iter(self._known)))
+            if not oldest.is_idle:
+                self._known[oldest.name] = oldest  # its turn comes again
+        return found
+
+
+# --- abandoned transaction --------------------------------------------------------------------------------------------
+# Aborts a transaction that its producer does not end.
+
+PATIENCE_S = 30.0
+
+
+async def abort_abandoned(cluster: Cluster, known: ListedTransaction, *, validate_only: bool = False) -> None:
+    """Abort an open transaction as a new producer with its id would, which fences the present one.
+
+    Raises OttlaError if the transaction is not open, or if its end is already decided.
+    """
+    if known.state != "Ongoing":
+        why = "is being committed" if known.state == "PrepareCommit" else "is not open"
+        raise error_for(ErrorCode.INVALID_TXN_STATE, f"the transaction of {known.transactional_id} {why}")
+    if not validate_only:
+        await TransactionalId(cluster, known.transactional_id).begin(known.timeout_ms, patience_s=PATIENCE_S)

@@ -2,19 +2,56 @@
 
 import inspect
 import logging
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from datetime import timedelta
 from types import TracebackType
-from typing import Any, Generic, Protocol, Self, cast
+from typing import Any, Generic, NamedTuple, Protocol, Self, cast
 
 from ottla.log.batch.batch_format import Header
-from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY
+from ottla.log.batch.records import batches_in
+from ottla.log.model import TopicId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY, TakeResult
 
-from ..errors import ConfigError
+from ..cluster.metadata import Cluster
+from ..errors import ConfigError, TopicNotFound
 from ..records import ConsumerRecord, K, V
-from .lock import Lock
 
 log = logging.getLogger("ottla.client")
+
+
+# --- lock -------------------------------------------------------------------------------------------------------------
+# The name of a job's lock, as text for users and other processes.
+
+
+class Lock(NamedTuple):
+    """One taking of one job. ``made_ms`` is the birth of the group's progress in the partition.
+
+    Written as text it is ``PARTITION.OFFSET.TAKING.MADE``, with the last part in hexadecimal.
+    """
+
+    partition: int
+    offset: int
+    taking: int
+    made_ms: int
+
+    def __str__(self) -> str:
+        return f"{self.partition}.{self.offset}.{self.taking}.{self.made_ms:x}"
+
+    @classmethod
+    def parse(cls, text: str) -> "Lock":
+        """Read the text of a lock. Raises ValueError."""
+        parts = text.split(".") if isinstance(text, str) and text.isascii() and len(text) < 100 else []
+        if len(parts) != 4 or not all(part.isalnum() for part in parts):
+            raise ValueError(f"{text!r:.100} is not the name of a lock, such as 3.17.2.19b4c0f1e2a")
+        partition, offset, taking = (int(part) for part in parts[:3])
+        lock = cls(partition, offset, taking, int(parts[3], 16))
+        if partition >= 1 << 31 or offset >= 1 << 63 or taking >= 1 << 31 or lock.made_ms >= 1 << 63:
+            raise ValueError(f"{text!r:.100} is not the name of a lock: a number is too large")
+        return lock
+
+
+# --- job --------------------------------------------------------------------------------------------------------------
 
 
 class Retry(Exception):
@@ -244,3 +281,54 @@ def delay_ms_of(delay_s: float | timedelta | None) -> int | None:
     if isinstance(delay_s, bool) or not isinstance(delay_s, int | float) or not 0 <= delay_s < 2**31 / 1000:
         raise ConfigError(f"delay_s is {delay_s!r:.100}.", hint="Give seconds, up to 24 days.")
     return int(delay_s * 1000)
+
+
+# --- taken ------------------------------------------------------------------------------------------------------------
+# Jobs as they arrive from the leader of their partition.
+
+
+class AcquiredJob(NamedTuple):
+    """A job as it arrived. Its lock ends at ``until_s``. ``rank`` is the number of its topic."""
+
+    rank: int
+    lock: Lock
+    record: ConsumerRecord[Any, Any]
+    attempt: int
+    is_last: bool
+    until_s: float
+    together: int = 0  # see TakenJobs
+
+
+def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s: float) -> Iterator[AcquiredJob]:
+    """Return the jobs of one partition. Raises CorruptBatch."""
+    about = {
+        offset: (taken.taking, taken.attempt, taken.is_last, taken.together)
+        for taken in result.jobs
+        for offset in range(taken.first, taken.last + 1)
+    }
+    partition, made_ms = result.partition, result.made_ms
+    for batch in batches_in(part):
+        batch.verify_crc()
+        for record in batch.columns().rows(ConsumerRecord, topic, partition):
+            taking, attempt, is_last, together = about[record.offset]
+            lock = Lock(partition, record.offset, taking, made_ms)
+            yield AcquiredJob(rank, lock, record, attempt, is_last, until_s, together)
+
+
+# --- topic ------------------------------------------------------------------------------------------------------------
+# A topic whose records are jobs.
+
+
+class QueueTopic(NamedTuple):
+    """The name and the id. A topic that is deleted and created again has another id, and other jobs."""
+
+    name: str
+    topic_id: TopicId
+
+    def deleted(self, cluster: Cluster) -> TopicNotFound | None:
+        """Return an error if the topic does not exist any more. Refresh the cluster's metadata before."""
+        known = cluster.known_topic(self.name)
+        if known is not None and known.topic_id in (None, self.topic_id):
+            return None
+        code = ErrorCode.UNKNOWN_TOPIC_ID.stable_code
+        return TopicNotFound(f"the topic {self.name} was deleted, and its jobs with it.", code=code)

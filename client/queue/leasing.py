@@ -5,19 +5,16 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from ottla.log.environment.chance import new_id
+from ottla.log.environment.randomness import new_id
 from ottla.log.model import TopicId
-from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 
-from ..cluster.background_jobs import TaskSupervisor
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
+from ..cluster.tasks import TaskSupervisor
 from ..errors import LockLost, OttlaError, error_for
-from .lock import Lock
-from .settling import AcknowledgementSender
-from .taken import AcquiredJob
-from .taking import ShareFetcher
-from .topic import QueueTopic
+from .job import AcquiredJob, Lock, QueueTopic
+from .share_fetcher import AcknowledgementSender, ShareFetcher
 
 OPEN_TIMEOUT_S = 10.0
 WAIT_S_MIN = 0.25

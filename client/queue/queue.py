@@ -10,23 +10,20 @@ from math import inf
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
-from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY
-from ottla.protocol.queues import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY, OpenQueueRequest, OpenQueueResponse
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
-from ..consume.group_starts import GroupStart, start_of
+from ..consume.arguments import GroupStart, start_of
 from ..consume.reader import Decoding, decoded
 from ..durations import Duration
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..records import K, V
 from ..serializers import UndecodableRecord
-from .crew import QueueCallbacks, SharedFetcher, SharedFetchers
-from .job import Job, describe
+from .job import AcquiredJob, Job, QueueTopic, describe
 from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options, stopped_by_sigterm
-from .settling import OnAcknowledged
-from .taken import AcquiredJob
-from .topic import QueueTopic
+from .share_fetcher import OnAcknowledged
+from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
 
 log = logging.getLogger("ottla.client")
 

@@ -13,10 +13,8 @@ import msgspec
 
 from ..errors import ConfigError
 from ..serializers import codec_for
-from .avro_types import record_schema
-from .codec import RecordFormatCodec
-from .fields import has_fields, is_flat, is_pydantic
-from .registry import KnownSchema
+from .avro_types import has_fields, is_flat, is_pydantic, record_schema
+from .codec import KnownSchema, RecordFormatCodec
 
 _KEPT = (bytes, date, datetime, Decimal, UUID)
 """Types that fastavro writes and returns itself."""

@@ -1,15 +1,176 @@
 """Writes JSON as records in Avro: the reverse of how ``readable`` shows them."""
 
 import json
+import math
+import struct
 from collections.abc import Callable
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from io import BytesIO
-from typing import Any
+from typing import Annotated, Any
+from uuid import UUID
 
 import fastavro
 import msgspec
 
-from .avro_scalars import Convert, SchemaMismatch, default_scalar, scalar, wrong
+# --- avro scalars -----------------------------------------------------------------------------------------------------
+# Turns single values of JSON into those that fastavro writes.
+
+Convert = Callable[[Any, bool], Any]
+"""Converts a value of JSON. Raises SchemaMismatch.
+
+If the second argument is True, it takes only a value that would be shown again in just the same way. By this, a union
+chooses its type.
+"""
+_TIME = Annotated[time, msgspec.Meta(tz=False)], "a time such as 18:00:00"
+_MOMENT = Annotated[datetime, msgspec.Meta(tz=True)], "a time with its zone, such as 2026-12-24T18:00:00Z"
+_LOCAL = Annotated[datetime, msgspec.Meta(tz=False)], "a time without a zone, such as 2026-12-24T18:00:00"
+_TEXTS: dict[str, tuple[Any, str]] = {
+    "bytes": (bytes, "bytes in Base64"),
+    "fixed": (bytes, "bytes in Base64"),
+    "fixed-duration": (timedelta, "a duration such as P3DT1H"),
+    "int-date": (date, "a date such as 2026-12-24"),
+    "int-time-millis": _TIME,
+    "long-local-timestamp-micros": _LOCAL,
+    "long-local-timestamp-millis": _LOCAL,
+    "long-time-micros": _TIME,
+    "long-timestamp-micros": _MOMENT,
+    "long-timestamp-millis": _MOMENT,
+    "string-uuid": (UUID, "a UUID"),
+}
+"""The types that are text in JSON, by their type in Avro, and perhaps their logical type."""
+_JSON_ENCODER = msgspec.json.Encoder(decimal_format="number")
+
+
+class SchemaMismatch(ValueError):
+    """A value does not fit its schema. ``what`` says why, and ``place`` is its field."""
+
+    def __init__(self, what: str, place: str = "") -> None:
+        super().__init__(f"{place or 'the value'} {what}")
+        self.what = what
+        self.place = place
+
+    def inside(self, outer: object) -> "SchemaMismatch":
+        """Return the same error for the record or list around the value, in which ``outer`` is its place."""
+        return SchemaMismatch(self.what, f"{outer}.{self.place}" if self.place else str(outer))
+
+
+def wrong(given: Any, expected: str) -> SchemaMismatch:
+    """Return the error for a value of another type."""
+    return SchemaMismatch(f"is {_JSON_ENCODER.encode(given).decode(errors='replace'):.100} and must be {expected}")
+
+
+def scalar(schema: dict[str, Any]) -> Convert:
+    """Return the function for a type without parts."""
+    kind, logical = schema["type"], f"{schema['type']}-{schema.get('logicalType')}"
+    if logical in ("bytes-decimal", "fixed-decimal"):
+        return _decimal(schema["precision"], schema.get("scale", 0))
+    if logical not in _TEXTS and kind not in _TEXTS:
+        return _SIMPLE[kind]
+    type_, expected = _TEXTS.get(logical) or _TEXTS[kind]
+    size = schema.get("size")
+
+    def convert(given: Any, exact: bool) -> Any:
+        try:
+            made = msgspec.convert(given, type_)
+        except msgspec.ValidationError:
+            raise wrong(given, expected) from None
+        if type_ is bytes and size not in (None, len(made)):
+            raise SchemaMismatch(f"has {len(made)} bytes and must have {size}")
+        if exact and msgspec.to_builtins(made) != given:
+            raise wrong(given, expected)
+        return made
+
+    return convert
+
+
+def default_scalar(schema: dict[str, Any]) -> Convert:
+    """Return the function for the default of a type. There, bytes are characters, and times are numbers."""
+    convert: Convert = _SIMPLE.get(schema["type"], _characters)
+    if schema["type"] not in ("float", "double"):
+        return convert
+
+    def number(given: Any, exact: bool) -> Any:
+        try:
+            return float(given) if isinstance(given, str) else convert(given, exact)
+        except ValueError:
+            raise wrong(given, "a number") from None
+
+    return number
+
+
+def _decimal(precision: int, scale: int) -> Convert:
+    def convert(given: Any, exact: bool) -> Any:
+        try:
+            made = msgspec.convert(given, Decimal)
+        except msgspec.ValidationError:
+            raise wrong(given, 'a decimal such as "19.90"') from None
+        _, digits, exponent = made.as_tuple()
+        if not isinstance(exponent, int) or exponent < -scale or (exact and (exponent > -scale or str(made) != given)):
+            raise wrong(given, f"a decimal with {scale} digits behind the point")
+        if any(digits) and len(digits) + exponent + scale > precision:
+            raise wrong(given, f"a decimal with {precision} digits at most")
+        return made
+
+    return convert
+
+
+def _characters(given: Any, exact: bool) -> bytes:
+    if type(given) is not str:
+        raise wrong(given, "a string")
+    return given.encode("latin-1")
+
+
+def _of_type(kind: type, expected: str) -> Convert:
+    def convert(given: Any, exact: bool) -> Any:
+        if type(given) is not kind:
+            raise wrong(given, expected)
+        return given
+
+    return convert
+
+
+def _integer(bits: int, expected: str) -> Convert:
+    smallest, end = -1 << (bits - 1), 1 << (bits - 1)
+
+    def convert(given: Any, exact: bool) -> Any:
+        if type(given) is not int or not smallest <= given < end:
+            raise wrong(given, expected)
+        return given
+
+    return convert
+
+
+def _floating(layout: str) -> Convert:
+    def convert(given: Any, exact: bool) -> float:
+        if type(given) not in (Decimal, float, int) or (exact and type(given) is int):
+            raise wrong(given, "a number")
+        try:
+            made = float(given)
+            (stored,) = struct.unpack(layout, struct.pack(layout, made))
+        except OverflowError:
+            made = stored = math.inf
+        if math.isinf(made):
+            raise wrong(given, "a smaller number")
+        if exact and stored != made:
+            raise wrong(given, "a number with fewer digits")
+        return made
+
+    return convert
+
+
+_SIMPLE: dict[str, Convert] = {
+    "null": _of_type(type(None), "null"),
+    "boolean": _of_type(bool, "true or false"),
+    "string": _of_type(str, "a string"),
+    "int": _integer(32, "an integer of 32 bits"),
+    "long": _integer(64, "an integer of 64 bits"),
+    "float": _floating("<f"),
+    "double": _floating("<d"),
+}
+
+
+# --- avro from json ---------------------------------------------------------------------------------------------------
 
 _JSON = msgspec.json.Decoder(float_hook=Decimal)
 """Decimals keep their digits."""

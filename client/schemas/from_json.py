@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from ottla.protocol.schema_framing import prefix_of
+from ottla.protocol.schemas import prefix_of
 
 from ..administration.schemas import SchemaNotFound
 from ..cluster.metadata import Cluster
 from ..serializers import UnencodableRecord
-from .registry import KnownSchema, SchemaCache
+from .codec import KnownSchema, SchemaCache
 
 
 class JsonWriter:

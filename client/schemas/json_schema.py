@@ -6,9 +6,8 @@ from typing import Any
 import msgspec
 
 from ..serializers import codec_for
-from .codec import RecordFormatCodec
-from .fields import is_pydantic
-from .registry import KnownSchema
+from .avro_types import is_pydantic
+from .codec import KnownSchema, RecordFormatCodec
 
 
 class JsonFormat(RecordFormatCodec[Any]):

@@ -6,12 +6,11 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, FileDescriptor
 from google.protobuf.message import DecodeError, EncodeError
 
-from ottla.log.batch.varints import decode_varint, encode_varint
+from ottla.log.batch.batch_builder import decode_varint, encode_varint
 
 from ..errors import ConfigError
 from ..serializers import FunctionCodec
-from .codec import RecordFormatCodec
-from .registry import KnownSchema, Reference, SchemaCache
+from .codec import KnownSchema, RecordFormatCodec, Reference, SchemaCache
 
 OWN = "google/protobuf/"
 """Files that every registry knows begin so."""

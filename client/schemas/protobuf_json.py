@@ -13,9 +13,9 @@ from google.protobuf.json_format import MessageToDict, MessageToJson, Parse, Par
 from google.protobuf.message import EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from ottla.log.batch.varints import decode_varint
+from ottla.log.batch.batch_builder import decode_varint
 
-from .registry import KnownSchema
+from .codec import KnownSchema
 
 
 def shown(content: bytes, written: KnownSchema) -> bytes:

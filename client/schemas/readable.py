@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.protocol.schema_framing import MAGIC, PREFIX_SIZE, id_in
+from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
 from ..serializers import ClusterCodec, Codec, FunctionCodec, NeedsCluster
-from .registry import KnownSchema, SchemaCache
+from .codec import KnownSchema, SchemaCache
 
 LEARN_S = 5.0
 """Records are shown as they are if the registry does not answer for so long."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..errors import OttlaError
 from ..version import VERSION
-from .network_cuts import SeverableLoop
+from .network_partitions import SeverableLoop
 
 if TYPE_CHECKING:
     from ottla.broker.node import Node
@@ -83,8 +83,8 @@ class NodeThread:
 
     async def _live_once(self) -> bool:
         """Run a node until its end. Returns whether it must start again, because the quorum was recovered."""
-        from ottla.broker.lifecycle.startup import RestartRequired
         from ottla.broker.node import Node
+        from ottla.broker.server.startup import RestartRequired
 
         assert self._end is not None
         node = Node(self._settings, version=VERSION)

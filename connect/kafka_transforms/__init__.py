@@ -1,5 +1,5 @@
 """The transforms of Kafka Connect, by their names and with their settings."""
 
-from .chosen import chosen_transforms
+from .chain import chosen_transforms
 
 __all__ = ["chosen_transforms"]

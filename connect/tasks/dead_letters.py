@@ -10,7 +10,7 @@ from ottla.client.records import why_no_timestamp
 from ..model import Bad, Headers, Record
 from ..secrets import hide
 from .encoding import encoded, why_no_headers
-from .ledger import SourceOutputs, admit_large_letters, dead_letters_of as dead_letters_of
+from .offset_store import SourceOutputs, admit_large_letters, dead_letters_of as dead_letters_of
 from .progress import origin_of
 
 PREFIX = "__connect.errors."

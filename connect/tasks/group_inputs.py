@@ -11,7 +11,7 @@ from itertools import accumulate
 import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
-from ottla.client.cluster.callbacks import CallbackFailed
+from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.group.positions import has_backlog, has_unfinished, stable_offsets
 from ottla.client.records import TopicPartitionKey
 from ottla.client.schemas.readable import JsonRow, Readable, ReadableCodec
@@ -20,7 +20,7 @@ from ..connector import Sink
 from ..model import Bad, Batch, Columns, Headers, Record
 from ..table_headers import BLOBS, QUOTED, UNSET
 from .dead_letters import bury
-from .ledger import OFFSETS
+from .offset_store import OFFSETS
 from .progress import TaskProgress
 from .sink_positions import SinkPositions, TopicIds
 from .sink_task import SinkInputs, TopicsChanged

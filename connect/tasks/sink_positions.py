@@ -28,7 +28,7 @@ from ..connector import Sink
 from ..model import Bad, Record
 from .calls import call
 from .encoding import position_value, unit_key
-from .ledger import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
+from .offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted, read_positions
 from .sink_task import stores_offsets
 
 log = logging.getLogger("ottla.connect")

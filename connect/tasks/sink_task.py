@@ -12,7 +12,7 @@ from ottla.client.records import TopicPartitionKey
 from ..connector import Sink
 from ..model import Bad, Batch, DestinationError, Origin, Record
 from ..table_headers import TRUNCATE, header
-from .apart import FailurePolicy, index_of, is_dropped, write_bisecting
+from .bisect_batch import FailurePolicy, index_of, is_dropped, write_bisecting
 from .calls import call
 from .encoding import encoded, field_values, json_fields
 from .progress import TaskProgress

@@ -11,10 +11,9 @@ from typing import Any
 from ..connector import Source
 from ..model import Bad, CaughtUp, Item, Position, Record, Records, SplitPosition, Waiting
 from .calls import call, iterate
-from .encoding import size_of, unit_key
-from .ledger import OffsetStore, SourceOutputs
+from .encoding import Form, NoSchema, size_of, unit_key
+from .offset_store import OffsetStore, SourceOutputs
 from .progress import SLOW_S, TaskProgress, not_tolerated
-from .schemas import Form, NoSchema
 from .transforms import UNCHANGED, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1

@@ -5,7 +5,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from ..tasks.supervisor import ConnectorStatus
-from .placement import ConnectorTaskId
+from .groups import ConnectorTaskId
 from .properties import Properties, is_sink, task_count
 
 ConfigRecords = dict[str, Any]

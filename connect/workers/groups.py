@@ -1,10 +1,12 @@
 """Groups of workers, and the topics that they share. Their names and their content are those of Kafka Connect."""
 
+from collections import Counter
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from ottla.client import Client, ConfigError
 
-from ..tasks.ledger import OFFSETS_PARTITIONS, create_compacted
+from ..tasks.offset_store import OFFSETS_PARTITIONS, create_compacted
 
 DEFAULT_GROUP = "connect"
 SLOTS = 60
@@ -41,3 +43,53 @@ async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bo
     """Create the topics that are missing. Raises ConfigError if one of them would lose records."""
     for name, partitions in zip(group[1:], (1, OFFSETS_PARTITIONS, 5, SLOTS), strict=True):
         await create_compacted(client, name, partitions, validate_only=validate_only)
+
+
+# --- placement --------------------------------------------------------------------------------------------------------
+# Decides which task sits in which slot.
+
+ConnectorTaskId = tuple[str, int]
+"""A connector's name and the number of one of its tasks."""
+
+
+def place(
+    wanted: Collection[ConnectorTaskId], placed: Mapping[ConnectorTaskId, int], owners: Mapping[int, str]
+) -> dict[ConnectorTaskId, int]:
+    """Return the slot of each task. ``owners`` has the worker of each slot.
+
+    Tasks stay where they are. A new one goes to the worker with the fewest tasks, there into the emptiest slot. While
+    no worker is known, new tasks wait.
+    """
+    result = {task: placed[task] for task in wanted if task in placed}
+    load = Counter(result.values())
+    tasks = Counter(dict.fromkeys(owners.values(), 0))
+    slots: dict[str, list[int]] = {worker: [] for worker in tasks}
+    for slot, worker in owners.items():
+        slots[worker].append(slot)
+        tasks[worker] += load[slot]
+    if not owners:
+        return result
+    for task in sorted(set(wanted) - result.keys()):
+        worker = min(tasks, key=lambda name: (tasks[name], name))
+        slot = min(slots[worker], key=lambda number: (load[number], _turn(number)))
+        result[task] = slot
+        load[slot] += 1
+        tasks[worker] += 1
+    return result
+
+
+def _turn(slot: int) -> int:
+    """Return when a slot has its turn: 0, 30, 15, 45 and so on.
+
+    A new worker gets the highest slots of another one, and so about half of its tasks.
+    """
+    return _TURNS[slot]
+
+
+def _turns(count: int) -> dict[int, int]:
+    bits = count.bit_length()
+    mirrored = sorted(range(count), key=lambda number: int(f"{number:0{bits}b}"[::-1], 2))
+    return {slot: turn for turn, slot in enumerate(mirrored)}
+
+
+_TURNS = _turns(SLOTS)

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from ottla.client import connect
-from ottla.client.cluster.visitors import HttpAuthenticator, is_loopback
+from ottla.client.cluster.worker_authentication import HttpAuthenticator, is_loopback
 from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
 
 from .groups import WorkerGroup

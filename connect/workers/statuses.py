@@ -4,7 +4,7 @@ import re
 from typing import Any, NamedTuple
 
 from ..tasks.supervisor import ConnectorStatus
-from .placement import ConnectorTaskId
+from .groups import ConnectorTaskId
 
 CONNECTOR, TASK, TOPIC, WORKER = "status-connector-", "status-task-", "status-topic-", "worker-"
 

@@ -25,7 +25,7 @@ from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
 from ..tasks.dead_letters import dead_letters_of
-from ..tasks.ledger import ClusterOffsetStore, forget_positions, stored_positions
+from ..tasks.offset_store import ClusterOffsetStore, forget_positions, stored_positions
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import is_invalid_topic, notes_of

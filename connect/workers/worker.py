@@ -3,25 +3,57 @@
 import asyncio
 import logging
 import time
-from collections.abc import Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from ottla.client import Client, OttlaError, Producer
 from ottla.client.version import VERSION
 
 from ..tasks.supervisor import ConnectorStatus
-from .changes import encoded
 from .configs import REMOVED, Configs, TargetState, moved
-from .follower import TopicReader
-from .groups import WorkerGroup, create_topics
-from .placement import ConnectorTaskId, place
-from .removals import SourceRemover
-from .reporting import connector_records
+from .groups import ConnectorTaskId, WorkerGroup, create_topics, place
+from .overview import connector_records, encoded
+from .properties import Properties
 from .statuses import TASK, WORKER, Status, Statuses, status_record, topic_record
 from .task_process import TaskProcess
 from .task_program import TaskSpec
+from .topic_reader import TopicReader
 
 log = logging.getLogger("ottla.connect")
+
+
+# --- removals ---------------------------------------------------------------------------------------------------------
+# Lets removed sources take away what other systems keep for them, such as replication slots.
+
+TRIES = 10
+"""After so many failures, in about five minutes, the other system counts as gone."""
+
+
+class SourceRemover:
+    """Runs ``Source.remove`` in processes of their own. ``changed`` is called for news."""
+
+    def __init__(self, servers: str, group: WorkerGroup, changed: Callable[[], None]) -> None:
+        self._servers = servers
+        self._group = group
+        self._changed = changed
+        self._running: dict[str, TaskProcess] = {}
+
+    async def look(self, removed: Mapping[str, Properties]) -> list[str]:
+        """Begin what is missing, end what is not wanted any more, and return the names of those that are done."""
+        for name in self._running.keys() - removed.keys():
+            await self._running.pop(name).stop()
+        for name in removed.keys() - self._running.keys():
+            group = self._group
+            spec = TaskSpec(name, 0, removed[name], self._servers, group.name, group.offsets, {}, is_removed=True)
+            self._running[name] = TaskProcess(spec, self._changed)
+        return [name for name, process in self._running.items() if _is_done(process)]
+
+
+def _is_done(process: TaskProcess) -> bool:
+    return process.state in (ConnectorStatus.STOPPED, ConnectorStatus.FAILED) or process.restarts >= TRIES
+
+
+# --- worker -----------------------------------------------------------------------------------------------------------
 
 SESSION_S = 6.0
 """If a worker dies, others go on with its tasks after this time."""

@@ -4,23 +4,112 @@ Offsets never change: a batch keeps its base and last offset, and its records ke
 copied and not encoded again.
 """
 
+import struct
 from collections.abc import Sequence
+from typing import NamedTuple
 
+from ..environment.storage import Buffer
+from ..errors import CorruptBatch, InvalidBatch
+from ..model import LeaderEpoch
+from .batch_builder import decode_varint, encode_varint
 from .batch_format import (
     CODEC_MASK,
+    CONTROL_BIT,
     CRC_START,
     DELETE_HORIZON_BIT,
     HEADER,
     HEADER_SIZE,
     LOG_APPEND_TIME_BIT,
+    MAGIC,
     MAX_DECOMPRESSED_BYTES,
     PREFIX_SIZE,
+    TRANSACTIONAL_BIT,
 )
 from .checksum import crc32c
 from .compression import Compression, compress, decompress
-from .record_spans import RecordSpan, record_spans
-from .records import RecordBatch
-from .varints import decode_varint, encode_varint
+from .records import ATTRIBUTES_POSITION, CRC_POSITION, RecordBatch, batches_in
+from .validation import RECORD_BYTES_MIN
+
+# --- record spans -----------------------------------------------------------------------------------------------------
+# Position and key of each record in a batch, which is all that compaction needs. Records are not decoded.
+#
+# batch_format.py describes the layout.
+
+
+class RecordSpan(NamedTuple):
+    """The record ``data[start:end]``, with its length field.
+
+    Deltas are relative to the batch's base offset and time.
+    """
+
+    start: int
+    end: int
+    offset_delta: int
+    timestamp_delta: int
+    key: bytes | None
+    is_tombstone: bool
+
+
+def record_spans(data: bytes, position: int, count: int) -> list[RecordSpan]:
+    """Return the spans of the ``count`` records from ``position`` to the end of ``data``.
+
+    Raises CorruptBatch if the bytes are not that many records. The loop has short varints inlined, because calls cost
+    most; it takes about 0.5 us a record, whatever the record's size.
+    """
+    spans: list[RecordSpan] = []
+    add, new, cls = spans.append, tuple.__new__, RecordSpan
+    limit, previous = len(data), -1
+    try:
+        for _ in range(count):
+            start = position
+            length = data[position]
+            if length < 0x80:
+                position += 1
+                end = position + (length >> 1)
+            elif (more := data[position + 1]) < 0x80:
+                position += 2
+                end = position + ((length & 0x7F | more << 7) >> 1)
+            else:
+                size, position = decode_varint(data, position)
+                end = position + size
+            time = data[position + 1]  # the byte before it is the record's attributes
+            if time < 0x80:
+                timestamp = (time >> 1) ^ -(time & 1)
+                position += 2
+            else:
+                timestamp, position = decode_varint(data, position + 1)
+            offset = data[position]
+            if offset < 0x80:
+                offset = (offset >> 1) ^ -(offset & 1)
+                position += 1
+            else:
+                offset, position = decode_varint(data, position)
+            size = data[position]
+            if size < 0x80:
+                size = (size >> 1) ^ -(size & 1)
+                position += 1
+            else:
+                size, position = decode_varint(data, position)
+            if size >= 0:
+                key: bytes | None = data[position : position + size]
+                position += size
+            else:
+                key = None
+            is_tombstone = data[position] == 1
+            # The value's length (at least one byte) and the header count must still be inside.
+            if not position + 2 <= end <= limit or length & 1 or offset <= previous or size < -1:
+                raise CorruptBatch(f"the record after offset delta {previous} is invalid")
+            previous = offset
+            add(new(cls, (start, end, offset, timestamp, key, is_tombstone)))
+            position = end
+    except IndexError as error:
+        raise CorruptBatch(f"the record after offset delta {previous} is cut short") from error
+    if position != limit:
+        raise CorruptBatch(f"{limit - position} bytes follow after the last record")
+    return spans
+
+
+# --- rebuilding -------------------------------------------------------------------------------------------------------
 
 
 def spans_of(batch: RecordBatch) -> tuple[bytes, list[RecordSpan]]:
@@ -110,3 +199,88 @@ def _with_header(
     content += records
     content[17:CRC_START] = crc32c(memoryview(content)[CRC_START:]).to_bytes(4, "big")
     return bytes(content)
+
+
+# --- recompression ----------------------------------------------------------------------------------------------------
+# Encoding a producer's batch again in the codec that its topic demands (``compression.type``).
+
+_LENGTH_POSITION = 8
+_LENGTH, _CRC, _ATTRIBUTES = struct.Struct(">i"), struct.Struct(">I"), struct.Struct(">h")
+
+
+def recompressed(data: Buffer, codec: Compression, level: int | None = None) -> Buffer:
+    """Return the batch in ``data`` with its records in ``codec``. Its times, its producer and its counts stay.
+
+    Batches that already have this codec are returned as they are, and so are damaged ones: the log refuses those with
+    a better reason. Raises InvalidBatch if the records cannot be decompressed. Call this from an executor if the batch
+    is large.
+    """
+    try:
+        batch = RecordBatch.parse(data)
+        present = batch.compression
+        batch.verify_crc()
+    except CorruptBatch:
+        return data
+    if present is codec or batch.magic != MAGIC or batch.size_bytes != len(data):
+        return data
+    return _with_records(batch, codec, compress(codec, _records(batch), level))
+
+
+def _records(batch: RecordBatch) -> bytes:
+    try:
+        records = decompress(batch.compression, memoryview(batch.buffer)[HEADER_SIZE:], MAX_DECOMPRESSED_BYTES)
+    except CorruptBatch as error:
+        raise InvalidBatch("INVALID_RECORD", f"the batch is unreadable: {error}") from error
+    if batch.record_count * RECORD_BYTES_MIN > len(records):  # the log cannot see this once they are compressed
+        raise InvalidBatch("INVALID_RECORD", f"{batch.record_count} records do not fit into {len(records)} bytes")
+    return records
+
+
+def _with_records(batch: RecordBatch, codec: Compression, records: bytes) -> bytes:
+    header = bytearray(batch.buffer[:HEADER_SIZE])
+    _LENGTH.pack_into(header, _LENGTH_POSITION, HEADER_SIZE - PREFIX_SIZE + len(records))
+    _ATTRIBUTES.pack_into(header, ATTRIBUTES_POSITION, batch.attributes & ~CODEC_MASK | codec)
+    _CRC.pack_into(header, CRC_POSITION, crc32c(records, crc32c(memoryview(header)[CRC_START:])))
+    return bytes(header) + records
+
+
+# --- restored ---------------------------------------------------------------------------------------------------------
+# Batches of a backup, as another cluster can store them.
+#
+# Their producers are unknown there, and another one may get the same number. So the batches lose the numbers of
+# producers and the bounds of transactions. Where no committed record was, an empty batch keeps the place.
+
+_ATTRIBUTES_FIELD = struct.Struct(">h")
+_CRC_FIELD = struct.Struct(">I")
+_EPOCH = struct.Struct(">i")
+_EPOCH_POSITION = 12
+_PRODUCER = struct.Struct(">qhi")
+_PRODUCER_POSITION = 43
+
+
+def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
+    """Return the batch without its producer, and without its records if their transaction was not committed."""
+    data = batch.buffer if is_committed and not batch.is_control else rebuilt(batch, b"", ())
+    if batch.producer_id is None and not batch.is_control:
+        return data
+    plain = bytearray(data)
+    _ATTRIBUTES_FIELD.pack_into(
+        plain, ATTRIBUTES_POSITION, batch_attributes(plain) & ~(TRANSACTIONAL_BIT | CONTROL_BIT)
+    )
+    _PRODUCER.pack_into(plain, _PRODUCER_POSITION, -1, -1, -1)
+    _CRC_FIELD.pack_into(plain, CRC_POSITION, crc32c(memoryview(plain)[CRC_START:]))
+    return plain
+
+
+def batch_attributes(data: Buffer) -> int:
+    """Return the attributes of the batch at the start of ``data``."""
+    return int(_ATTRIBUTES_FIELD.unpack_from(data, ATTRIBUTES_POSITION)[0])
+
+
+def in_epoch(data: Buffer, epoch: LeaderEpoch) -> bytearray:
+    """Return batches as a leader stores them in this epoch. The CRC does not cover it. Raises CorruptBatch."""
+    stamped, position = bytearray(data), 0
+    for batch in batches_in(data):
+        _EPOCH.pack_into(stamped, position + _EPOCH_POSITION, epoch)
+        position += batch.size_bytes
+    return stamped

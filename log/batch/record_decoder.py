@@ -13,9 +13,8 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ..errors import CorruptBatch
 from ..model import Offset
+from .batch_builder import NO_HEADERS, VARINTS, decode_varint
 from .batch_format import Header
-from .record_encoder import NO_HEADERS
-from .varints import VARINTS, decode_varint
 
 RowT = TypeVar("RowT", bound=tuple[Any, ...])
 

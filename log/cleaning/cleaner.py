@@ -17,9 +17,7 @@ from ..errors import CorruptBatch
 from ..model import Offset
 from ..segment.segment import Segment
 from ..segment.segment_names import CLEANED
-from .compaction import CleaningStats, CompactionRules, cleaned, note_keys
-from .key_map import KeyMap
-from .transactions import CleanedTransactions
+from .compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap, cleaned, note_keys
 
 PIECE_BYTES = 1 << 20
 

@@ -11,15 +11,109 @@ Records of aborted transactions are removed at once. The marker that ended a tra
 that, and then until its own delete horizon has passed: a follower may have copied the records before they were removed.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from hashlib import blake2b
+from itertools import groupby
+from operator import attrgetter
 
 from ..batch.rebuilding import rebuilt, spans_of
 from ..batch.records import RecordBatch
 from ..environment.storage import Buffer
-from ..model import Offset, ProducerId
-from .key_map import KeyMap
-from .transactions import CleanedTransactions
+from ..model import Offset, ProducerEpoch, ProducerId
+from ..segment.txn_index import AbortedTransaction
+
+# --- key map ----------------------------------------------------------------------------------------------------------
+# Map from key to the offset of its newest record, in bounded memory, for one compaction pass.
+#
+# A key of 16 bytes or more is stored as its 16-byte BLAKE2b digest: a mix-up needs two equal digests, which takes about
+# 2^64 keys. A shorter key is stored as it is, so it cannot equal a digest.
+
+DIGEST_BYTES = 16
+BYTES_PER_KEY = 192
+"""The most memory that an entry needs.
+
+These are a slot of a dict that has just grown (with its old table), a bytes object of 16 bytes and an int.
+tests/log/cleaning/test_key_map.py measures it.
+"""
+
+
+def digest_of(key: bytes) -> bytes:
+    """Return the bytes that represent ``key`` in the map."""
+    return key if len(key) < DIGEST_BYTES else blake2b(key, digest_size=DIGEST_BYTES).digest()
+
+
+class KeyMap:
+    """Offsets of at most ``keys_max`` keys. The map has every record from the start of the pass up to ``end``."""
+
+    __slots__ = ("_offsets", "end", "keys_max")
+
+    def __init__(self, memory_bytes: int, start: Offset) -> None:
+        self.keys_max = max(1, memory_bytes // BYTES_PER_KEY)
+        self.end = start
+        self._offsets: dict[bytes, int] = {}
+
+    def __len__(self) -> int:
+        return len(self._offsets)
+
+    def has_room_for(self, count: int) -> bool:
+        """Return whether ``count`` records with new keys fit. The first batch always does, so that a pass advances."""
+        return not self._offsets or len(self._offsets) + count <= self.keys_max
+
+    def put(self, key: bytes, offset: Offset) -> None:
+        """Note a record of ``key`` at ``offset``. Offsets must rise from call to call."""
+        self._offsets[digest_of(key)] = offset
+
+    def is_newest(self, key: bytes, offset: Offset) -> bool:
+        """Return whether the map has no record of ``key`` above ``offset``."""
+        return offset >= self._offsets.get(digest_of(key), -1)
+
+
+# --- transactions -----------------------------------------------------------------------------------------------------
+# The transactions in a log that is compacted: which batches were aborted, and which markers are still needed.
+
+
+class CleanedTransactions:
+    """The transactions of one pass, which reads a log from its first segment on.
+
+    All of them have ended. ``epochs`` has the epoch of each producer of which only markers are known: its last marker
+    stays, because it keeps late batches out.
+    """
+
+    def __init__(
+        self, aborted: Iterable[AbortedTransaction] = (), epochs: Mapping[ProducerId, ProducerEpoch] | None = None
+    ) -> None:
+        by_producer = attrgetter("producer_id")
+        self._aborted = {
+            producer: list(transactions)
+            for producer, transactions in groupby(sorted(aborted, key=by_producer), by_producer)
+        }
+        self._epochs = epochs or {}
+        self._with_records: set[ProducerId] = set()  # producers whose present transaction has records that stay
+
+    def is_aborted(self, batch: RecordBatch) -> bool:
+        """Return whether a batch belongs to an aborted transaction."""
+        if not batch.is_transactional or batch.producer_id not in self._aborted:
+            return False
+        transactions = self._aborted[batch.producer_id]
+        return any(each.first_offset <= batch.base_offset <= each.last_offset for each in transactions)
+
+    def note_kept(self, batch: RecordBatch) -> None:
+        """Note that records of this batch stay."""
+        if batch.is_transactional and batch.producer_id is not None:
+            self._with_records.add(batch.producer_id)
+
+    def end(self, marker: RecordBatch) -> bool:
+        """End the transaction of this marker. Returns whether the marker must stay."""
+        producer = marker.producer_id
+        assert producer is not None
+        if producer in self._with_records:
+            self._with_records.remove(producer)
+            return True
+        return self._epochs.get(producer) == marker.producer_epoch
+
+
+# --- compaction -------------------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)

@@ -2,7 +2,7 @@
 
 A copy of the log's files follows the log. Then, in one step of the event loop, the copy gets the last bytes and the log
 continues in the copy's files. The log remains the same object, so its producers, epochs and readers are not affected.
-move_notes.py has the steps on disk.
+interrupted_moves.py has the steps on disk.
 
 Invariant: at the switch, the copy has every record in the page cache, and all below the recovery point on disk. So the
 log's syncs are held from the copy's last sync to the switch. Only topics with ``flush=ack`` notice that.
@@ -14,9 +14,9 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from ..environment.chance import RandomSource
 from ..environment.clock import Clock
-from ..environment.run_blocking import RunBlocking
+from ..environment.randomness import RandomSource
+from ..environment.scheduling import RunBlocking
 from ..environment.storage import Storage
 from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
 from ..model import Offset
@@ -24,8 +24,8 @@ from ..partition.log_copy import PIECE_BYTES, FileGone, FileList, LogCopy
 from ..partition.partition_log import PartitionLog
 from .directories import LogDirectories
 from .directory_checkpoints import LogOffsets
+from .interrupted_moves import FUTURE, ID_BYTES, MOVED, UNDECIDED, MoveNote, remove_note, write_note
 from .manager import LogManager
-from .move_notes import FUTURE, ID_BYTES, MOVED, UNDECIDED, MoveNote, remove_note, write_note
 
 NEAR_BYTES = 16 << 20
 """The switch is tried after a pass that had at most so many bytes to copy."""

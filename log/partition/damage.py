@@ -1,13 +1,15 @@
 """Distinguishing a tail that a power failure has torn, which is cut off, from damage, which must stay."""
 
 from collections.abc import Sequence
+from pathlib import Path
 
 from ..batch.batch_format import HEADER_SIZE, MAGIC
 from ..batch.records import RecordBatch
-from ..errors import CorruptBatch
+from ..environment.storage import Storage
+from ..errors import CorruptBatch, CorruptLog
 from ..model import Offset
-from ..segment.segment import Segment
-from ..segment.segment_reader import VERIFY_BYTES
+from ..segment.segment import VERIFY_BYTES, Segment
+from .checkpoint import write_atomically
 
 MAGIC_POSITION = 16
 OFFSETS_AHEAD_MAX = 1 << 31
@@ -68,3 +70,24 @@ def _is_batch(segment: Segment, window: bytes, window_start: int, at: int) -> bo
     except CorruptBatch:
         return False
     return True
+
+
+# --- damage note ------------------------------------------------------------------------------------------------------
+# A file in a partition's directory that marks its log as damaged.
+#
+# Opening a log does not read again what was synced, so a log with bytes that the disk has damaged would open normally.
+# With the mark it does not open (CorruptLog): it is quarantined and copied from the leader again.
+
+CONDEMNED_FILE = "condemned"
+
+
+def condemn(storage: Storage, directory: Path, reason: str) -> None:
+    """Mark a log as damaged, durably. Blocks. Raises OSError, also if the directory is gone."""
+    write_atomically(storage, directory / CONDEMNED_FILE, f"{reason}\n".encode())
+
+
+def refuse_condemned(storage: Storage, directory: Path) -> None:
+    """Raise CorruptLog if the directory has a damage mark, whatever its content is."""
+    if storage.exists(directory / CONDEMNED_FILE):
+        reason = storage.read_bytes(directory / CONDEMNED_FILE).decode("utf-8", "replace").strip()
+        raise CorruptLog(f"{directory}: this log was found damaged in an earlier run: {reason}")

@@ -16,7 +16,7 @@ from ..segment.producer_snapshot import is_snapshot_name
 from ..segment.segment import Segment
 from ..segment.segment_names import LOG_SUFFIX
 from .checkpoint import METADATA_FILE, write_epochs
-from .flush_promise import PROMISE_FILE
+from .durability import PROMISE_FILE
 from .leader_epochs import EpochStart
 from .partition_log import PartitionLog
 from .swap import COMPACTED_FILE

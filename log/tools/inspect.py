@@ -17,7 +17,7 @@ from ..errors import CorruptBatch
 from ..model import Offset
 from ..partition.checkpoint import METADATA_FILE
 from ..partition.leader_epochs import decode_epochs
-from ..segment import index, time_index, txn_index
+from ..segment import index, txn_index
 from ..segment.producer_snapshot import decode_snapshot
 
 DumpRow = dict[str, Any]
@@ -153,7 +153,7 @@ def _index_rows(storage: Storage, path: Path) -> Iterator[DumpRow]:
 
 def _time_rows(storage: Storage, path: Path) -> Iterator[DumpRow]:
     base = _base_of(path)
-    for timestamp, offset in entries_in(storage.read_bytes(path), time_index.TIME_ENTRY):
+    for timestamp, offset in entries_in(storage.read_bytes(path), index.TIME_ENTRY):
         yield {"timestamp": timestamp, "offset": base + offset}
 
 

@@ -17,7 +17,7 @@ from ..batch.validation import check_stored
 from ..environment.storage import Storage
 from ..errors import CorruptBatch
 from ..partition.leader_epochs import LeaderEpochCache, decode_epochs
-from ..segment import index, time_index
+from ..segment import index
 from ..segment.producer_snapshot import decode_snapshot
 from .inspect import EPOCHS_FILE, batches, entries_in
 
@@ -109,7 +109,7 @@ class _Segment:
         self._positions = self._entries(path.with_suffix(".index"), index.OFFSET_ENTRY, column=1)
         # offsets of index entries whose batch has begun but whose last offset is still ahead
         self._indexed: deque[int] = deque()
-        self._times = self._entries(path.with_suffix(".timeindex"), time_index.TIME_ENTRY, column=0)
+        self._times = self._entries(path.with_suffix(".timeindex"), index.TIME_ENTRY, column=0)
 
     def check(self) -> None:
         verdict = self._verdict

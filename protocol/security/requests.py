@@ -1,24 +1,373 @@
 """All requests and responses about users and permissions."""
 
-from .acls import (
-    CheckAclRequest,
-    CheckAclResponse,
-    CreateAclsRequest,
-    DeleteAclsRequest,
-    DeleteAclsResponse,
-    ListAclsRequest,
-    ListAclsResponse,
-)
-from .logins import (
-    AddTokenRequest,
-    ListTokensRequest,
-    ListTokensResponse,
-    RemoveTokensRequest,
-    SetModeRequest,
-)
-from .quotas import AlterQuotasRequest, ListQuotasRequest, ListQuotasResponse, QuotasAltered
-from .trial import ListRefusalsRequest, ListRefusalsResponse
-from .users import AlterUsersRequest, ListUsersRequest, ListUsersResponse, RemoveUserRequest, UsersAltered
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from ..admin import ChangeId
+from ..error_codes import ErrorCode
+from ..message import Message, Name
+
+# --- users ------------------------------------------------------------------------------------------------------------
+# Requests that change and list users. No message has a password.
+
+AT_ONCE = 250
+"""Limit for the users or ACL entries in one request."""
+Mode = Literal["open", "trial", "on"]
+"""Whether the cluster checks permissions: no, only to report what it would refuse, or yes."""
+Mechanism = Literal["SCRAM-SHA-256", "SCRAM-SHA-512"]
+USER_NAME_MAX = 255
+DECLARED_LENGTH_MAX = 64
+UserName = Annotated[str, msgspec.Meta(min_length=1, max_length=USER_NAME_MAX)]
+
+
+class ScramCredential(msgspec.Struct, array_like=True, frozen=True):
+    """The values with which a server checks a password. They are never printed."""
+
+    mechanism: Mechanism
+    salt: bytes
+    iterations: int
+    stored_key: bytes
+    server_key: bytes
+
+    def __repr__(self) -> str:
+        return f"ScramCredential({self.mechanism!r}, [hidden])"
+
+    def __rich_repr__(self) -> list[tuple[str, Any]]:
+        return [("mechanism", self.mechanism), ("keys", "[hidden]")]
+
+
+class UserChange(Message):
+    """A change to one user.
+
+    ``known`` tells whether the user must exist already; None means that both is fine. Each credential replaces the one
+    of its mechanism, and ``without`` names mechanisms whose credentials are removed. A user without any is removed.
+
+    A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender
+    declares ``password_length``, up to ``DECLARED_LENGTH_MAX``.
+    """
+
+    name: UserName
+    known: bool | None = None
+    is_super: bool | None = None  # None: as before
+    credentials: Annotated[tuple[ScramCredential, ...], msgspec.Meta(max_length=2)] = ()
+    without: Annotated[tuple[Mechanism, ...], msgspec.Meta(max_length=2)] = ()
+    password_length: int | None = None
+
+
+class AlterUsersRequest(Message, tag="alter_users"):
+    """Add or change users. Each change succeeds or fails by itself."""
+
+    changes: Annotated[tuple[UserChange, ...], msgspec.Meta(max_length=AT_ONCE)]
+    change_id: ChangeId = ""
+
+
+class UserFailure(Message):
+    """A user who was not changed, and the reason."""
+
+    name: str
+    error: ErrorCode
+    message: str
+
+
+class UsersAltered(Message, tag="users_altered"):
+    """Response to AlterUsersRequest. A later request that names ``metadata_index`` sees the changes."""
+
+    metadata_index: int
+    failed: tuple[UserFailure, ...] = ()
+
+
+class RemoveUserRequest(Message, tag="remove_user"):
+    """Remove a user. ACL entries that name the user remain. The response is ConfigsAltered."""
+
+    name: UserName
+    change_id: ChangeId = ""
+
+
+class ListUsersRequest(Message, tag="list_users"):
+    """Ask for these users, or for all if ``names`` is None. Unknown ones are missing in the response."""
+
+    names: Annotated[tuple[str, ...], msgspec.Meta(max_length=10_000)] | None = None
+
+
+class UserDescription(msgspec.Struct, array_like=True, frozen=True):
+    """A user. ``mechanisms`` has the SCRAM mechanisms for which there is a password, with their iterations."""
+
+    name: str
+    is_super: bool
+    mechanisms: tuple[tuple[Mechanism, int], ...]
+
+
+class ListUsersResponse(Message, tag="list_users"):
+    """The users, sorted by name."""
+
+    mode: Mode
+    users: tuple[UserDescription, ...]
+
+
+# --- acls -------------------------------------------------------------------------------------------------------------
+# Requests that change, list and try the access control lists (ACLs). The fields are those of Kafka's AclBinding.
+
+ResourceType = Literal["topic", "group", "cluster", "transactional-id", "delegation-token", "user"]
+PatternType = Literal["literal", "prefixed"]
+Operation = Literal[
+    "all",
+    "read",
+    "write",
+    "create",
+    "delete",
+    "alter",
+    "describe",
+    "cluster-action",
+    "describe-configs",
+    "alter-configs",
+    "idempotent-write",
+    "create-tokens",
+    "describe-tokens",
+    "two-phase-commit",
+]
+Permission = Literal["allow", "deny"]
+CLUSTER = "kafka-cluster"
+"""The only name of a resource of type ``cluster``."""
+RESOURCE_NAME_MAX, PRINCIPAL_MAX = 1024, 512
+"""Limits of the nodes for the characters in an entry."""
+
+
+class AclEntry(msgspec.Struct, array_like=True, frozen=True, order=True):
+    """One entry: it allows or denies an operation to a principal at a host, on resources whose name fits."""
+
+    resource_type: ResourceType
+    name: Name  # the literal name "*" stands for all
+    pattern_type: PatternType
+    principal: Name  # such as User:alice; User:* is everybody
+    host: Name  # IP address of a client, or "*"
+    operation: Operation
+    permission: Permission
+
+
+class AclFilter(msgspec.Struct, array_like=True, frozen=True):
+    """Selects entries. None stands for any value.
+
+    With the pattern type ``match``, ``name`` is that of a resource, and the filter selects all entries that apply to
+    it.
+    """
+
+    resource_type: ResourceType | None = None
+    name: Name | None = None
+    pattern_type: PatternType | Literal["match"] | None = None
+    principal: Name | None = None
+    host: Name | None = None
+    operation: Operation | None = None
+    permission: Permission | None = None
+
+
+class CreateAclsRequest(Message, tag="create_acls"):
+    """Add entries, all of them or none. Existing ones are no error. The response is ConfigsAltered."""
+
+    entries: Annotated[tuple[AclEntry, ...], msgspec.Meta(max_length=AT_ONCE)]
+    change_id: ChangeId = ""
+
+
+class DeleteAclsRequest(Message, tag="delete_acls"):
+    """Remove the entries that at least one of the filters selects."""
+
+    filters: Annotated[tuple[AclFilter, ...], msgspec.Meta(max_length=AT_ONCE)]
+    change_id: ChangeId = ""
+
+
+class DeleteAclsResponse(Message, tag="delete_acls"):
+    """The entries that were removed."""
+
+    metadata_index: int
+    entries: tuple[AclEntry, ...]
+
+
+class ListAclsRequest(Message, tag="list_acls"):
+    """Ask for the entries that the filter selects."""
+
+    selected: AclFilter = AclFilter()
+
+
+class ListAclsResponse(Message, tag="list_acls"):
+    """The entries, sorted."""
+
+    mode: Mode
+    entries: tuple[AclEntry, ...]
+
+
+class CheckAclRequest(Message, tag="check_acl"):
+    """Ask whether the ACLs allow an operation."""
+
+    principal: Name
+    host: Name
+    operation: Operation
+    resource_type: ResourceType
+    name: Name
+
+
+class CheckAclResponse(Message, tag="check_acl"):
+    """The decision. Without an ``entry``, the user is a super user, or no entry applies and the operation is denied."""
+
+    allowed: bool
+    entry: AclEntry | None
+
+
+# --- logins -----------------------------------------------------------------------------------------------------------
+# Requests about the cluster's mode, and about tokens with which programs log in. No message has a token.
+
+TokenDigest = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
+"""SHA-256 of a token's 32 bytes."""
+
+
+def token_id_of(digest: bytes) -> str:
+    """Return the id by which people list and remove a token."""
+    return digest.hex()[:12]
+
+
+class SetModeRequest(Message, tag="set_security_mode"):
+    """Set whether the cluster checks logins and permissions. The response is ConfigsAltered.
+
+    In mode ``on``, clients on other machines need TLS, unless ``plain_text`` is allowed.
+    """
+
+    mode: Mode
+    change_id: ChangeId = ""
+    plain_text: bool = False
+
+
+class AddTokenRequest(Message, tag="add_token"):
+    """Let programs log in as a user with a token, until it expires. The response is ConfigsAltered."""
+
+    digest: TokenDigest
+    user: UserName
+    expires_at_ms: Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+    change_id: ChangeId = ""
+
+
+class RemoveTokensRequest(Message, tag="remove_tokens"):
+    """Remove tokens. Unknown ones are no error. The response is ConfigsAltered."""
+
+    digests: Annotated[tuple[TokenDigest, ...], msgspec.Meta(max_length=AT_ONCE)]
+    change_id: ChangeId = ""
+
+
+class ListTokensRequest(Message, tag="list_tokens"):
+    """Ask for all tokens."""
+
+
+class TokenDescription(msgspec.Struct, array_like=True, frozen=True, order=True):
+    """A token, which nobody can find out from its ``digest``. ``expires_at_ms`` is in milliseconds since 1970."""
+
+    user: str
+    expires_at_ms: int
+    digest: bytes
+
+    @property
+    def token_id(self) -> str:
+        """The name of the token for people."""
+        return token_id_of(self.digest)
+
+
+class ListTokensResponse(Message, tag="list_tokens"):
+    """The tokens, sorted by user and expiry."""
+
+    tokens: tuple[TokenDescription, ...]
+
+
+# --- quotas -----------------------------------------------------------------------------------------------------------
+# Requests that change and list quotas, which each node applies by itself.
+
+ANY = ""
+"""The name that stands for each user, client id or address without a quota of its own."""
+QuotaEntityField = Annotated[tuple[tuple[Name, Name], ...], msgspec.Meta(max_length=3)]
+"""Those for whom a quota counts: pairs of ``user``, ``client-id`` or ``ip`` and a name."""
+
+
+class QuotaChange(Message):
+    """A change to the quotas of one entity, by Kafka's names. None removes a quota."""
+
+    entity: QuotaEntityField
+    limits: Annotated[dict[Name, float | None], msgspec.Meta(max_length=8)]
+
+
+class AlterQuotasRequest(Message, tag="alter_quotas"):
+    """Change quotas. Each entity succeeds or fails by itself."""
+
+    changes: Annotated[tuple[QuotaChange, ...], msgspec.Meta(max_length=AT_ONCE)]
+    change_id: ChangeId = ""
+    validate_only: bool = False
+
+
+class QuotaFailure(Message):
+    """An entity whose quotas were not changed, by its place in the request, and the reason."""
+
+    number: int
+    error: ErrorCode
+    message: str
+
+
+class QuotasAltered(Message, tag="alter_quotas"):
+    """Response to AlterQuotasRequest. A later request that names ``metadata_index`` sees the changes."""
+
+    metadata_index: int
+    failed: tuple[QuotaFailure, ...] = ()
+
+
+class ListQuotasRequest(Message, tag="list_quotas"):
+    """Ask for all quotas."""
+
+
+class QuotaDescription(msgspec.Struct, array_like=True, frozen=True):
+    """The quotas of one entity."""
+
+    entity: tuple[tuple[str, str], ...]
+    limits: dict[str, float]
+
+
+class ListQuotasResponse(Message, tag="list_quotas"):
+    """All quotas, sorted by entity."""
+
+    quotas: tuple[QuotaDescription, ...]
+
+
+# --- trial ------------------------------------------------------------------------------------------------------------
+# Requests about the clients that a cluster in mode ``trial`` would refuse in mode ``on``.
+
+LOG_IN = "log-in"
+"""The operation of a client that has not logged in."""
+
+
+class Refusal(msgspec.Struct, array_like=True, frozen=True, order=True):
+    """A permission that a client lacks.
+
+    ``program`` is how the client calls itself, and ``host`` its IP address, if it matters. ``count`` requests needed
+    the permission, the last one at ``last_ms``, in milliseconds since 1970.
+    """
+
+    principal: str
+    program: str
+    host: str
+    operation: str  # log-in: the client has not logged in
+    resource_type: str
+    name: str
+    count: int
+    last_ms: int
+
+
+class ListRefusalsRequest(Message, tag="list_refusals"):
+    """Ask a node what it would refuse in mode ``on``. With ``forget``, it forgets everything before the answer."""
+
+    forget: bool = False
+
+
+class ListRefusalsResponse(Message, tag="list_refusals"):
+    """The requests that the node would have refused. It has forgotten the reasons of ``left_out`` further ones."""
+
+    refusals: tuple[Refusal, ...]
+    left_out: int = 0
+
+
+# --- requests ---------------------------------------------------------------------------------------------------------
 
 SecurityRequest = (
     AlterUsersRequest

@@ -7,7 +7,7 @@ import hashlib
 import hmac
 from typing import get_args
 
-from .users import Mechanism, ScramCredential
+from .requests import Mechanism, ScramCredential
 
 MECHANISMS: tuple[Mechanism, ...] = get_args(Mechanism)
 ITERATIONS = 8_192

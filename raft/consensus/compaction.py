@@ -1,6 +1,6 @@
 """Compaction of the Raft log (Raft paper, section 7): when to take a snapshot, and installing one from the leader.
 
-This extends voting.py. It does no I/O; snapshot_keeper.py writes and fetches snapshots.
+This extends voting.py. It does no I/O; snapshot_manager.py writes and fetches snapshots.
 """
 
 from typing import Any, NamedTuple

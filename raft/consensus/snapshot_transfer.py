@@ -15,13 +15,21 @@ import re
 import aiohttp
 from aiohttp import web
 
-from ottla.log.environment.chance import RandomSource
+from ottla.log.environment.randomness import RandomSource
 
-from ..peers.http_body import BodyTooLarge, read_body
-from ..peers.http_proof import NONCE_HEADER, PROOF_HEADER, TLS_HEADER, is_relayed, prove, proves
-from ..peers.proved import has_proved
-from ..peers.session import PeerSession
-from .group_commit import RunSync
+from ..peers.session import (
+    NONCE_HEADER,
+    PROOF_HEADER,
+    TLS_HEADER,
+    BodyTooLarge,
+    PeerSession,
+    has_proved,
+    is_relayed,
+    prove,
+    proves,
+    read_body,
+)
+from .barrier import RunSync
 from .snapshot import MAX_SNAPSHOT_BYTES, SnapshotId, SnapshotStore
 
 SNAPSHOT_PATH = "/internal/raft/snapshot"

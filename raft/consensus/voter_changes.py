@@ -12,7 +12,7 @@ from typing import Any
 
 from pysyncobj.node import Node
 
-from ..peers.copied_directories import Acknowledged
+from ..peers.identity import Acknowledged
 from .compaction import Compaction
 from .pysyncobj_core import Applied
 from .replication import Progress

@@ -1,6 +1,6 @@
 """The Raft log and the hard state (term and vote), on disk and in memory. PySyncObj uses it as its Journal.
 
-Appends write to the page cache on the event loop; group_commit.py syncs in an executor. To find out whether a record is
+Appends write to the page cache on the event loop; barrier.py syncs in an executor. To find out whether a record is
 durable, compare positions: ``position`` is the end of what was written, ``synced_position`` the end of what is known to
 be durable.
 

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from ottla.log.directory.ballast import release_ballast
+from ottla.log.directory.manager import release_ballast
 from ottla.log.environment.storage import File, Storage
 
 from .wal_format import (

@@ -30,13 +30,12 @@ from ..metadata.digests import DigestVotes
 from ..metadata.image import Broker, MetadataImage
 from ..metadata.results import CommandResult, Refused, decode_result, encode_result
 from ..metadata.state_machine import MetadataStateMachine
-from .balancing import Balancer
-from .controller_port import ControllerSettings, Probe, QuorumPort, SubmitOutcome, Submitted
-from .internal_topics import next_replicas
+from .interfaces import ControllerSettings, Probe, QuorumPort, SubmitOutcome, Submitted
 from .log_elections import LogElections, LogReport
+from .maintenance import Balancer, next_replicas
 from .member_levels import MemberLevels
-from .quorum_seats import VoterManager
 from .sessions import BrokerSessions, Heartbeat, HeartbeatResult
+from .voter_manager import VoterManager
 
 __all__ = [
     "Controller",

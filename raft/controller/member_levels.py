@@ -6,9 +6,9 @@ from typing import NamedTuple
 from ottla.log.model import BrokerEpoch, BrokerId
 
 from ..metadata.commands import Body, OpenLevel, RetireNode, SetLevel
+from ..metadata.feature_levels import level_of, why_too_early
 from ..metadata.image import MetadataImage
-from ..metadata.levels import level_of, why_too_early
-from ..peers.levels import SupportedLevels
+from ..peers.feature_levels import SupportedLevels
 from .sessions import Heartbeat
 
 

@@ -8,7 +8,7 @@ from ottla.log.model import BrokerEpoch, BrokerId
 from ..metadata.commands import FenceBroker, UnfenceBroker
 from ..metadata.digests import ImageDigest
 from ..metadata.image import Broker
-from ..peers.levels import FIRST, SupportedLevels
+from ..peers.feature_levels import FIRST, SupportedLevels
 
 
 @dataclass(frozen=True, slots=True)

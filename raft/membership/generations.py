@@ -1,7 +1,7 @@
 """How a node notices that the quorum was recovered without it, and follows the new one.
 
 A node learns of a higher generation from others with the cluster's secret: from their questions and answers about
-forming (forming.py). It then sets its Raft log aside, since each generation has a directory of its own, keeps its
+forming (bootstrap.py). It then sets its Raft log aside, since each generation has a directory of its own, keeps its
 partitions, and starts again. To the new quorum it is a broker that stopped uncleanly.
 """
 
@@ -12,11 +12,10 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from ..consensus.group_commit import RunSync
+from ..consensus.barrier import RunSync
 from ..consensus.voter_set import BadVoters, VoterRecord, VoterSet
-from ..peers.generation import Generation
-from .identity import LockedDirectory
-from .known_voters import save_known_voters
+from ..peers.identity import Generation
+from .identity import LockedDirectory, save_known_voters
 
 log = logging.getLogger(__name__)
 

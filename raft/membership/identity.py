@@ -4,21 +4,29 @@ A voter that forgot its log could vote twice in one term. So a directory that ha
 than the cluster knows, is refused and never formatted again (defect D11, docs/internals/raft.md).
 """
 
+import asyncio
 import base64
 import contextlib
+import errno
 import hashlib
-from collections.abc import Iterator, Sequence
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
 import msgspec
+from msgspec.structs import replace
 
-from ottla.log.environment.chance import RandomSource, new_id
+from ottla.log.environment.randomness import RandomSource, new_id
 from ottla.log.environment.storage import DirectoryLocked, Storage
 
-from ..consensus.voter_set import VoterEndpoint, VoterSet
-from ..peers.generation import FIRST_GENERATION, Generation
-from ..peers.levels import KNOWN
+from ..consensus.barrier import RunSync
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
+from ..peers.feature_levels import KNOWN
+from ..peers.identity import FIRST_GENERATION, Generation
+
+log = logging.getLogger(__name__)
 
 DIRECTORY_LOCKED = "OTTLA-DIRECTORY-LOCKED"
 IDENTITY_LOST = "OTTLA-IDENTITY-LOST"
@@ -173,3 +181,118 @@ def cluster_id_of(voters: Sequence[Voter], founded_level: int = 1) -> str:
         identity = base64.urlsafe_b64encode(data[:16]).rstrip(b"=").decode()
         if not identity.startswith("-"):  # a shell would read it as a flag
             return identity
+
+
+# --- known voters -----------------------------------------------------------------------------------------------------
+# The newest voters that a node knows, in the file ``voters.json``.
+#
+# It is in the data directory or, after a recovery of the quorum, in the directory of that generation.
+#
+# The founders are in its identity for good, but all of them may have been replaced since. The file says where to look
+# for the quorum after a restart, and whether this node is likely to be a voter. Only the quorum's log decides that.
+
+_VOTERS_FILE, _VOTERS_TEMPORARY = "voters.json", "voters.json.tmp"
+
+
+class _Stored(msgspec.Struct, frozen=True):
+    index: int  # of the record in the quorum's log
+    voters: tuple[tuple[int, str, int, str | None], ...]  # node id, host, port, directory id
+
+
+def _home(directory: Path, generation: Generation) -> Path:
+    return directory / generation.directory if generation.number else directory
+
+
+def read_known_voters(
+    directory: Path, storage: Storage, generation: Generation = FIRST_GENERATION
+) -> VoterRecord | None:
+    """Return the voters that an earlier run has saved in this data directory, or None. Blocks."""
+    path = _home(directory, generation) / _VOTERS_FILE
+    if not storage.exists(path):
+        return None
+    try:
+        stored = msgspec.json.decode(storage.read_bytes(path), type=_Stored)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        log.warning("%s cannot be read, so this node asks the founders: %s", path, error)
+        return None
+    voters = {number: VoterEndpoint(host, port, directory_id) for number, host, port, directory_id in stored.voters}
+    return VoterRecord(stored.index, VoterSet(voters))
+
+
+def save_known_voters(
+    directory: Path, storage: Storage, known: VoterRecord, generation: Generation = FIRST_GENERATION
+) -> None:
+    """Replace the file. Blocks. Raises OSError."""
+    home = _home(directory, generation)
+    if not storage.exists(home):
+        storage.mkdir(home, private=True)
+        storage.sync_directory(directory)
+    voters = tuple((number, each.host, each.port, each.directory_id) for number, each in known.voters.items())
+    storage.remove(home / _VOTERS_TEMPORARY)
+    file = storage.open(home / _VOTERS_TEMPORARY, create=True)
+    try:
+        file.append(msgspec.json.format(msgspec.json.encode(_Stored(known.index, voters))))
+        file.sync()
+    finally:
+        file.close()
+    storage.replace(home / _VOTERS_TEMPORARY, home / _VOTERS_FILE)
+    storage.sync_directory(home)
+
+
+# --- seal -------------------------------------------------------------------------------------------------------------
+# When the cluster's level rises, each member seals its data directory: no older release starts there any more.
+#
+# Without it, voters that are put back to an older release could elect a leader that knows nothing of the new level.
+
+RETRY_S = 5.0
+"""Seconds between attempts while the disk is full."""
+
+
+class DowngradeGuard:
+    """Seals one data directory. Run ``run`` as a task.
+
+    A node that ends before its directory is sealed applies the level again at its next start, and seals it then.
+    """
+
+    def __init__(
+        self,
+        directory: LockedDirectory,
+        run_blocking: RunSync,
+        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+    ) -> None:
+        self._directory = directory
+        self._run_blocking = run_blocking
+        self._sleep = sleep
+        self._wanted = self.level
+        self._risen = asyncio.Event()
+
+    @property
+    def level(self) -> int:
+        """The level for which the directory is sealed, durably. 1 means that every release starts on it."""
+        return self._directory.identity.format_version
+
+    def follow(self, level: int) -> None:
+        """Note the cluster's level after each applied command. This returns at once."""
+        if level > self._wanted:
+            self._wanted = level
+            self._risen.set()
+
+    async def run(self) -> None:
+        """Seal the directory whenever the level has risen, until cancelled. Raises OSError if the disk fails."""
+        while True:
+            await self._risen.wait()
+            self._risen.clear()
+            try:
+                await self._run_blocking(partial(self._write, self._wanted))
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                log.warning("the disk has no room to seal the data directory for a new level; free some space")
+                self._risen.set()
+                await self._sleep(RETRY_S)
+            else:
+                log.info("the data directory is sealed for level %d: older releases do not start on it", self.level)
+
+    def _write(self, level: int) -> None:
+        # Read the identity only now: another write may have changed it while this one waited for the executor.
+        self._directory.save(replace(self._directory.identity, format_version=level))

@@ -16,10 +16,9 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.chance import RandomSource
+from ottla.log.environment.randomness import RandomSource
 
-from ..peers.http_body import BodyTooLarge, read_body
-from ..peers.http_proof import PROOF_HEADER, prove, proves
+from ..peers.session import PROOF_HEADER, BodyTooLarge, prove, proves, read_body
 
 JOIN_PATH = "/internal/join"
 ASK_TIMEOUT_S = 10.0

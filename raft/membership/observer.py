@@ -11,24 +11,23 @@ from collections.abc import Awaitable, Callable
 import msgspec
 from aiohttp import web
 
-from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
 from ottla.wire.upgrade import accept_stream
 
-from ..consensus.applied_index import AppliedIndex
-from ..consensus.group_commit import RunSync
-from ..consensus.proposals import Proposal, QuorumUnavailable, failed
+from ..consensus.barrier import RunSync
+from ..consensus.proposals import AppliedIndex, Proposal, QuorumUnavailable, failed
 from ..consensus.pysyncobj_core import APPLYING_S, regular_command
 from ..consensus.snapshot import SnapshotDamaged, SnapshotId, decode_snapshot
-from ..consensus.snapshot_keeper import StateHooks
+from ..consensus.snapshot_manager import StateHooks
 from ..consensus.snapshot_transfer import SnapshotFetcher, TransferFailed
 from ..consensus.voter_set import VoterEndpoint, VoterHistory, VoterRecord, VoterSet
 from ..consensus.wal import EntryId
 from ..peers.handshake import MAX_FRAME_BYTES, HandshakeRefused, PeerIdentity, accept
 from ..peers.session import PeerSession
-from .committed_tail import LeaderAndTerm, TailResponse
+from .observer_fetch import LeaderAndTerm, TailResponse
+from .observer_transport import TailClient, TailFailed
 from .place import LogPosition
-from .tail_client import TailClient, TailFailed
 
 log = logging.getLogger(__name__)
 

@@ -15,15 +15,16 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
-from ottla.log.environment.chance import RandomSource
 from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.storage import Storage
 
-from ..consensus.applied_index import AppliedIndex
+from ..consensus.barrier import GroupCommit, RunSync
 from ..consensus.engine import SafeSyncObj
-from ..consensus.group_commit import GroupCommit, RunSync
-from ..consensus.open_proposals import PROPOSALS_MAX as PROPOSALS_MAX, OpenProposals
 from ..consensus.proposals import (
+    PROPOSALS_MAX as PROPOSALS_MAX,
+    AppliedIndex,
+    OpenProposals,
     Proposal as Proposal,
     ProposalStatus as ProposalStatus,
     QuorumSettings as QuorumSettings,
@@ -31,18 +32,18 @@ from ..consensus.proposals import (
     failed,
 )
 from ..consensus.pysyncobj_core import ElectionTiming
-from ..consensus.snapshot_keeper import SnapshotManager, StateHooks
+from ..consensus.snapshot_manager import SnapshotManager, StateHooks
 from ..consensus.snapshot_transfer import SNAPSHOT_PATH
 from ..consensus.transport import RAFT_PATH, Connected, RaftTransport
 from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..consensus.wal import EntryId, WriteAheadLog
 from ..consensus.wal_format import MAX_COMMAND_BYTES
-from ..peers.copied_directories import Acknowledged
 from ..peers.handshake import PeerIdentity
+from ..peers.identity import Acknowledged
 from ..peers.session import PeerSession, PeerTls
-from .committed_tail import TAIL_PATH, LeaderAndTerm, TailResponse, answer_tail
+from .observer_fetch import TAIL_PATH, LeaderAndTerm, TailResponse, answer_tail
+from .observer_transport import TailHandler
 from .place import LogPosition
-from .tail_server import TailHandler
 
 log = logging.getLogger(__name__)
 

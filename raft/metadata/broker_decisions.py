@@ -11,17 +11,29 @@ from .commands import (
     AssignNodeId,
     DrainBroker,
     FenceBroker,
+    OpenLevel,
     RegisterBroker,
     RegisterBroker2,
     RegisterBroker3,
     RegisterBroker4,
     ReplicasOffline,
     ReplicasReturn,
+    RetireNode,
+    SetLevel,
     UnfenceBroker,
 )
 from .decision import Decision, DecisionContext, current_broker, moved, moved_each, refuse
 from .election import Brokers, ElectionResult, drained, elected, returned, taken_offline, without, without_unclean
-from .events import BrokerChanged, BrokerRegistered, Event, NodeIdGiven, PartitionChanged
+from .events import (
+    BrokerChanged,
+    BrokerRegistered,
+    BrokerRetired,
+    Event,
+    LevelOpened,
+    LevelSet,
+    NodeIdGiven,
+    PartitionChanged,
+)
 from .image import Broker, MetadataImage, Partition, Rules, Topic
 from .placement import why_together
 from .results import Done, NodeIdAssigned, Registered
@@ -282,3 +294,58 @@ def _come_back(context: DecisionContext, old: Broker, body: Registration, broker
 
 def _with(image: MetadataImage, broker: Broker) -> Brokers:
     return {**image.brokers, broker.broker_id: broker}
+
+
+# --- level decisions --------------------------------------------------------------------------------------------------
+# Decisions about the cluster's level, and about nodes that are gone for good.
+
+
+def set_level(context: DecisionContext, body: SetLevel) -> Decision:
+    """Raise the cluster's level by one, and retire the nodes that never come back.
+
+    The controller proposes this only when all other members know the level.
+    """
+    image = context.image
+    if body.level == image.feature_level:
+        return Decision((), Done())
+    if body.level != image.feature_level + 1:
+        return refuse("INVALID_REQUEST", f"the cluster is at level {image.feature_level}; levels rise one at a time")
+    retired = sorted(set(body.retired) & set(image.brokers))
+    if (why := _why_needed(image, retired)) is not None:
+        return refuse("INVALID_REQUEST", why)
+    return Decision([LevelSet(body.level), *(_retired(image, broker) for broker in retired)], Done())
+
+
+def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
+    """Note that all members are sealed. From now on commands of this level are proposed, whoever is silent."""
+    image = context.image
+    if body.level != image.feature_level:
+        return refuse("INVALID_REQUEST", f"the cluster is at level {image.feature_level}")
+    return Decision([] if image.open_level == body.level else [LevelOpened(body.level)], Done())
+
+
+def retire_node(context: DecisionContext, body: RetireNode) -> Decision:
+    """Remove a node that has no replicas from the metadata. Its data directory cannot register again."""
+    image = context.image
+    if body.broker_id not in image.brokers:
+        return Decision((), Done())
+    if (why := _why_needed(image, [body.broker_id])) is not None:
+        return refuse("INVALID_REQUEST", why)
+    return Decision([_retired(image, body.broker_id)], Done())
+
+
+def _retired(image: MetadataImage, broker: BrokerId) -> BrokerRetired:
+    return BrokerRetired(broker, image.brokers[broker].directory_id)
+
+
+def _why_needed(image: MetadataImage, brokers: Iterable[BrokerId]) -> str | None:
+    """Return why one of these nodes cannot be retired yet, or None."""
+    needed = {
+        replica for topic in image.topics.values() for partition in topic.partitions for replica in partition.replicas
+    }
+    for broker in brokers:
+        if broker in needed:
+            return f"node {broker} still has replicas; move them to other nodes first"
+        if not image.brokers[broker].fenced:
+            return f"node {broker} runs; stop it first"
+    return None

@@ -5,14 +5,13 @@ from collections.abc import Mapping, Sequence
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
 
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
-from .config_rules import CLUSTER_ONLY, ConfigRule, why_illegal
+from .config_rules import CLUSTER_ONLY, ConfigRule, canonical, canonical_configs, elements, why_illegal
 from .config_tables import tables_at
-from .config_values import canonical, canonical_configs, elements
 from .decision import Decision, DecisionContext, ordered_topics, refuse
 from .election import settle
 from .events import ConfigsChanged, Event, PartitionChanged
+from .feature_levels import level_of
 from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, rules_of
-from .levels import level_of
 from .results import Done
 
 CONFIGS_MAX = 64

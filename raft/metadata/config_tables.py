@@ -9,10 +9,67 @@ from typing import Any, NamedTuple
 
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
 
-from .config_rules import BROKER_CONFIGS, INT_MAX, LONG_MAX, TOPIC_CONFIGS, TOPIC_DEFAULTS, ConfigKind, ConfigRule
-from .config_values import parsed_double
-from .queue_configs import RETENTION_GROUPS, GroupListConfig
-from .schema_configs import SCHEMA_CONFIGS
+from .config_rules import (
+    BROKER_CONFIGS,
+    INT_MAX,
+    LONG_MAX,
+    TOPIC_CONFIGS,
+    TOPIC_DEFAULTS,
+    ConfigKind,
+    ConfigRule,
+    parsed_double,
+)
+
+# --- queue configs ----------------------------------------------------------------------------------------------------
+# The config of topics that names the groups which must have finished a record before it is deleted.
+
+RETENTION_GROUPS = "retention.groups"
+GROUPS_MAX = 20
+
+
+class GroupListConfig(ConfigRule):
+    """Names of groups, separated by commas."""
+
+    __slots__ = ()
+
+    def why_illegal(self, value: str) -> str | None:
+        """Return what the value should be, or None if it is valid."""
+        names = value.split(",")
+        if not value or (len(names) <= GROUPS_MAX and all(name.strip() for name in names)):
+            return None
+        return f"is a list of up to {GROUPS_MAX} groups, separated by commas"
+
+
+def groups_of(value: str) -> tuple[str, ...]:
+    """Return the groups that a value names."""
+    return tuple(name.strip() for name in value.split(",") if name.strip())
+
+
+# --- schema configs ---------------------------------------------------------------------------------------------------
+# Topic configs by which a topic refuses records without a schema, with the names and values of Confluent's.
+
+_PACKAGE = "io.confluent.kafka.serializers.subject."
+BY_TOPIC = f"{_PACKAGE}TopicNameStrategy"
+BY_RECORD = f"{_PACKAGE}RecordNameStrategy"
+BY_BOTH = f"{_PACKAGE}TopicRecordNameStrategy"
+
+
+def _rules(what: str) -> dict[str, ConfigRule]:
+    strategies = (BY_TOPIC, BY_RECORD, BY_BOTH)
+    return {
+        f"confluent.{what}.schema.validation": ConfigRule(
+            "boolean", "false", choices=("true", "false"), says=f"refuse records whose {what} has no registered schema"
+        ),
+        f"confluent.{what}.subject.name.strategy": ConfigRule(
+            "string", BY_TOPIC, choices=strategies, says=f"how the subject with the schemas of {what}s is named"
+        ),
+    }
+
+
+SCHEMA_CONFIGS: Mapping[str, ConfigRule] = {**_rules("key"), **_rules("value")}
+
+
+# --- config tables ----------------------------------------------------------------------------------------------------
 
 _REPLICAS = re.compile(r"\A(\*|[0-9]{1,9}:[0-9]{1,9}( *, *[0-9]{1,9}:[0-9]{1,9})*)?\Z")
 _REPLICA = re.compile(r"[0-9]{1,19}:[0-9]{1,19}")
@@ -208,7 +265,7 @@ _LEVEL_3 = ConfigTables(
     broker={**_LEVEL_2.broker, **{name: _TOPIC_3[topic_name] for name, topic_name in _DEFAULTS_3.items()}},
     defaults=_DEFAULTS_3,
 )
-"""Its rules judge canonical values (config_values.py)."""
+"""Its rules judge canonical values (config_rules.py)."""
 
 NEWEST_TABLES = _LEVEL_3
 """The tables of the newest level that this release knows."""

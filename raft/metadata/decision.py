@@ -13,7 +13,7 @@ from .commands import Requester
 from .election import ElectedFrom, ElectionResult
 from .events import Event, PartitionChanged
 from .image import Broker, MetadataImage, Partition, Rules, Topic
-from .replica_index import ReplicaIndex
+from .placement import ReplicaIndex
 from .results import CommandResult, Refused
 
 TraitT = TypeVar("TraitT")

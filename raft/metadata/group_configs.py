@@ -6,16 +6,16 @@ Messages are results and so part of the replicated state.
 from collections.abc import Mapping, Sequence
 
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
-from ottla.protocol.share_starts import START_SHOWN, is_start
+from ottla.protocol.share_groups import START_SHOWN, is_start
 
 from .commands import AlterGroupConfigs, ConfigChange
 from .config_decisions import IllegalConfigs, altered
 from .config_rules import ConfigRule
 from .decision import Decision, DecisionContext, refuse
 from .events import GroupConfigsChanged
-from .levels import level_of
+from .feature_levels import level_of
 from .results import Done
-from .topic_rules import why_illegal_name
+from .topic_decisions import why_illegal_name
 
 GROUPS_MAX = 10_000
 """Limit of the groups with configs of their own. They are in every node's image, also after the group is gone."""

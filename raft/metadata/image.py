@@ -12,8 +12,7 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, PartitionEpoch, TopicId
 
-from .security.quotas import NO_QUOTAS, Quotas, stored_quotas
-from .security.state import NO_SECURITY, Security, stored
+from .security.state import NO_QUOTAS, NO_SECURITY, Quotas, Security, stored, stored_quotas
 
 RESULT_WINDOW = 256
 """Number of a broker's latest requests whose results are remembered."""

@@ -25,10 +25,9 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 
+from .feature_levels import NEWEST
 from .image import Broker, MetadataImage, ResultWindow, Topic
-from .levels import NEWEST
-from .security.quotas import QuotaEntity, restored_quotas, stored_quotas
-from .security.state import NO_SECURITY, StoredSecurity, restored, stored
+from .security.state import NO_SECURITY, QuotaEntity, StoredSecurity, restored, restored_quotas, stored, stored_quotas
 
 TOPICS_PER_PIECE = 500
 

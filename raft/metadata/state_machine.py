@@ -7,7 +7,18 @@ from msgspec.structs import replace
 
 from ottla.log.environment.failpoints import failpoint
 
-from .broker_decisions import assign_node_id, drain, fence, register, replicas_offline, replicas_return, unfence
+from .broker_decisions import (
+    assign_node_id,
+    drain,
+    fence,
+    open_level,
+    register,
+    replicas_offline,
+    replicas_return,
+    retire_node,
+    set_level,
+    unfence,
+)
 from .commands import (
     MAX_COMMAND_BYTES,
     MAX_PRODUCER_ID_BLOCK,
@@ -42,14 +53,13 @@ from .config_decisions import alter_configs
 from .decision import Decision, DecisionContext, current_broker, refuse
 from .digests import ImageDigest, is_due
 from .events import ChangeRecorded, Event, ProducerIdsAllocated, ResultRecorded
+from .feature_levels import level_of
 from .group_configs import alter_group_configs
 from .image import RESULT_WINDOW, MetadataImage, empty_image
-from .level_decisions import open_level, retire_node, set_level
-from .levels import level_of
 from .partition_decisions import alter_partition
+from .placement import ReplicaIndex
 from .reassignment import alter_reassignments, elect_leaders, set_drained
 from .replay import replay, replay_all
-from .replica_index import ReplicaIndex
 from .results import ProducerIdBlock, Refused, decode_result, encode_result
 from .security.commands import SecurityCommand
 from .security.decisions import decide_security

@@ -1,5 +1,9 @@
 """Decisions about topics: creation, more partitions, deletion."""
 
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 
 from .commands import (
@@ -12,24 +16,56 @@ from .commands import (
     CreateTopicWithConfigs,
     DeleteTopic,
 )
-from .config_rules import TOPIC_CONFIGS, why_illegal
+from .config_rules import TOPIC_CONFIGS, canonical_configs, suggestion, why_illegal
 from .config_tables import tables_at
-from .config_values import canonical_configs
 from .decision import Decision, DecisionContext, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
-from .image import MetadataImage, Partition, Topic
-from .placement import count_machines, load_of, place, why_together
+from .image import MIN_INSYNC_REPLICAS, MetadataImage, Partition, Topic
+from .placement import ReplicaIndex, count_machines, load_of, place, why_together
 from .recovered_image import first_epoch
-from .replica_index import ReplicaIndex
 from .results import Done, PartitionCreation, TopicCreation
-from .topic_rules import (
-    DEFAULT_PARTITIONS,
-    DEFAULT_REPLICATION_FACTOR,
-    MAX_PARTITIONS,
-    MAX_PARTITIONS_PER_TOPIC,
-    why_illegal_in_version_1,
-    why_illegal_name,
-)
+from .topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, why_illegal_name as why_illegal_name
+
+# --- topic rules ------------------------------------------------------------------------------------------------------
+# The limits of topics, and the configs that CreateTopic/1 accepts.
+#
+# They are part of decisions, so changes need a new command version. Messages are results and so part of the replicated
+# state. They quote with ascii(), because the output of repr() depends on Python's version of Unicode.
+
+DEFAULT_PARTITIONS = 6
+DEFAULT_REPLICATION_FACTOR = 3
+MAX_PARTITIONS_PER_TOPIC = 10_000
+MAX_PARTITIONS = 100_000
+"""Limit for the whole cluster. Each partition takes memory in every node's image."""
+
+_INTEGER = re.compile(r"\A[0-9]{1,10}\Z")
+_INT_MAX = 2**31 - 1
+
+
+class _Range(NamedTuple):
+    low: int
+    high: int
+
+
+CONFIGS_OF_VERSION_1: Mapping[str, _Range] = {
+    "max.message.bytes": _Range(1, _INT_MAX),
+    MIN_INSYNC_REPLICAS: _Range(1, _INT_MAX),
+    "segment.bytes": _Range(14, _INT_MAX),
+}
+
+
+def why_illegal_in_version_1(configs: Mapping[str, str]) -> str | None:
+    """Return why CreateTopic/1 refuses these topic configs, or None."""
+    for key, value in sorted(configs.items()):
+        allowed = CONFIGS_OF_VERSION_1.get(key)
+        if allowed is None:
+            return f"topic config {key[:100]!a} is not supported; {suggestion(key, sorted(CONFIGS_OF_VERSION_1))}"
+        if not _INTEGER.match(value) or not allowed.low <= int(value) <= allowed.high:
+            return f"topic config {key} is a whole number from {allowed.low} to {allowed.high}, not {value[:100]!a}"
+    return None
+
+
+# --- topic decisions --------------------------------------------------------------------------------------------------
 
 _Replicas = tuple[tuple[BrokerId, ...], ...]
 

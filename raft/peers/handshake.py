@@ -26,13 +26,11 @@ from typing import Annotated, Literal, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from ottla.log.environment.chance import RandomSource
+from ottla.log.environment.randomness import RandomSource
 
-from .copied_directories import Acknowledged
-from .generation import why_strangers
-from .levels import FIRST, KNOWN, SupportedLevels
-from .proved import has_proved
-from .secrets import accepted
+from .feature_levels import FIRST, KNOWN, SupportedLevels
+from .identity import Acknowledged, accepted, why_strangers
+from .session import has_proved
 
 StreamPurpose: TypeAlias = Literal["raft", "control", "replica", "transaction", "client"]
 """The purposes of streams. The first release does not know the last two, so they are used from level 2 on."""
@@ -88,7 +86,7 @@ class HandshakeRefused(ConnectionError):
 class PeerIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """A node's identity: its id, its cluster, its data directory, and the present run of its process.
 
-    ``cluster_id`` includes the quorum's generation (generation.py). ``host`` and ``port`` are the address at which
+    ``cluster_id`` includes the quorum's generation (identity.py). ``host`` and ``port`` are the address at which
     other nodes reach it. The first release does not send them.
     """
 

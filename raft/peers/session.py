@@ -7,9 +7,12 @@ text with the other. So a request with a nonce also has a proof that it was sent
 """
 
 import asyncio
+import hashlib
+import hmac
 import logging
 import ssl
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
+from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Protocol
 
@@ -17,9 +20,45 @@ import aiohttp
 
 from ottla.protocol.addresses import Address
 
-from .http_proof import NONCE_HEADER, TLS_HEADER, prove_tls
+from .identity import accepted
 
 log = logging.getLogger(__name__)
+
+
+# --- http proof -------------------------------------------------------------------------------------------------------
+# HMAC proofs over the parts of an HTTP request or response between nodes. Pure functions.
+
+NONCE_HEADER = "X-Ottla-Nonce"
+PROOF_HEADER = "X-Ottla-Proof"
+TLS_HEADER = "X-Ottla-Tls-Proof"
+
+
+def prove(secret: bytes | None, *parts: str | int | bytes) -> str:
+    """Return the HMAC-SHA256 of the parts, each preceded by its length, as hex; "" without a secret."""
+    if secret is None:
+        return ""
+    encoded = [part if isinstance(part, bytes) else str(part).encode("utf-8", "surrogateescape") for part in parts]
+    transcript = b"".join(len(part).to_bytes(8, "big") + part for part in encoded)
+    return hmac.new(secret, transcript, hashlib.sha256).hexdigest()
+
+
+def proves(shown: str, secret: bytes | None, *parts: str | int | bytes) -> bool:
+    """Return whether ``shown`` is the proof of these parts. Without a secret it must be empty."""
+    found = shown.encode("utf-8", "replace")
+    return any(hmac.compare_digest(prove(each, *parts).encode(), found) for each in accepted(secret))
+
+
+def prove_tls(secret: bytes | None, nonce: str) -> str:
+    """Return the proof that a request with this nonce was sent by TLS."""
+    return prove(secret, "sent by TLS", nonce)
+
+
+def is_relayed(secret: bytes | None, nonce: str, shown: str, *, has_tls: bool) -> bool:
+    """Return whether a request came by TLS, but was not sent by TLS: somebody is between the nodes."""
+    return has_tls and not proves(shown, secret, "sent by TLS", nonce)
+
+
+# --- session ----------------------------------------------------------------------------------------------------------
 
 PLAIN_S = 10.0
 """A node that answered no TLS is asked without it for this time."""
@@ -126,3 +165,37 @@ class PeerRequest:
     ) -> None:
         assert self._response is not None
         await self._response.__aexit__(kind, error, trace)
+
+
+# --- http body --------------------------------------------------------------------------------------------------------
+# Reading the bodies of internal HTTP requests and responses, with a size limit.
+
+
+class BodyTooLarge(ValueError):
+    """The body is larger than allowed."""
+
+
+async def read_body(content: aiohttp.StreamReader, most: int) -> bytes:
+    """Return the whole body. Raises BodyTooLarge beyond ``most`` bytes, and any error of the connection."""
+    body = bytearray()
+    async for chunk in content.iter_any():
+        body += chunk
+        if len(body) > most:
+            raise BodyTooLarge(f"more than {most} bytes")
+    return bytes(body)
+
+
+# --- proved -----------------------------------------------------------------------------------------------------------
+# Tells the port of a request that its sender has proved the cluster's secret.
+
+_callback: ContextVar[Callable[[], None]] = ContextVar("callback", default=lambda: None)
+
+
+def when_proved(callback: Callable[[], None]) -> None:
+    """Call this as soon as the sender of the request that this task handles has proved the secret."""
+    _callback.set(callback)
+
+
+def has_proved() -> None:
+    """Note that the sender of the present request has proved the secret."""
+    _callback.get()()

@@ -9,10 +9,9 @@ from itertools import islice
 from typing import Any
 
 from ..model import Break, Direction, InvalidSchema, check_deadline
-from .conditions import Conditions
 from .documents import SchemaDocument, SchemaNode
 from .equality import Equality
-from .limits import Narrower, narrower
+from .limits import Conditions, Narrower, narrower
 from .writers import (
     TYPES,
     WriterSchema,

@@ -10,8 +10,7 @@ from google.protobuf.message import DecodeError
 from ..model import Break, Direction, InvalidSchema, SchemaText, StoredSchema
 from .compare import breaks as breaks_between
 from .dialect import tokens_of
-from .options import quoted
-from .printing import printed
+from .printing import printed, quoted
 from .protoc import Compiled, compiled_leniently
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+=*\s*")

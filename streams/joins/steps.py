@@ -8,8 +8,7 @@ from typing import Any, NamedTuple
 from ..errors import MissingKey, OnError, StoreUnreadable
 from ..rows import Rows, made_rows
 from ..state.store import StoreSpec
-from ..steps.operations import FLAT_MAP, MAP
-from ..steps.plain import PlainStep
+from ..steps.plain import FLAT_MAP, MAP, PlainStep
 from ..steps.step import Step, TaskContext
 from ..values import copied
 from .views import (

@@ -15,12 +15,11 @@ from ottla.client.serializers import FunctionCodec
 from ..errors import MissingKey, OnError
 from ..rows import END, START, Headers, InputRecordOrigin, Record, Rows, Window, made_rows
 from ..state.store import Store, StoreSpec
-from ..steps.operations import PROCESS
-from ..steps.plain import PlainStep
+from ..steps.plain import PROCESS, PlainStep
 from ..steps.step import Step, TaskContext
 from ..values import copied
-from ..windows.codecs import key_order
 from ..windows.kinds import Calendar, FixedKind
+from ..windows.step import key_order
 from .steps import with_values
 from .views import END_OF_TIME
 

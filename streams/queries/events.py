@@ -11,9 +11,8 @@ from ottla.client import Client, OttlaError
 from ottla.client.cluster.streamed_responses import write_while_read
 
 from ..errors import StoreUnreadable
-from ..state.committed import EntryChange
-from ..state.store import StoreSpec
-from .questions import QueryResult, Span
+from ..state.store import EntryChange, StoreSpec
+from .service import QueryResult, Span
 from .texts import shown, to_json
 
 EVENTS = "text/event-stream"

@@ -10,11 +10,9 @@ from aiohttp import web
 from ottla.client import Codec, ConfigError, OttlaError
 
 from ..state.store import StoreSpec
-from .answers import QueryService
-from .asking import span_of_time
 from .events import Events, wants_events
-from .others import PATH
-from .questions import Span, StoreQuery, span_of
+from .in_process import span_of_time
+from .service import PATH, QueryService, Span, StoreQuery, span_of
 from .texts import read_key, shown, spans_between, to_json
 
 LIMIT, LIMIT_MAX = 100, 10_000

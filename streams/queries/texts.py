@@ -10,7 +10,7 @@ from ottla.client import Codec
 from ottla.client.serializers import codec_for
 
 from ..state.store import StoreSpec
-from .questions import Span
+from .service import Span
 
 NUMBERS = {codec_for(int): int, codec_for(float): float}
 SORTED = (None, codec_for(str), codec_for(int))

@@ -6,6 +6,7 @@ changelogs and reads from the committed positions. The seed decides which member
 """
 
 import asyncio
+import selectors
 import sys
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -16,17 +17,16 @@ from ottla.client import OttlaError
 from ottla.client.records import TopicPartitionKey
 
 from ..app import App
-from ..engine import Engine
-from ..event_time import InputProgress
-from ..queries.answers import QueryService
-from ..queries.asking import Queries
-from ..queries.questions import QueryResult, StoreQuery
-from ..resources import Resource
-from ..schedules import run_together
-from ..state.engine import TransactionalEngine
-from ..state.internal_topics import internal_configs
+from ..dsl.graph import Resource
+from ..queries.in_process import Queries
+from ..queries.service import QueryResult, QueryService, StoreQuery
+from ..runtime.engine import Engine
+from ..runtime.internal_topics import internal_configs
+from ..runtime.schedules import run_together
+from ..runtime.stateful_task import StatefulTask
+from ..runtime.transactional_engine import TransactionalEngine
+from ..runtime.watermarks import InputProgress
 from ..state.storage import Storages
-from ..state.task import StatefulTask
 from ..steps.topic_limits import RecordLimits, TopicLimits
 from .memory import MemoryInputs, MemoryOutputs, MemoryTopics, MemoryTransactionalIO
 
@@ -246,3 +246,51 @@ class SimulatedGroup:
 
     def silent(self, unit: str, partitions: Iterable[int]) -> None:
         """See RemoteTasks.silent."""
+
+
+# --- virtual time -----------------------------------------------------------------------------------------------------
+# An event loop on virtual time: instead of waiting, its clock jumps to the next moment with something to do.
+
+THREAD_POLL_S = 0.001
+
+
+class VirtualSelector(selectors.DefaultSelector):
+    """Never waits for time. It waits only for threads, which have no part in virtual time."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.now_s = 0.0
+        self.threads = 0  # calls that run in other threads
+
+    def select(self, timeout: float | None = None) -> Any:
+        """Return what is ready. If nothing is, let ``timeout`` seconds pass at once."""
+        ready = super().select(0)
+        while not ready and self.threads and timeout != 0:
+            ready = super().select(THREAD_POLL_S)
+        if not ready and timeout is None:
+            raise RuntimeError("the application waits for something that never comes")
+        if not ready:
+            self.now_s += timeout or 0.0
+        return ready
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """An event loop whose time begins at 0."""
+
+    def __init__(self) -> None:
+        self.virtual = VirtualSelector()
+        super().__init__(self.virtual)
+
+    def time(self) -> float:
+        """Return the virtual time in seconds."""
+        return self.virtual.now_s
+
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:  # type: ignore[override]
+        """Call a function in a thread. Time stands still until it returns."""
+        self.virtual.threads += 1
+        future = super().run_in_executor(executor, func, *args)
+        future.add_done_callback(self._returned)
+        return future
+
+    def _returned(self, _: object) -> None:
+        self.virtual.threads -= 1

@@ -15,15 +15,14 @@ from ottla.client import (
     TopicNotFound,
     partition_for_key,
 )
-from ottla.client.produce.batch import smallest_batch_bytes
-from ottla.client.produce.encoded_columns import OutgoingColumns, encode_columns
-from ottla.client.produce.encoding import header_list
+from ottla.client.produce.accumulator import smallest_batch_bytes
+from ottla.client.produce.encoding import OutgoingColumns, encode_columns, header_list
 from ottla.client.records import TopicPartitionKey
 
-from ..names import check_name
+from ..arguments import check_name
 from ..rows import Headers, InputBatch, InputRecordOrigin, Rows, batches_of
-from ..state.committed import EntryChange
 from ..state.storage import ChangelogBounds
+from ..state.store import EntryChange
 from ..steps.topic_limits import RecordLimits
 
 DEFAULTS = RecordLimits()

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from typing import Any
 
-from ..event_time import NEVER
 from ..rows import Rows
+from ..runtime.watermarks import NEVER
 from ..steps.step import Step, TaskContext
 from .store import Store, StoreSpec
 

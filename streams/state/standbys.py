@@ -2,26 +2,113 @@
 
 import asyncio
 import logging
+import os
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import count
 from pathlib import Path
 
-from ottla.client import Client, OttlaError
-from ottla.streams.assignor import TaskKey
+import aiohttp
+from aiohttp import web
 
-from ..assignor import WorkerSubscription, evened
-from ..graph import Graph
-from ..roster.entries import RUNNING, STANDBY, WorkerEntry
-from ..roster.reading import WorkerRegistry
-from .changelog import ClusterChangelogs
-from .directory import OpenTaskFile
-from .storage import TaskStorage
-from .store import StoreSpec
-from .task_copy import StandbyTask
+from ottla.client import Client, OttlaError
+from ottla.client.cluster.streamed_responses import write_while_read
+from ottla.client.cluster.worker_port import Peer
+
+from ..dsl.graph import Graph
+from ..registry.entries import RUNNING, STANDBY, WorkerEntry
+from ..registry.reader import WorkerRegistry
+from ..runtime.assignor import TaskKey, WorkerSubscription, evened
+from .changelog import FEW_RECORDS, ClusterChangelogs, StoreRestorer
+from .directory import PART, OpenTaskFile
+from .storage import ChangelogBounds, TaskStorage
+from .store import CommittedEntries, StoreSpec
+from .task_file import TaskFile
 
 log = logging.getLogger("ottla.streams")
+
+
+# --- task copy --------------------------------------------------------------------------------------------------------
+# The copy of another worker's stores, for one task.
+
+Fetch = Callable[[Path], Awaitable[bool]]
+"""Copies the file from the worker that has the task. Returns whether that was possible."""
+
+
+class StandbyTask:
+    """Follows the changelogs of a task, beginning with a copy of its worker's file.
+
+    ``complete_ms`` is the last time at which nothing was missing, or None.
+    """
+
+    def __init__(self, specs: Collection[StoreSpec], number: int, file: TaskFile) -> None:
+        self._specs = specs
+        self._number = number
+        self._file = file
+        self._loadings: list[StoreRestorer] = []
+        self._layers: dict[str, CommittedEntries] = {}
+        self._is_stopped = self._has_fetched = False
+        self.complete_ms: int | None = None
+
+    async def go_on(
+        self,
+        changelogs: ClusterChangelogs,
+        ends: Mapping[str, Mapping[int, ChangelogBounds]],
+        now_ms: int,
+        fetch: Fetch,
+    ) -> None:
+        """Read new changes. ``ends`` has the ends of the changelogs at ``now_ms``. Raises OttlaError."""
+        if not self._loadings:
+            self._file.open()
+            bounds = {spec.changelog: ends[spec.changelog][self._number] for spec in self._specs}
+            missing = sum(each.end - self._file.begin(topic, each) for topic, each in bounds.items())
+            if missing > FEW_RECORDS and not self._has_fetched:
+                self._has_fetched = True
+                if await self._replace(fetch):
+                    return  # the file is newer than ``ends``, so the next call goes on with it
+            if self._is_stopped:
+                return
+            self._layers = {spec.name: self._file.layer(spec) for spec in self._specs}
+            self._loadings = [
+                StoreRestorer(spec, self._number, self._file, self._layers[spec.name].load) for spec in self._specs
+            ]
+        for loading in list(self._loadings):
+            bound = ends[loading.topic][self._number]
+            if not loading.is_over and loading.position != bound.end:
+                await loading.go_on(changelogs, bound)
+        self._file.write()
+        if self._file.failure is not None:
+            self._close()  # the next call opens it again
+        elif not self._is_stopped:
+            self.complete_ms = now_ms
+
+    async def _replace(self, fetch: Fetch) -> bool:
+        part = self._file.path.with_suffix(PART)
+        is_copied = await fetch(part) and not self._is_stopped
+        if is_copied:
+            self._file.replace(part)
+        part.unlink(missing_ok=True)
+        return is_copied
+
+    def read(self, store: str, spans: Sequence[tuple[bytes, bytes | None]], limit: int) -> list[tuple[bytes, bytes]]:
+        """Return the first entries of a store in these spans."""
+        return [entry for span in spans for entry in self._layers[store].read(*span, limit)]
+
+    def _close(self) -> None:
+        for loading in self._loadings:
+            loading.is_over = True
+        self._loadings.clear()
+        self.complete_ms = None
+        self._file.close()
+
+    def stop(self) -> None:
+        """End the copy. Its file stays."""
+        self._is_stopped = True
+        self._close()
+
+
+# --- standbys ---------------------------------------------------------------------------------------------------------
 
 NO_GROUP = "OTTLA-GROUP-ID-NOT-FOUND"
 LOOK_S = 2.0
@@ -168,3 +255,64 @@ def coming_to(worker: str, alive: Iterable[WorkerEntry]) -> set[TaskKey]:
     }
     target = evened({name: WorkerSubscription(entry.program) for name, entry in sorted(entries.items())}, holders)
     return {task for task, name in target.items() if name == worker and holders[task] != worker}
+
+
+# --- copying ----------------------------------------------------------------------------------------------------------
+# Copies the file of a task from the worker that has it, while that one works on.
+
+PATH = "/internal/copies/"
+CHUNK = 1 << 20
+STALL_S = 15.0
+"""A copy ends if nothing comes, or nothing is accepted, for so long."""
+LIMITS = aiohttp.ClientTimeout(total=None, connect=5.0, sock_read=STALL_S)
+
+
+def copy_route(file_of: Callable[[str, int], TaskFile | None]) -> web.RouteDef:
+    """Return the route that sends the file of a task, which ``file_of`` returns if this worker has it."""
+
+    async def send(request: web.Request) -> web.StreamResponse:
+        unit, number = request.match_info["unit"], request.match_info["number"]
+        file = file_of(unit, int(number))
+        if file is not None:
+            await file.catch_up()
+            file = file_of(unit, int(number))  # unless the task has ended meanwhile
+        if file is None:
+            raise OttlaError(f"this worker does not have the stores of {unit}-{number}.", code="OTTLA-NOT-FOUND")
+        response = web.StreamResponse()
+        # Closing another handle of the file ends SQLite's lock on it. Nobody else uses this worker's directory.
+        with file.at_rest() as is_at_rest, file.path.open("rb") as source:
+            response.content_length = os.fstat(source.fileno()).st_size
+            await response.prepare(request)
+            while chunk := await asyncio.to_thread(source.read, CHUNK):
+                if not is_at_rest():
+                    raise ConnectionError("the task has ended")  # the other side notices that something is missing
+                await write_while_read(request, response, chunk, STALL_S)
+        return response
+
+    return web.get(PATH + "{unit}/{number:[0-9]+}", send)
+
+
+async def fetch_copy(
+    session: aiohttp.ClientSession, peer: Peer, task: tuple[str, int], to: Path, headers: Mapping[str, str]
+) -> bool:
+    """Copy the file of a task from another worker. Returns whether that was possible.
+
+    ``headers`` log this worker in.
+    """
+    try:
+        async with session.get(
+            f"{peer.url}{PATH}{task[0]}/{task[1]}", ssl=peer.tls, headers=headers, timeout=LIMITS, read_bufsize=CHUNK
+        ) as response:
+            if response.status != 200:
+                return False
+            to.parent.mkdir(0o700, exist_ok=True)
+            to.touch(0o600)
+            with to.open("wb") as target:
+                async for chunk in response.content.iter_any():
+                    await asyncio.to_thread(target.write, chunk)
+        return True
+    except (aiohttp.ClientError, TimeoutError, OSError) as error:
+        log.info(
+            "The stores of %s-%d were not copied from %s, but are read from the cluster: %s", *task, peer.url, error
+        )
+        return False

@@ -5,8 +5,7 @@ from typing import NamedTuple, Protocol
 
 from ottla.client import OttlaError
 
-from .committed import CommittedEntries, MemoryEntries
-from .store import StoreSpec
+from .store import CommittedEntries, MemoryEntries, StoreSpec
 
 
 class ChangelogBounds(NamedTuple):

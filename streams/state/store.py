@@ -5,23 +5,144 @@ and after a restart, nobody shares an object with the store, and a value that ca
 written. The fast path skips the encoding until the commit, for immutable values that the codec vouches for.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence
 from heapq import merge
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from ottla.client import Codec
-from ottla.client.produce.batch import smallest_batch_bytes
+from ottla.client.produce.accumulator import smallest_batch_bytes
 
 from ..errors import StateRefused, StateTooLarge, StoreUnreadable
 from ..steps.savepoints import Journal
 from ..steps.topic_limits import RecordLimits
 from ..values import is_immutable, is_same
 from .codecs import BYTES, MARK, ExactCodec, are_plain_keys, bound_of, plain_key
-from .committed import CommittedEntries, EntryChange, MemoryEntries
-from .grouped import Grouped
 
 if TYPE_CHECKING:
     from .expiry import Expiry
+
+
+# --- committed --------------------------------------------------------------------------------------------------------
+# The lower layer of a store: what is committed, as bytes. The upper layer, ``Store``, has the changes since then.
+
+EntryChange = tuple[bytes | None, bytes | None]
+"""A key and its new value, as a record of the changelog. A value of None removes the key."""
+
+
+class CommittedEntries(Protocol):
+    """The committed entries of a store. Keys and values are encoded."""
+
+    entry_bytes: float
+    """How much memory a changed value takes until its commit, or 0 if that has no limit."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key, or None."""
+
+    def prefetch(self, keys: Iterable[bytes]) -> None:
+        """Bring the values of these keys into memory, because a program will soon ask for them."""
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Iterate over the keys in their order. Other methods may be called meanwhile."""
+
+    def __len__(self) -> int: ...
+
+    def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
+        """Return the first entries from one key up to, but without, another one, in order."""
+
+    def load(self, records: Iterable[EntryChange]) -> None:
+        """Apply records of the changelog."""
+
+    def commit(self, records: Sequence[EntryChange]) -> None:
+        """Apply the task's own changes, which it is likely to read again."""
+
+
+class MemoryEntries:
+    """The committed entries of a store in memory. See ``CommittedEntries``."""
+
+    entry_bytes = 0.0
+
+    def __init__(self) -> None:
+        self._data: dict[bytes, bytes] = {}
+        self._order: list[bytes] | None = None  # the sorted keys, until one comes or goes
+
+    def get(self, key: bytes) -> bytes | None:
+        """See CommittedEntries.get."""
+        return self._data.get(key)
+
+    def prefetch(self, keys: Iterable[bytes]) -> None:
+        """See CommittedEntries.prefetch."""
+
+    def _sorted(self) -> list[bytes]:
+        if self._order is None:
+            self._order = sorted(self._data)
+        return self._order
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._sorted())
+
+    def __len__(self) -> int:
+        return len(self._data)
+
+    def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
+        """See CommittedEntries.read."""
+        if end == begin + b"\0":  # a single key
+            return [(begin, self._data[begin])] if begin in self._data else []
+        keys = self._sorted()
+        first = bisect_left(keys, begin)
+        return [(key, self._data[key]) for key in keys[first : first + limit] if end is None or key < end]
+
+    def load(self, records: Iterable[EntryChange]) -> None:
+        """See CommittedEntries.load."""
+        for key, value in records:
+            if key is None:
+                continue
+            if value is None or key not in self._data:
+                self._order = None
+            if value is None:
+                self._data.pop(key, None)
+            else:
+                self._data[key] = value
+
+    commit = load
+
+
+# --- grouped ----------------------------------------------------------------------------------------------------------
+# How queries see stores with several entries of one key, such as those with windows.
+
+ALWAYS = 0, 1 << 62
+"""From the first millisecond to the last."""
+
+
+class Grouped(Protocol):
+    """The entries that such a store has for a key: "windows" or "timers", as ``what`` says.
+
+    ``key`` is the codec of the keys alone. ``has_events`` says whether each change of an entry can be shown by itself.
+    """
+
+    @property
+    def what(self) -> str:
+        """See above."""
+
+    @property
+    def key(self) -> Codec[Any] | None:
+        """See above."""
+
+    @property
+    def has_events(self) -> bool:
+        """See above."""
+
+    def span(self, key: bytes, begin_ms: int, end_ms: int) -> tuple[bytes, bytes]:
+        """Return the first encoded key of the entries that matter between two times, and the first one behind them."""
+
+    def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[Any]:
+        """Return what queries show between two times, as named tuples. The entries are decoded, and in order."""
+
+    def changed(self, key: Any, value: Any) -> dict[str, Any]:
+        """Return what an event shows of an entry that has changed, or is gone if ``value`` is None."""
+
+
+# --- store ------------------------------------------------------------------------------------------------------------
 
 K = TypeVar("K")
 V = TypeVar("V")

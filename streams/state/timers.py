@@ -15,14 +15,12 @@ from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
 from ..errors import OnError
-from ..event_time import NEVER
 from ..rows import Record, Rows, Timer, made_rows
-from ..steps.operations import PROCESS, UserFunction
-from ..steps.plain import PlainStep
+from ..runtime.watermarks import NEVER
+from ..steps.plain import PROCESS, PlainStep, UserFunction
 from ..steps.step import Step, TaskContext
 from ..values import copied
-from .grouped import ALWAYS
-from .store import Store, StoreSpec
+from .store import ALWAYS, Store, StoreSpec
 
 TIMERS = "-timers"
 """Ends the name of the store with the timers of another store."""

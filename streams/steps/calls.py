@@ -9,7 +9,7 @@ from typing import Any
 
 from ..errors import OnError
 from ..rows import InputBatch, Rows
-from .operations import StepOperation
+from .plain import StepOperation
 from .step import Step, TaskContext
 
 

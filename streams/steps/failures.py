@@ -1,8 +1,11 @@
 """Records that a function cannot handle: they are skipped, sent to a topic of dead letters, or stop the task."""
 
 import logging
+import time
 import traceback
+from collections import Counter
 from contextlib import suppress
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from ottla.client import RecordTooLarge
@@ -11,10 +14,56 @@ from ottla.client.serializers import codec_for
 from ..errors import ACTIONS, MissingKey, OnError, StepFailed
 from ..outputs import Outputs
 from ..rows import Headers, InputRecordOrigin, made_rows
-from .counts import Counts
 from .topic_limits import TIMESTAMP, RecordLimits, TopicLimits
 
 log = logging.getLogger("ottla.streams")
+
+
+# --- counts -----------------------------------------------------------------------------------------------------------
+# The counts of a step, and the log of the records that it drops.
+
+LOG_INTERVAL_S = 60.0
+"""Each step logs each reason at most once in this time."""
+REASONS = {
+    "late": "it is later than disorder and grace allow",
+    "skipped": 'the step failed, and on_error is "skip"',
+    "no_key": "it has no key",
+    "no_value": "it has no value",
+}
+
+
+@dataclass(slots=True)
+class Counts:
+    """The counts of a step in this worker. ``dropped`` has the number of dropped records by reason."""
+
+    records: int = 0
+    errors: int = 0
+    seconds: float = 0.0
+    is_slow: bool = False
+    restamped: int = 0  # records written with another timestamp than their event time
+    dropped: Counter[str] = field(default_factory=Counter)
+    _logged_s: dict[str, float] = field(default_factory=dict)
+
+    def drop(self, step: str, reason: str, count: int, record: InputRecordOrigin | None, detail: str = "") -> None:
+        """Count dropped records, and log ``record``, which is one of them."""
+        self.dropped[reason] += count
+        if self.may_log(reason):
+            which = "a record"
+            if record is not None and record.offset >= 0:
+                which = f"the record {record.topic}-{record.partition} at offset {record.offset}"
+            why = REASONS.get(reason, reason) + (f" ({detail:.300})" if detail else "")
+            log.warning("%s dropped %s: %s. Total for reason=%s: %d.", step, which, why, reason, self.dropped[reason])
+
+    def may_log(self, subject: str) -> bool:
+        """Return whether the step may log a message about this subject now."""
+        now_s = time.monotonic()
+        if now_s - self._logged_s.get(subject, -LOG_INTERVAL_S) < LOG_INTERVAL_S:
+            return False
+        self._logged_s[subject] = now_s
+        return True
+
+
+# --- failures ---------------------------------------------------------------------------------------------------------
 
 TRACE_CHARS_MAX = 10_000
 SHORT_CHARS_MAX = 200

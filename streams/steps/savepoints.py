@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from itertools import chain, groupby
 from typing import TYPE_CHECKING, Any
 
-from ..event_time import NEVER
 from ..outputs import Outputs
 from ..rows import Rows
+from ..runtime.watermarks import NEVER
 
 if TYPE_CHECKING:
     from .step import Step

@@ -10,11 +10,10 @@ from ottla.client import Codec, ConfigError
 from ottla.client.produce.encoding import header_list
 from ottla.client.serializers import encoder_for
 
-from ..event_time import NEVER
-from ..repartition import ORDER, ORDER_TIMES
 from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch
-from .operations import MAP, UserFunction
-from .plain import PlainStep
+from ..runtime.repartition import ORDER, ORDER_TIMES
+from ..runtime.watermarks import NEVER
+from .plain import MAP, PlainStep, UserFunction
 from .source import WRITTEN, milliseconds, unless_none
 from .step import TaskContext
 from .topic_limits import REPARTITION_TIMESTAMP, TIMESTAMP, RecordLimits

@@ -9,10 +9,9 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.records import why_no_timestamp
 
-from ..event_time import NEVER, PartitionWatermark
 from ..rows import InputBatch, Rows, TimedBatch
-from .operations import KEY_BY, MAP, TIME, StepOperation, UserFunction
-from .plain import PlainStep
+from ..runtime.watermarks import NEVER, PartitionWatermark
+from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
 from .step import Step, TaskContext
 
 log = logging.getLogger("ottla.streams")

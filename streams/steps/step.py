@@ -1,22 +1,23 @@
 """The base of all steps, and what a step shares with the others of its task."""
 
+import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Awaitable, Callable, Container, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
 from ..errors import OnError, SharedValueChanged
-from ..event_time import AHEAD_MS, NEVER, TimeContext
 from ..outputs import Outputs
 from ..rows import InputRecordOrigin, Rows, TimedBatch
+from ..runtime.watermarks import AHEAD_MS, NEVER, TimeContext
 from ..values import copied_all
-from .counts import Counts
-from .failures import FailureHandler
+from .failures import Counts, FailureHandler
 from .savepoints import Journal
 from .topic_limits import TopicLimits
 
 if TYPE_CHECKING:
-    from ..joins.everywhere import GlobalTable
+    from ..joins.global_table import GlobalTable
     from ..state.store import Store, StoreSpec
 
 
@@ -230,3 +231,17 @@ class Junction(Step):
     def feed(self, rows: Rows) -> None:
         """See Step.feed."""
         self.pass_on(rows)
+
+
+# --- threads ----------------------------------------------------------------------------------------------------------
+# Calls of blocking functions in threads, so that the event loop goes on.
+
+
+def in_threads(function: Callable[[Any], Any], threads: int) -> Callable[[Any], Awaitable[Any]]:
+    """Return an asynchronous function that calls ``function`` in one of so many threads. They start when needed."""
+    pool = ThreadPoolExecutor(threads, thread_name_prefix="ottla-streams")
+
+    def call(argument: Any) -> Awaitable[Any]:
+        return asyncio.get_running_loop().run_in_executor(pool, function, argument)
+
+    return call

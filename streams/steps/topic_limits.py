@@ -15,9 +15,9 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from ottla.client import Client, OttlaError, RecordTooLarge, TopicNotFound, TransactionAborted
-from ottla.client.produce.batch import smallest_batch_bytes
+from ottla.client.produce.accumulator import smallest_batch_bytes
 from ottla.client.produce.encoding import content_size, header_list, header_size
-from ottla.client.produce.placement import MAX_MESSAGE_BYTES
+from ottla.client.produce.record_placement import MAX_MESSAGE_BYTES
 from ottla.client.records import TEN_DIGITS, why_no_timestamp
 from ottla.client.serializers import Unframed
 

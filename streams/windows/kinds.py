@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from ottla.client import ConfigError
 from ottla.client.durations import Duration
 
-from ..durations import duration_ms, duration_or_zero_ms
+from ..arguments import duration_ms, duration_or_zero_ms
 
 MONTHS = {"month": 1, "quarter": 3, "year": 12}
 UNITS = ("day", "week", *MONTHS)

@@ -7,11 +7,10 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from ..state.folds import merged
+from ..state.steps import merged
 from ..steps.step import TaskContext
 from .kinds import Sliding
-from .ports import WindowKey, WindowResult
-from .step import ADDED, NO_VALUE, TOO_LATE, WindowSpec, WindowStep
+from .step import ADDED, NO_VALUE, TOO_LATE, WindowKey, WindowResult, WindowSpec, WindowStep
 
 
 class SlidingWindows(WindowStep):

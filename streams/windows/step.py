@@ -8,25 +8,240 @@ A step with ports for changes may have a second store. For each open window it h
 bit for each periodic port that has not passed on the present result.
 """
 
+import struct
 from abc import abstractmethod
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
+from ottla.client.serializers import FunctionCodec
 
-from ..errors import MissingKey, OnError, StoreUnreadable
-from ..rows import Rows, made_rows
-from ..state.folds import Fold
-from ..state.store import Store, StoreSpec
-from ..steps.operations import MAP
-from ..steps.plain import PlainStep
+from ..errors import MissingKey, OnError, StateRefused, StoreUnreadable
+from ..rows import Headers, Rows, Window, made_rows
+from ..runtime.watermarks import NEVER
+from ..state.codecs import BYTES, Bounded, bound_of
+from ..state.steps import Fold, merged
+from ..state.store import ALWAYS, Store, StoreSpec
+from ..steps.plain import MAP, PlainStep
 from ..steps.step import Step, TaskContext
 from ..values import copied_all
-from .codecs import key_order
-from .kinds import CountedKind, WindowKind
-from .ports import LATE, WindowKey, WindowOutput, WindowOutputs, WindowResult, ports_among
+from .kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until, WindowKind
+
+# --- ports ------------------------------------------------------------------------------------------------------------
+# The outputs of a window: final results, changes of results, and late records.
+
+LATE = "ottla.streams.late"
+"""The header that says how far a record was behind the watermark, in milliseconds."""
+ROWS_MAX = 5_000
+"""Windows pass on so many results at a time."""
+
+WindowKey = tuple[int, Any]
+"""The key of a window in its store: a time, which is usually its start, and the key of its records."""
+
+
+class WindowResult(NamedTuple):
+    """The result of one window. A value of None says that the window has become part of another one."""
+
+    key: Any
+    value: Any
+    start_ms: int
+    end_ms: int
+
+    @property
+    def headers(self) -> Headers:
+        """The headers that name the window."""
+        return Window(self.start_ms, self.end_ms).headers
+
+
+class WindowOutput(Step):
+    """One of the streams that leave a window step."""
+
+    def __init__(self, name: str, parts: TaskContext) -> None:
+        super().__init__(name, parts)
+        self._results: list[WindowResult] = []
+        self._times: list[int] = []
+
+    def feed(self, rows: Rows) -> None:
+        """See Step.feed."""
+        self._counts.records += len(rows.values)
+        self.pass_on(rows)
+
+    def add(self, result: WindowResult | None, time_ms: int) -> None:
+        """Keep a result and its timestamp for ``flush``."""
+        if result is not None:
+            self._results.append(result)
+            self._times.append(time_ms)
+
+    def flush(self) -> None:
+        """Pass on the results that were added."""
+        results, times = self._results, self._times
+        self._results, self._times = [], []
+        for begin in range(0, len(results), ROWS_MAX):
+            some = results[begin : begin + ROWS_MAX]
+            keys, values = copied_all([result.key for result in some]), [result.value for result in some]
+            headers = [result.headers for result in some]
+            self.feed(made_rows(self.name, keys, values, times[begin : begin + ROWS_MAX], headers))
+
+
+class FinalOutput(WindowOutput):
+    """Passes on each result once, when its window closes. The timestamp is the last millisecond of the window."""
+
+
+class LateOutput(WindowOutput):
+    """Passes on records whose windows are closed, with how late they came in a header."""
+
+
+class ChangeOutput(WindowOutput):
+    """Passes on a result for each record and window. The timestamp is that of the newest record in the window."""
+
+
+class PeriodicChangeOutput(WindowOutput):
+    """Passes on the results of windows that have changed, every ``every_ms`` by the wall clock.
+
+    A result is pending from its change until then. The window step keeps that in a store, under this port's ``bit``,
+    so a crash neither loses nor repeats a result. The watermark behind this port does not pass a pending result.
+    """
+
+    def __init__(self, name: str, parts: TaskContext, store: str, every_ms: int, bit: int) -> None:
+        super().__init__(name, parts)
+        self.bit = bit
+        self._every_ms = every_ms
+        self._step: WindowStep = parts.shared[store]
+        self._next_ms = parts.now_ms() + every_ms
+        self._pending: dict[tuple[bytes, int], tuple[int, WindowKey]] = {}  # timestamps and windows, by ``_index``
+        self._oldest_ms: int | None = None  # at most the smallest of these timestamps
+        for window, time_ms in self._step.pending(bit):
+            self.changed(window, time_ms)
+        self._received_ms = self._passed_ms = NEVER  # watermarks
+
+    def _index(self, window: WindowKey) -> tuple[bytes, int]:
+        return self._step.order(window[1]), window[0]
+
+    def changed(self, window: WindowKey, time_ms: int) -> None:
+        """Note that the result of a window is pending."""
+        self._pending[self._index(window)] = time_ms, window
+        self._oldest_ms = time_ms if self._oldest_ms is None else min(self._oldest_ms, time_ms)
+
+    def take(self, window: WindowKey) -> int | None:
+        """Forget a window. Returns the timestamp of its result if that was pending."""
+        time_ms, _ = self._pending.pop(self._index(window), (None, None))
+        if not self._pending:
+            self._oldest_ms = None
+        return time_ms
+
+    @property
+    def due_ms(self) -> int | None:
+        """See Step.due_ms."""
+        return self._next_ms if self._pending else None
+
+    def tick(self) -> None:
+        """See Step.tick."""
+        now_ms, step = self._parts.now_ms(), self._step
+        if not self._pending or now_ms < self._next_ms:
+            return
+        pending, self._pending, self._oldest_ms = self._pending, {}, None
+        self._next_ms = now_ms + self._every_ms
+        for _, (time_ms, window) in sorted(pending.items(), key=lambda entry: (entry[1][0], entry[0])):
+            self.add(step.result(window), time_ms)
+            step.passed_on(window, self.bit, time_ms)
+        self.flush()
+        self.pass_time(self._received_ms)
+
+    def pass_time(self, time_ms: int) -> None:
+        """See Step.pass_time."""
+        self._received_ms = time_ms
+        if self._oldest_ms is not None:
+            time_ms = min(time_ms, self._oldest_ms)
+        self._passed_ms = max(self._passed_ms, time_ms)
+        super().pass_time(self._passed_ms)
+
+
+class WindowOutputs(NamedTuple):
+    """The ports of a window step, by kind."""
+
+    final: list[FinalOutput]
+    changes: list[ChangeOutput]
+    periodic: list[PeriodicChangeOutput]
+    late: list[LateOutput]
+
+
+def ports_among(outputs: Sequence[Step]) -> WindowOutputs:
+    """Sort the outputs of a window step."""
+    kinds = FinalOutput, ChangeOutput, PeriodicChangeOutput, LateOutput
+    return WindowOutputs._make([port for port in outputs if isinstance(port, kind)] for kind in kinds)
+
+
+# --- codecs -----------------------------------------------------------------------------------------------------------
+# The codecs of window stores.
+
+LENGTH, SIZE = 4, 8
+_CHANGE = struct.Struct(">qQ")
+CHANGES: Codec[Any] = FunctionCodec(lambda given: _CHANGE.pack(*given), _CHANGE.unpack)
+"""The codec of the time of a window's newest record, and the bits of the ports for which its result is pending."""
+
+
+def key_order(codec: Codec[Any] | None, store: str = "a store") -> Callable[[Any], bytes]:
+    """Return the function by which keys are sorted and indexed: their encoding. It raises StateRefused.
+
+    Python's comparisons do not fit: 0.0 and -0.0 are two keys, and a dictionary has neither an order nor a hash.
+    """
+    encode = (codec or BYTES).encode
+
+    def encoded(key: Any) -> bytes:
+        try:
+            return encode(key)
+        except Exception as error:  # the codec may be the program's and raise anything
+            raise StateRefused(f"{store} cannot have the key {key!r:.100}: {error}") from error
+
+    return encoded
+
+
+def after_numbers(codec: Codec[Any] | None, count: int = 1) -> Codec[Any]:
+    """Return a codec for tuples of ``count`` numbers, which are not negative, and what ``codec`` is for."""
+
+    def encode(given: tuple[Any, ...]) -> bytes:
+        data: bytes = given[-1] if codec is None else codec.encode(given[-1])
+        return b"".join([number.to_bytes(SIZE, "big") for number in given[:-1]]) + data
+
+    def decode(data: bytes) -> tuple[Any, ...]:
+        rest = data[SIZE * count :]
+        numbers = (int.from_bytes(data[begin : begin + SIZE], "big") for begin in range(0, SIZE * count, SIZE))
+        return (*numbers, rest if codec is None else codec.decode(rest))
+
+    def bound(given: tuple[Any, ...]) -> int | None:
+        size = bound_of_rest(given[-1]) if given[-1] is not None and min(given[:-1]) >= 0 else None
+        return None if size is None else SIZE * count + size
+
+    bound_of_rest = bound_of(codec)
+    return Bounded(encode, decode, bound)
+
+
+# A window is found by its start and its key. Those of one key follow each other, so that a query finds them:
+# | length of the key: u32 | key | start: i64 |
+
+
+def place_of(key: bytes, start_ms: int) -> bytes:
+    """Return the encoded start and key of a window, for an encoded key."""
+    return b"%b%b%b" % (len(key).to_bytes(LENGTH, "big"), key, start_ms.to_bytes(SIZE, "big", signed=True))
+
+
+def window_keys(codec: Codec[Any] | None) -> Codec[Any]:
+    """Return a codec for tuples of a start and a key."""
+
+    def encode(given: tuple[int, Any]) -> bytes:
+        start_ms, key = given
+        return place_of(key if codec is None else codec.encode(key), start_ms)
+
+    def decode(data: bytes) -> tuple[int, Any]:
+        key = data[LENGTH:-SIZE]
+        return int.from_bytes(data[-SIZE:], "big", signed=True), key if codec is None else codec.decode(key)
+
+    return FunctionCodec(encode, decode)
+
+
+# --- step -------------------------------------------------------------------------------------------------------------
 
 KEPT_GROUPS = 50
 """Closed windows are removed in so many groups, and so a little late."""
@@ -226,3 +441,82 @@ class WindowStep(PlainStep):
     def pass_time(self, time_ms: int) -> None:
         """See Step.pass_time. Results of windows may be as old as the grace allows."""
         super().pass_time(max(-1, time_ms - self._grace_ms))
+
+
+# --- shown ------------------------------------------------------------------------------------------------------------
+# Windows as queries show them.
+
+CALENDAR_MS_MAX = {
+    unit: (days + 1) * 86_400_000
+    for unit, days in {"day": 1, "week": 7, "month": 31, "quarter": 92, "year": 366}.items()
+}
+"""The longest windows of each unit. A zone that crosses the date line repeats a day."""
+
+
+class WindowView:
+    """The windows of a store. See ``Grouped``."""
+
+    what = "windows"
+
+    def __init__(self, key: Codec[Any] | None, kind: WindowKind, fold: Fold) -> None:
+        self.key = key
+        self._kind = kind
+        self._fold = fold
+        self.has_events = not isinstance(kind, Sliding)  # there, a window is made of several entries
+
+    def span(self, key: bytes, begin_ms: int, end_ms: int) -> tuple[bytes, bytes]:
+        """See Grouped.span."""
+        match self._kind:
+            case FixedKind() | Sliding():
+                begin_ms = max(0, begin_ms - self._kind.size_ms)
+            case Calendar():
+                begin_ms = max(0, begin_ms - CALENDAR_MS_MAX[self._kind.unit])
+            case Until():
+                end_ms = ALWAYS[1]  # the store has it by its end
+            case SessionKind():
+                begin_ms = 0  # it may have begun at any time
+            case CountedKind():
+                begin_ms, end_ms = 0, 1
+        return place_of(key, begin_ms), place_of(key, end_ms)
+
+    def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[WindowResult]:
+        """See Grouped.shown."""
+        if isinstance(self._kind, Sliding):
+            return self._sliding(entries, self._kind.size_ms, begin_ms, end_ms)
+        results = (self._result(*entry) for entry in entries)
+        return [result for result in results if result.start_ms < end_ms and result.end_ms > begin_ms]
+
+    def _result(self, window: tuple[int, Any], state: Any) -> WindowResult:
+        start_ms, key = window
+        match self._kind:
+            case SessionKind():
+                end_ms, state = state
+            case CountedKind():
+                start_ms, last_ms, _, state = state
+                end_ms = last_ms + 1
+            case Until():
+                end_ms, (start_ms, _, state) = start_ms, state
+            case Sliding(size_ms):
+                end_ms = start_ms + size_ms
+            case kind:
+                end_ms = kind.end_of(start_ms)
+        return WindowResult(key, self._fold.result(state), start_ms, end_ms)
+
+    def _sliding(
+        self, entries: Sequence[tuple[Any, Any]], size_ms: int, begin_ms: int, end_ms: int
+    ) -> list[WindowResult]:
+        """Return the windows that end with a record, or if there is none, the window as of the last moment."""
+        ends = [moment for (moment, _), _ in entries if begin_ms <= moment < end_ms] or [end_ms - 1]
+        found = []
+        for end in ends:
+            inside = [(key, state) for (moment, key), state in entries if end - size_ms < moment <= end]
+            if inside:
+                state = merged(self._fold, [state for _, state in inside])
+                found.append(WindowResult(inside[0][0], self._fold.result(state), end + 1 - size_ms, end + 1))
+        return found
+
+    def changed(self, key: Any, value: Any) -> dict[str, Any]:
+        """See Grouped.changed."""
+        if value is None:  # it is over, or part of another one
+            return {"key": key[1], "value": None, "end_ms" if isinstance(self._kind, Until) else "start_ms": key[0]}
+        return self._result(key, value)._asdict()

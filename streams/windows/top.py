@@ -12,10 +12,10 @@ import msgspec
 from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
-from ..aggregates import Top
-from ..state.folds import Fold
-from .codecs import key_order
+from ..dsl.aggregates import Top
+from ..state.steps import Fold
 from .kinds import Calendar, FixedKind
+from .step import key_order
 
 KeyAndResult = tuple[Any, Any]
 

@@ -10,9 +10,7 @@ from pathlib import Path
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
-from ottla.log.cleaning.compaction import CleaningStats, CompactionRules
-from ottla.log.cleaning.key_map import KeyMap
-from ottla.log.cleaning.transactions import CleanedTransactions
+from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap
 from ottla.log.config import LogConfig
 from ottla.log.environment.clock import SystemClock
 from ottla.log.environment.storage import SystemStorage

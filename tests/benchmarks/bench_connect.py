@@ -18,7 +18,7 @@ import ottla.client as sdk
 from ottla.connect.connectors.files import FileSource
 from ottla.connect.settings import configured
 from ottla.connect.tasks.dead_letters import bury_in_transaction
-from ottla.connect.tasks.ledger import ClusterOffsetStore
+from ottla.connect.tasks.offset_store import ClusterOffsetStore
 from ottla.connect.tasks.source_task import SourceTask
 from tests.processes.harness import Cluster
 

@@ -25,8 +25,8 @@ from typing import Any
 from playwright.async_api import Browser, Page, async_playwright
 
 import ottla.client as ottla
-from ottla.broker.observability.metrics import Metrics
-from ottla.broker.observability.topic_traffic import STEP_S, STEPS, MetricsHistory, TopicStats
+from ottla.broker.metrics.node_metrics import Metrics
+from ottla.broker.metrics.topic_traffic import STEP_S, STEPS, MetricsHistory, TopicStats
 from tests.console.browser import launch_options
 from tests.processes.harness import Cluster, NodeProcess
 

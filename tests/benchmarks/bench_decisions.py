@@ -10,7 +10,7 @@ import argparse
 import statistics
 import time
 
-from ottla.broker.concurrency.garbage import GcFreezer
+from ottla.broker.resources.process_memory import GcFreezer
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.raft.metadata.commands import (
     Body,

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import aiohttp
 
-from ottla.broker.group.hosted import decode_batches, make_batch
-from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
-from ottla.broker.group.shard import GroupCoordinatorShard
+from ottla.broker.coordinator.group.coordinator import decode_batches, make_batch
+from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
+from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
 from ottla.client.client import connect
 from ottla.log.model import Offset
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest

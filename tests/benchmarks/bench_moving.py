@@ -19,8 +19,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from ottla.client import Client, connect
-from ottla.streams.roster.entries import RUNNING, STANDBY
-from ottla.streams.roster.reading import read_roster
+from ottla.streams.registry.entries import RUNNING, STANDBY
+from ottla.streams.registry.reader import read_roster
 from tests.processes.harness import Cluster, cpu_seconds_of
 
 PROGRAM = Path(__file__).parent / "stream_programs" / "large_store.py"

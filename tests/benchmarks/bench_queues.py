@@ -19,9 +19,9 @@ from typing import Any, Protocol
 
 import uvloop
 
-from ottla.broker.control.queue_messages import StateBatch, StateResult, StoredState
-from ottla.broker.queue.jobs import InFlightRecords
-from ottla.broker.queue.limits import ShareLimits
+from ottla.broker.peers.share_messages import StateBatch, StateResult, StoredState
+from ottla.broker.share.in_flight_state import InFlightRecords
+from ottla.broker.share.limits import ShareLimits
 from ottla.client.client import Client, connect
 from ottla.protocol.error_codes import ErrorCode
 from tests.processes.harness import Cluster

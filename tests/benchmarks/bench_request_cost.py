@@ -23,11 +23,11 @@ from uuid import UUID
 
 import aiohttp
 
-from ottla.broker.kafka.codec.wire import topic_id_bytes
+from ottla.broker.kafka.codec.primitives import topic_id_bytes
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.produce import ProducePartition, ProduceRequest
 from tests.broker.kafka.node import Raw
@@ -44,7 +44,7 @@ from ottla.cli import main
 assert main.__file__.startswith(os.environ["PYTHONPATH"]), main.__file__
 if "valgrind" in os.environ.get("LD_PRELOAD", ""):
     with contextlib.suppress(ImportError):
-        from ottla.broker.observability import request_metrics
+        from ottla.broker.metrics import request_metrics
         request_metrics.FAST_S *= 40
 calls = 0
 

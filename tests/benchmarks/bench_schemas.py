@@ -18,10 +18,17 @@ import msgspec
 import uvloop
 
 import ottla.client as ottla
-from ottla.broker.schemas.records import RegistryRecord, SchemaVersion, decode_record, digest, encode_key, encode_value
-from ottla.broker.schemas.table import SchemaTable
+from ottla.broker.coordinator.schemas.records import (
+    RegistryRecord,
+    SchemaVersion,
+    decode_record,
+    digest,
+    encode_key,
+    encode_value,
+)
+from ottla.broker.coordinator.schemas.table import SchemaTable
 from ottla.client.schemas.avro import AvroFormat
-from ottla.client.schemas.registry import KnownSchema
+from ottla.client.schemas.codec import KnownSchema
 from tests.processes.harness import Cluster
 
 COUNT = 50_000

@@ -14,8 +14,7 @@ from pathlib import Path
 from ottla.client import sync
 from ottla.client.client import Client, connect
 from ottla.client.errors import BufferFull
-from ottla.client.produce.accumulator import Accumulator
-from ottla.client.produce.batch import BatchLimits
+from ottla.client.produce.accumulator import Accumulator, BatchLimits
 from ottla.client.produce.partitioner import partition_for_key
 from ottla.log.model import ProducerEpoch, ProducerId, ProducerIdAndEpoch, TopicId, TopicIdPartition
 from tests.processes.harness import Cluster

@@ -21,11 +21,11 @@ from typing import Any
 from ottla.client.records import TopicPartitionKey
 from ottla.streams import App
 from ottla.streams.rows import InputBatch, Rows
-from ottla.streams.state.committed import EntryChange
+from ottla.streams.runtime.transactional_engine import TransactionalEngine
 from ottla.streams.state.directory import store_files
-from ottla.streams.state.engine import TransactionalEngine
-from ottla.streams.state.on_disk import StoreCache
 from ottla.streams.state.storage import ChangelogBounds, in_memory
+from ottla.streams.state.store import EntryChange
+from ottla.streams.state.task_file import StoreCache
 
 RECORDS = 1_000_000
 AT_ONCE = 2_000

@@ -17,8 +17,14 @@ from pathlib import Path
 
 import uvloop
 
-from ottla.broker.txn.records import TransactionMetadata, TransactionState, decode_record, encode_key, encode_value
-from ottla.broker.txn.shard import TransactionLimits, TransactionShard
+from ottla.broker.coordinator.transaction.records import (
+    TransactionMetadata,
+    TransactionState,
+    decode_record,
+    encode_key,
+    encode_value,
+)
+from ottla.broker.coordinator.transaction.shard import TransactionLimits, TransactionShard
 from ottla.client.client import Client, connect
 from ottla.client.producer import RecordFuture
 from ottla.log.model import ProducerId, TopicPartition

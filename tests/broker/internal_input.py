@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from ottla.broker.control import control_messages as control
+from ottla.broker.peers import controller_channel as control
 from ottla.log.model import BrokerEpoch, BrokerId, TopicId
 from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import encode_frame

@@ -3,9 +3,8 @@
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.listener_addresses import parse_address
-from ottla.broker.settings import Settings
-from ottla.client.cluster.servers import parse_servers
+from ottla.broker.settings import Settings, parse_address
+from ottla.client.cluster.connect_options import parse_servers
 from ottla.client.errors import ConfigError
 
 

@@ -18,7 +18,7 @@ from aiohttp.base_protocol import BaseProtocol
 from aiohttp.test_utils import make_mocked_request
 from msgspec.structs import replace
 
-from ottla.broker.control import control_messages as control
+from ottla.broker.peers import controller_channel as control
 from ottla.log.environment.storage import SystemStorage
 from ottla.protocol.frames import BadFrame, decode_request
 from ottla.raft.consensus.codec import AppendEntries, MalformedMessage, NextIndex, RequestVote, encode
@@ -26,7 +26,7 @@ from ottla.raft.consensus.pysyncobj_core import TERM_STEP_MAX, RaftInvariantBrok
 from ottla.raft.consensus.snapshot import SnapshotMeta, SnapshotStore, encode_snapshot
 from ottla.raft.consensus.snapshot_transfer import NONCE_HEADER, PROOF_HEADER, SNAPSHOT_PATH, SnapshotHandler
 from ottla.raft.consensus.transport import _decode_frame
-from ottla.raft.membership.forming_desk import FORMING_PATH, PROOF_HEADER as FORMING_PROOF, BootstrapHandler
+from ottla.raft.membership.bootstrap import FORMING_PATH, PROOF_HEADER as FORMING_PROOF, BootstrapHandler
 from ottla.raft.membership.identity import open_directory
 from ottla.raft.metadata.commands import encode_command
 from ottla.raft.metadata.image_codec import decode_image, encode_image

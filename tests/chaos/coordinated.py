@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from ottla.broker.coordinator.placement import partition_of
-from ottla.broker.group.internal_topic import INTERNAL_TOPIC
-from ottla.broker.txn.coordinator import TRANSACTION_TOPIC
+from ottla.broker.coordinator.group.decision import INTERNAL_TOPIC
+from ottla.broker.coordinator.runtime import partition_of
+from ottla.broker.coordinator.transaction.coordinator import TRANSACTION_TOPIC
 
 from .group.told import GROUP
 

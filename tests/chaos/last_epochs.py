@@ -2,9 +2,9 @@
 
 from random import Random
 
-from ottla.broker.txn.hosted import TransactionCoordinatorContext
-from ottla.broker.txn.records import EPOCH_MAX, NO_EPOCH, TransactionRecord, TransactionState
-from ottla.broker.txn.shard import TransactionResult
+from ottla.broker.coordinator.transaction.coordinator import TransactionCoordinatorContext
+from ottla.broker.coordinator.transaction.records import EPOCH_MAX, NO_EPOCH, TransactionRecord, TransactionState
+from ottla.broker.coordinator.transaction.shard import TransactionResult
 
 LEFT_MAX = 3
 

@@ -16,11 +16,11 @@ import typer
 
 from ottla.cli.app import make_app
 from ottla.cli.main import run
-from ottla.cli.schemas import other_registry
+from ottla.cli.schemas import copy
 from ottla.client import connect, sync
 from ottla.client.testing import cluster
 from ottla.protocol.admin import DrainBrokerRequest
-from ottla.protocol.group_fields import INTERNAL_TOPICS
+from ottla.protocol.message import INTERNAL_TOPICS
 
 PROGRAM = """
 from ottla.streams import App
@@ -128,12 +128,12 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 
 @pytest.fixture
 def ottla(secured: Shell, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Shell:
-    async def read(url: str) -> other_registry.RegistryContent:
+    async def read(url: str) -> copy.RegistryContent:
         schema_id = int(url.rpartition("/")[2])
         version = {"subject": f"copied-{schema_id}", "version": 1, "id": schema_id, "schema": '"boolean"'}
-        return other_registry.RegistryContent([version], set(), {})
+        return copy.RegistryContent([version], set(), {})
 
-    monkeypatch.setattr(other_registry, "read", read)
+    monkeypatch.setattr(copy, "read", read)
     monkeypatch.chdir(secured.directory)
     secured.capfd = capfd
     return secured
@@ -231,7 +231,7 @@ def test_no_conclusion_is_drawn_from_a_part_of_the_topics(ottla: Shell, words: s
 
 def test_a_refused_backup_leaves_no_backup_and_no_fresh_metric(ottla: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     made = []
-    monkeypatch.setattr("ottla.broker.coordinator.backup_hold.BackupHold.made", lambda hold: made.append(hold))
+    monkeypatch.setattr("ottla.broker.coordinator.runtime.BackupHold.made", lambda hold: made.append(hold))
     for user in ("nobody", "monitor"):
         output = ottla("backup create other", user)[1]
         assert "Log in as a super user" in output

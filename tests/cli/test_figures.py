@@ -18,7 +18,7 @@ from ottla.cli.manage.topics import describe
 from ottla.cli.output import Output
 from ottla.cli.problems import UsageProblem
 from ottla.cli.records.bench import nearest_rank, summarize_latencies
-from ottla.cli.records.places import TimestampPosition, parse_place
+from ottla.cli.records.positions import TimestampPosition, parse_place
 from ottla.client.admin import ClusterDescription, NodeDescription, PartitionDescription, TopicDescription
 from ottla.protocol.addresses import Address
 from ottla.protocol.admin import ConfigEntry

@@ -9,11 +9,10 @@ from pathlib import Path
 import pytest
 import typer
 
-from ottla.cli.app import make_app
+from ottla.cli.app import WORDS, make_app
 from ottla.cli.main import run
 from ottla.cli.problems import NotFound, UsageProblem, exit_code_for, show_problem
 from ottla.cli.sdk import advise
-from ottla.cli.words_of_other_tools import WORDS
 from ottla.client.errors import ConfigError, ConnectFailed, NotAuthorized, OttlaError, RecordTooLarge, TopicNotFound
 from ottla.client.version import VERSION
 from ottla.protocol.error_codes import ErrorCode

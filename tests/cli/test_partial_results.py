@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.manage import dead_jobs, partitions
+from ottla.cli.manage import partitions, queues
 from ottla.cli.progress import Bar
 from ottla.cli.records import consume
 from ottla.client import OttlaError, admin, connect
@@ -118,12 +118,12 @@ async def test_records_that_could_not_be_printed_fail_the_command(monkeypatch: p
 def test_dead_jobs_that_are_not_given_back_fail_the_command(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, error: str, code: int
 ) -> None:
-    async def letters(*_: object) -> list[dead_jobs.QueueDeadLetter]:
-        return [dead_jobs.QueueDeadLetter(0, offset, 1, 1, 0, "", None) for offset in (0, 1)]
+    async def letters(*_: object) -> list[queues.QueueDeadLetter]:
+        return [queues.QueueDeadLetter(0, offset, 1, 1, 0, "", None) for offset in (0, 1)]
 
     async def revive(*_: object) -> dict[tuple[int, int], ErrorCode]:
         return {(0, 0): ErrorCode.NONE, (0, 1): ErrorCode[error]}
 
-    monkeypatch.setattr(dead_jobs, "_letters", letters)
+    monkeypatch.setattr(queues, "_letters", letters)
     monkeypatch.setattr("ottla.client.administration.queues.revive_jobs", revive)
     assert run(["queue", "dead", "bills", "-g", "workers", "--retry", "-y", "--servers", servers.servers[0]]) == code

@@ -27,7 +27,7 @@ from ottla.protocol.produce import (
     ProduceResponse,
     ProduceResult,
 )
-from ottla.protocol.records import ErrorResponse, Request, Response
+from ottla.protocol.requests import ErrorResponse, Request, Response
 from tests.client.fake_groups import FakeGroups
 
 

@@ -18,7 +18,7 @@ from ottla.protocol.consumer_groups import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
-from ottla.protocol.records import Request, Response
+from ottla.protocol.requests import Request, Response
 
 Target = set[tuple[str, int]]
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from ottla.client.client import connect
-from ottla.client.cluster.callbacks import CallbackFailed
+from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.consume.reader import BadInterceptor
 from ottla.client.records import ConsumerRecord
 from ottla.client.serializers import UndecodableRecord

@@ -18,7 +18,7 @@ from ottla.client.errors import (
     RequestFailed,
     TopicNotFound,
 )
-from ottla.client.produce.batch import PendingBatch
+from ottla.client.produce.accumulator import PendingBatch
 from ottla.client.produce.sender import Sender
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.client.client import connect
-from ottla.client.cluster.callbacks import CallbackFailed
+from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.errors import ConfigError
 from ottla.client.produce.encoding import OutgoingRecord
 from ottla.client.records import ConsumerRecord

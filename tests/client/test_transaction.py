@@ -12,7 +12,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
-from ottla.client.produce import transactional_ids
+from ottla.client.produce import transactional_id
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import ProducerEpoch, ProducerId, ProducerIdAndEpoch
 from ottla.protocol.transactions import EndTransactionRequest, InitTransactionsRequest
@@ -303,7 +303,7 @@ async def test_metrics_count_transactions_and_what_they_hide() -> None:
 
 @limited
 async def test_only_idle_ids_are_forgotten(client: ottla.Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transactional_ids, "IDS_KEPT", 2)
+    monkeypatch.setattr(transactional_id, "IDS_KEPT", 2)
     async with client.transaction("busy") as busy:
         for name in ("one", "two", "three", "four"):
             async with client.transaction(name) as transaction:

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.group.record_codec import encode_key, encode_value
-from ottla.broker.group.records import (
+from ottla.broker.coordinator.group.records import (
     CONSUMER_GROUP,
     CURRENT,
     GROUP,
@@ -31,6 +30,8 @@ from ottla.broker.group.records import (
     OffsetCommitKey,
     TargetMemberValue,
     TargetValue,
+    encode_key,
+    encode_value,
 )
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
 from tests.broker.group.share_records import SHARE_RECORDS

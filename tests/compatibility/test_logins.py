@@ -17,7 +17,7 @@ import kafka
 import kafka.net.sasl.oauth
 import pytest
 
-from ottla.broker.lifecycle.assembly import Components
+from ottla.broker.server.components import Components
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.raft.metadata.security.commands import AddToken

@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from ottla.broker.kafka.codec.wire import topic_id_bytes
+from ottla.broker.kafka.codec.primitives import topic_id_bytes
 from ottla.client import sync
 from ottla.client.testing import cluster
 

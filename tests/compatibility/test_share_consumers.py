@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.coordinator.placement import partition_of
+from ottla.broker.coordinator.runtime import partition_of
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 

@@ -15,13 +15,13 @@ import ottla.client as ottla
 from ottla.cli.main import run as command
 from ottla.client import ConfigError
 from ottla.client.testing import cluster
-from ottla.connect import Bad, Record, Sink, Source, letters
+from ottla.connect import Bad, Record, Sink, Source, dead_letters
 from ottla.connect.configuration import Configured, check_connector
 from ottla.connect.run import make_task, run
 from ottla.connect.table_headers import TABLE, TableHeader
 from ottla.connect.tasks import group_inputs
 from ottla.connect.tasks.dead_letters import bury
-from ottla.connect.tasks.ledger import ClusterOffsetStore, forget_positions
+from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions
 from ottla.connect.tasks.sink_task import SinkTask
 from tests.client.time_limit import limited
 
@@ -125,7 +125,7 @@ async def stored(client, topic):
 
 
 async def dead(client, name):
-    return [each.record.value for each in await letters.waiting_letters(client, name)]
+    return [each.record.value for each in await dead_letters.waiting_letters(client, name)]
 
 
 # --- positions -------------------------------------------------------------------------------------------------------
@@ -347,7 +347,7 @@ async def test_a_large_record_of_a_source_is_counted_kept_whole_and_retried(clie
     await asyncio.wait([work])
     await client.admin.alter_topic_config(name, {"max.message.bytes": 3_000_000})
     await client.cluster.refresh([name])
-    assert await letters.retry(client, name, await letters.waiting_letters(client, name)) == (1, [])
+    assert await dead_letters.retry(client, name, await dead_letters.waiting_letters(client, name)) == (1, [])
     assert [record.value for record in await stored(client, name)] == [b"small", large]
 
 
@@ -362,7 +362,7 @@ async def refuse(client, name, *values):
 
 
 async def retried(client, name):
-    written, skipped = await letters.retry(client, name, await letters.waiting_letters(client, name))
+    written, skipped = await dead_letters.retry(client, name, await dead_letters.waiting_letters(client, name))
     assert await dead(client, name) == []
     return written, {letter.record.value: reason for letter, reason in skipped}
 
@@ -377,7 +377,7 @@ async def test_a_retry_undoes_no_newer_record_and_keeps_the_partition(client, na
             for value in (b"first", b"last"):
                 await producer.send(name, value, b"p%d" % partition, partition=partition)
     await refuse(client, name, b"updated", b"deleted", b"first", b"last")
-    newer = dict.fromkeys([b"updated", b"deleted", b"first"], letters.NEWER_RECORD)
+    newer = dict.fromkeys([b"updated", b"deleted", b"first"], dead_letters.NEWER_RECORD)
     assert await retried(client, name) == (3, newer)
     last = {record.partition: (record.key, record.value) for record in await stored(client, name)}
     assert last == {partition: (b"p%d" % partition, b"last") for partition in range(3)}
@@ -393,7 +393,10 @@ async def test_a_retry_skips_an_old_generation_and_what_it_cannot_check(client, 
     await send(client, name, b"new", key=b"2", headers=table(2))
     await refuse(client, name, b"trimmed", b"old", b"new")
     await client.admin.delete_records(name, {0: 1})
-    assert await retried(client, name) == (1, {b"trimmed": letters.NO_HISTORY, b"old": letters.NEWER_GENERATION})
+    assert await retried(client, name) == (
+        1,
+        {b"trimmed": dead_letters.NO_HISTORY, b"old": dead_letters.NEWER_GENERATION},
+    )
 
 
 @limited
@@ -406,7 +409,10 @@ async def test_a_retry_of_a_source_writes_only_the_newest_record_of_each_key(cli
         await producer.send(
             name, b"newer", b"2", timestamp_ms=(await stored(client, f"dlq.connect-{name}"))[-1].timestamp_ms + 1
         )
-    assert await retried(client, name) == (1, {b"first": letters.NEWER_LETTER, b"stale": letters.NEWER_RECORD})
+    assert await retried(client, name) == (
+        1,
+        {b"first": dead_letters.NEWER_LETTER, b"stale": dead_letters.NEWER_RECORD},
+    )
     assert (await stored(client, name))[-1].value == b"second"
 
 
@@ -414,16 +420,16 @@ async def test_a_retry_of_a_source_writes_only_the_newest_record_of_each_key(cli
 async def test_a_record_that_is_written_during_a_retry_is_not_undone(client, name, monkeypatch):
     await send(client, name, b"old", key=b"1")
     await refuse(client, name, b"old")
-    read_history = letters._read_history
+    read_history = dead_letters._read_history
 
     async def overtaken(*arguments):
         history = await read_history(*arguments)
-        monkeypatch.setattr(letters, "_read_history", read_history)
+        monkeypatch.setattr(dead_letters, "_read_history", read_history)
         await send(client, name, b"new", key=b"1")
         return history
 
-    monkeypatch.setattr(letters, "_read_history", overtaken)
-    assert await retried(client, name) == (0, {b"old": letters.NEWER_RECORD})
+    monkeypatch.setattr(dead_letters, "_read_history", overtaken)
+    assert await retried(client, name) == (0, {b"old": dead_letters.NEWER_RECORD})
     assert [record.value for record in await stored(client, name)] == [b"old", b"new"]
 
 
@@ -474,11 +480,11 @@ async def test_a_retry_applies_the_transforms_that_a_letter_has_not_passed(clien
     await drain(client, failing)
 
     async def retry(source):
-        return await letters.retry(client, name, await letters.waiting_letters(client, name), source)
+        return await dead_letters.retry(client, name, await dead_letters.waiting_letters(client, name), source)
 
     with pytest.raises(ConfigError, match="have not passed its transforms"):
         await retry(None)
-    assert [reason for _, reason in (await retry(failing)).skipped] == [letters.REFUSED_AGAIN]
+    assert [reason for _, reason in (await retry(failing)).skipped] == [dead_letters.REFUSED_AGAIN]
     assert await retry(failing._replace(transforms=[mask])) == (1, [])
     assert [record.value for record in await stored(client, name)] == [b"end", b'{"id":2,"ssn":""}']
     assert await dead(client, name) == []
@@ -505,7 +511,7 @@ async def test_a_retry_finds_a_newer_row_by_the_identity_of_the_sink(client, nam
         await send(client, name, value, key=key if how == "spelling" else None)
     await drain(client, sink)
     await send(client, name, b'{"id":1,"v":"new"}', key=b'{"id":1}' if how == "spelling" else None)
-    assert await retried(client, name) == (1, {b'{"id":1,"v":"bad"}': letters.NEWER_RECORD})
+    assert await retried(client, name) == (1, {b'{"id":1,"v":"bad"}': dead_letters.NEWER_RECORD})
 
 
 @limited
@@ -515,7 +521,10 @@ async def test_a_keyless_letter_is_retried_unless_a_later_record_may_be_its_row(
     sink.identity_fields = lambda record: fields
     await send(client, name, b"bad", b"later")
     await drain(client, of(name, sink))
-    assert await retried(client, name) == (result[0], {key: getattr(letters, why) for key, why in result[1].items()})
+    assert await retried(client, name) == (
+        result[0],
+        {key: getattr(dead_letters, why) for key, why in result[1].items()},
+    )
 
 
 @limited
@@ -530,9 +539,9 @@ async def test_a_retry_writes_a_letter_by_the_newest_schema(client, name):
     source = yielding(name, [Record(name, {"id": 2, "x": 3})])._replace(use_schema=True)
     await drain(client, source)
     await register(name, new, new(2, 3))
-    waiting = await letters.waiting_letters(client, name)
+    waiting = await dead_letters.waiting_letters(client, name)
     with pytest.raises(ConfigError, match="have not passed its schema"):
-        await letters.retry(client, name, waiting)
-    assert (await letters.retry(client, name, waiting, source)).written == 1
+        await dead_letters.retry(client, name, waiting)
+    assert (await dead_letters.retry(client, name, waiting, source)).written == 1
     _, expected, found = await stored(client, name)
     assert found.value == expected.value

@@ -3,8 +3,8 @@
 import pytest
 
 from ottla.connect import Bad, Batch, Record
-from ottla.connect.tasks import apart
-from ottla.connect.tasks.apart import write_bisecting
+from ottla.connect.tasks import bisect_batch
+from ottla.connect.tasks.bisect_batch import write_bisecting
 
 
 def batch(count: int) -> Batch:
@@ -73,7 +73,7 @@ async def test_a_record_that_the_connector_refuses_is_bad_at_once(place: int) ->
 async def test_a_destination_that_comes_back_meanwhile_makes_no_dead_letters(
     error: type[Exception], failures: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(apart, "DROP_PAUSE_S", 0.0)
+    monkeypatch.setattr(bisect_batch, "DROP_PAUSE_S", 0.0)
     written: list[int] = []
 
     async def write(part: Batch) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from ottla.connect import Bad, Batch, Record
 from ottla.connect.settings import configured
-from ottla.connect.tasks import apart
+from ottla.connect.tasks import bisect_batch
 from ottla.connect.tasks.sink_task import SinkTask
 from tests.client.time_limit import limited
 
@@ -49,7 +49,7 @@ async def test_a_record_that_ends_each_connection_is_a_dead_letter(
 ) -> None:
     from ottla.connect.connectors.postgres import PostgresSink
 
-    monkeypatch.setattr(apart, "DROP_PAUSE_S", 0.0)
+    monkeypatch.setattr(bisect_batch, "DROP_PAUSE_S", 0.0)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY, name text)")
     await database.execute(KILLER)
     inputs, dead = Inputs(["killer" if n in killers else "good" for n in range(120)]), list[int]()

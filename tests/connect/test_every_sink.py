@@ -15,7 +15,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from ottla.connect import letters
+from ottla.connect import dead_letters
 from tests.connect import servers as real
 from tests.connect.postgres_server import postgres
 from tests.connect.test_accounting import client, name, recreate, servers  # noqa: F401
@@ -236,4 +236,4 @@ async def test_a_refusal_more_partitions_and_a_new_topic_lose_and_repeat_nothing
         assert sorted(destination.ids()) == [1, 2, 3, 4]
     else:
         await until(lambda: sorted(destination.ids()) == [1, 2, 3, 4, 5])
-    assert await letters.waiting_letters(client, name) == []
+    assert await dead_letters.waiting_letters(client, name) == []

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from ottla.client import ConfigError, partition_for_key
-from ottla.connect import letters
+from ottla.connect import dead_letters
 from ottla.connect.tasks import group_inputs
 from tests.client.time_limit import limited
 from tests.connect.test_accounting import (  # noqa: F401
@@ -44,7 +44,7 @@ async def test_a_letter_has_its_own_time_and_a_retry_that_of_the_record(client, 
     assert [each.timestamp_ms for each in await stored(client, name)] == [old_ms, old_ms]
     await refuse(client, name, b"bad")
     await client.admin.delete_records(f"dlq.connect-{name}", {0: None})
-    assert await letters.expired_letters(client, name) == 2
+    assert await dead_letters.expired_letters(client, name) == 2
 
 
 @limited
@@ -53,7 +53,7 @@ async def test_two_letters_of_a_keyless_record_are_retried_once(client, name):
     await refuse(client, name, b"bad")
     await refuse(client, name, b"bad")
     written, skipped = await retried(client, name)
-    assert (written, skipped) == (1, {b"bad": letters.DUPLICATE})
+    assert (written, skipped) == (1, {b"bad": dead_letters.DUPLICATE})
 
 
 @limited
@@ -61,7 +61,7 @@ async def test_two_letters_of_a_keyless_record_are_retried_once(client, name):
 async def test_a_decoded_value_is_never_written(client, name, other, trims, last):
     await send(client, name, FRAMED, other)
     found = (await stored(client, name))[0]
-    record = letters.Record(name, b'{"s":"a"}', None, (), found.timestamp_ms, None, 0, 0)
+    record = dead_letters.Record(name, b'{"s":"a"}', None, (), found.timestamp_ms, None, 0, 0)
     await group_inputs.bury(client, name, [group_inputs.Bad(record, "refused")])
     await client.admin.delete_records(name, {0: trims})
     await retried(client, name)
@@ -82,7 +82,7 @@ async def test_a_key_that_has_moved_is_not_retried(client, name, grows_first):
         await grow(client, name, 3)
     written, skipped = await retried(client, name)
     assert written > 0
-    assert set(skipped.values()) == {letters.MOVED}
+    assert set(skipped.values()) == {dead_letters.MOVED}
     assert all(partition_for_key(key, 2) == partition_for_key(key, 3) for key in keys if key not in skipped)
 
 
@@ -94,7 +94,7 @@ async def test_timestamps_do_not_order_partitions(client, name):
         await producer.send(name, b"bad", b"k", partition=0, timestamp_ms=now_ms)
         await producer.send(name, b"newer", b"k", partition=1, timestamp_ms=now_ms - 1000)
     await refuse(client, name, b"bad")
-    assert await retried(client, name) == (0, {b"bad": letters.NO_ORDER})
+    assert await retried(client, name) == (0, {b"bad": dead_letters.NO_ORDER})
 
 
 @limited

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ottla.cli.connect.held_back import tell_held_back
+from ottla.cli.connect.connectors import tell_held_back
 
 
 def test_a_stopped_source_says_what_it_holds_back(url: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,7 +15,7 @@ from ottla.connect.connectors.http import HttpPollSource, HttpSink, HttpSource
 from ottla.connect.connectors.http.fields import find
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_bisecting
+from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from tests.client.time_limit import limited
@@ -87,9 +87,9 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
         assert await asyncio.gather(*(post(f'{{"order": {{"id": "{n}"}}}}') for n in range(50))) == [204] * 50
         assert sorted(int(key or b"") for _, key, _ in ledger.seen[1:]) == list(range(50))
         with monkeypatch.context() as full:
-            full.setattr("ottla.connect.connectors.http.requests.BUFFER_BYTES", 1)
+            full.setattr("ottla.connect.connectors.http.webhook.BUFFER_BYTES", 1)
             assert await post('{"order": {"id": 8}}') == 204, "stored records take no room"
-            full.setattr("ottla.connect.connectors.http.requests.BUFFER_BYTES", 0)
+            full.setattr("ottla.connect.connectors.http.webhook.BUFFER_BYTES", 0)
             assert await post('{"order": {"id": 8}}') == 503
         assert reading.is_idle
         assert await post('{"order": {"id": 8}}', headers={"Authorization": "Bearer no"}) == 401

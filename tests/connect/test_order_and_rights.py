@@ -8,11 +8,11 @@ import pytest
 import ottla.client as ottla
 from ottla.client import ConfigError, NotAuthorized
 from ottla.client.errors import ErrorCode
-from ottla.connect import Bad, Record, Source, letters
+from ottla.connect import Bad, Record, Source, dead_letters
 from ottla.connect.run import _Run, make_task
 from ottla.connect.tasks.dead_letters import OWN_TIME, PREFIX, bury
 from ottla.connect.tasks.encoding import position_value, unit_key
-from ottla.connect.tasks.ledger import ClusterOffsetStore, create_compacted, forget_positions, read_positions
+from ottla.connect.tasks.offset_store import ClusterOffsetStore, create_compacted, forget_positions, read_positions
 from ottla.connect.workers.task_process import TaskFailed, TaskProcess
 from ottla.connect.workers.task_program import Failure, TaskSpec
 from tests.client.time_limit import limited
@@ -44,7 +44,7 @@ async def positions(client, name):
 
 
 async def retry(client, name, source=None):
-    return await letters.retry(client, name, await letters.waiting_letters(client, name), source)
+    return await dead_letters.retry(client, name, await dead_letters.waiting_letters(client, name), source)
 
 
 @limited
@@ -53,7 +53,7 @@ async def test_the_letters_of_a_source_are_in_one_partition_and_the_newest_is_re
     records = [Record(name, f"v{n}", f"k{n}", timestamp_ms=1000 - n) for n in range(6)]
     source = yielding(name, records, lambda record: record if record.value == "end" else 1 / 0)
     await drain(client, source)
-    assert {each.record.partition for each in await letters.waiting_letters(client, name)} == {0}
+    assert {each.record.partition for each in await dead_letters.waiting_letters(client, name)} == {0}
     assert (await retry(client, name, source)).written == 0
     fixed = source._replace(transforms=[lambda record: Record(name, record.value, "same")])
     assert (await retry(client, name, fixed)).written == 1
@@ -72,7 +72,7 @@ async def test_letters_of_earlier_releases_are_ordered_by_time_or_skipped(client
             await producer.send(topic, value, b"k", headers, partition=partition, timestamp_ms=time_ms)
     _, skipped = await retry(client, name)
     assert [record.value for record in await stored(client, name)] == values
-    assert {why for _, why in skipped} == {letters.NEWER_LETTER if values else letters.NO_LETTER_ORDER}
+    assert {why for _, why in skipped} == {dead_letters.NEWER_LETTER if values else dead_letters.NO_LETTER_ORDER}
 
 
 @limited

@@ -14,7 +14,7 @@ from ottla.connect.model import Batch
 from ottla.connect.preview import preview
 from ottla.connect.secrets import Secret
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_bisecting
+from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.source_task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore, check_sink
 from tests.client.time_limit import limited
@@ -233,7 +233,7 @@ async def test_a_killed_sink_leaves_the_right_rows(url: str, database: Any) -> N
 
 def test_a_snapshot_sees_transactions_by_the_lower_half_of_their_numbers() -> None:
     pytest.importorskip("psycopg", reason="psycopg is not installed")
-    from ottla.connect.connectors.postgres.pieces import TransactionSnapshot
+    from ottla.connect.connectors.postgres.snapshot import TransactionSnapshot
 
     snapshot = TransactionSnapshot.parse(f"{(3 << 32) - 2}:{(3 << 32) + 4}:{(3 << 32) - 2},{(3 << 32) + 1}")
     assert [number for number in (2**32 - 3, 2**32 - 2, 2**32 - 1, 0, 1, 2, 3, 4, 5) if snapshot.sees(number)] == [
@@ -252,7 +252,7 @@ async def test_pieces_and_changes_come_to_the_same_table_though_the_source_stops
     """Rows are changed while they are copied, the source is stopped at any moment, and a table is added later."""
     import psycopg
 
-    monkeypatch.setattr("ottla.connect.connectors.postgres.pieces.ROWS", 50)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.snapshot.ROWS", 50)
     await database.execute(
         "CREATE TABLE things (a int, b text, n int, PRIMARY KEY (b, a)); CREATE TABLE more (id int PRIMARY KEY)"
     )

@@ -8,7 +8,7 @@ from ottla.client import ConfigError, OttlaError
 from ottla.connect import Record
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_bisecting
+from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.encoding import encoded
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited

@@ -11,7 +11,7 @@ from ottla.client import RecordColumns
 from ottla.connect import Batch, Record
 from ottla.connect.model import Records
 from ottla.connect.settings import configured
-from ottla.connect.tasks.apart import write_bisecting
+from ottla.connect.tasks.bisect_batch import write_bisecting
 from ottla.connect.tasks.encoding import encoded
 from ottla.connect.tasks.group_inputs import _cut
 from ottla.connect.testing import MemoryOffsetStore
@@ -21,9 +21,8 @@ from tests.connect.test_postgres import begin, caught_up, end, source, until
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 
 from ottla.connect.connectors.postgres.messages import PlainRow
-from ottla.connect.connectors.postgres.row_changes import ColumnType, TableSchema
+from ottla.connect.connectors.postgres.row_changes import ColumnType, TableSchema, json_value
 from ottla.connect.connectors.postgres.row_format import RowFormat
-from ottla.connect.connectors.postgres.values import json_value
 
 CHARACTERS = "".join(map(chr, [*range(1, 0x180), 0x2028, 0x1F600]))
 VALUES = {

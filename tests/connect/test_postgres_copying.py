@@ -31,7 +31,7 @@ class DyingLedger(MemoryOffsetStore):
 async def test_every_row_is_there_though_the_source_dies_before_it_has_stored_them(
     url: str, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.postgres.pieces.ROWS", 10)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.snapshot.ROWS", 10)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
     await database.execute("INSERT INTO things SELECT generate_series(11, 35)")
     ledger = DyingLedger()
@@ -55,10 +55,10 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
     """With a synchronous standby, a commit is in the log before other transactions see it."""
     import psycopg
 
-    from ottla.connect.connectors.postgres import pieces
+    from ottla.connect.connectors.postgres import snapshot
 
-    monkeypatch.setattr(pieces, "ROWS", 1)
-    begin_piece = pieces.SnapshotReader.piece
+    monkeypatch.setattr(snapshot, "ROWS", 1)
+    begin_piece = snapshot.SnapshotReader.piece
     hanging: list[asyncio.Task[None]] = []
 
     async def change() -> None:
@@ -66,7 +66,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
         async with await psycopg.AsyncConnection.connect(url, autocommit=True, options=wait) as other:
             await other.execute("UPDATE things SET name = 'new' WHERE id = 2")
 
-    async def begin_after_the_change(reader: Any, table: Any, state: Any, on_asked: Any) -> pieces.SnapshotChunk:
+    async def begin_after_the_change(reader: Any, table: Any, state: Any, on_asked: Any) -> snapshot.SnapshotChunk:
         if state.after and not hanging:
             hanging.append(asyncio.create_task(change()))
             waits = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
@@ -74,7 +74,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
                 await asyncio.sleep(0.01)
         return await begin_piece(reader, table, state, on_asked)
 
-    monkeypatch.setattr(pieces.SnapshotReader, "piece", begin_after_the_change)
+    monkeypatch.setattr(snapshot.SnapshotReader, "piece", begin_after_the_change)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY, name text)")
     await database.execute("INSERT INTO things VALUES (1, 'old'), (2, 'old')")
     await database.execute("ALTER ROLE tester SET synchronous_commit = local")

@@ -347,7 +347,7 @@ async def test_a_slot_that_was_made_again_is_a_gap_and_a_reset_replaces_all_rows
 
 @limited
 async def test_a_migration_during_the_start_after_a_reset_is_no_failure(url, database, monkeypatch):
-    from ottla.connect.connectors.postgres.pieces import SnapshotReader
+    from ottla.connect.connectors.postgres.snapshot import SnapshotReader
 
     await database.execute(THINGS)
     async with Reading(url) as source:
@@ -655,7 +655,7 @@ async def test_headers_name_the_key_the_types_and_what_values_cannot_say(url, da
 
 @limited
 async def test_items_are_limited_in_bytes(url, database, monkeypatch):
-    monkeypatch.setattr("ottla.connect.connectors.postgres.pieces.BYTES", 20_000)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.snapshot.BYTES", 20_000)
     monkeypatch.setattr("ottla.connect.connectors.postgres.replication.BYTES_MAX", 20_000)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY, n int, body text)")
     filled = f"INSERT INTO things SELECT i, 0, CASE WHEN i > 9 THEN {LARGE} END FROM generate_series(1, 60) i"
@@ -683,7 +683,7 @@ async def test_items_are_limited_in_bytes(url, database, monkeypatch):
 
 @limited
 async def test_a_key_whose_operators_are_in_another_schema_is_copied_in_its_order(url, database, monkeypatch):
-    monkeypatch.setattr("ottla.connect.connectors.postgres.pieces.ROWS", 1)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.snapshot.ROWS", 1)
     await database.execute("CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions")
     try:
         await database.execute('CREATE TABLE things (id extensions.citext COLLATE "C" PRIMARY KEY)')

@@ -8,7 +8,7 @@ import pytest
 
 import ottla.client as sdk
 from ottla.client.testing import cluster
-from ottla.connect.tasks.ledger import forget_positions
+from ottla.connect.tasks.offset_store import forget_positions
 from tests.connect.postgres_server import server
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")

@@ -25,9 +25,9 @@ def url() -> Iterator[str]:
 async def test_a_killed_source_loses_and_repeats_nothing(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     from redis.asyncio import Redis
 
-    from ottla.connect.connectors.redis import RedisSource, source
+    from ottla.connect.connectors.redis import RedisSource, connectors
 
-    monkeypatch.setattr(source, "WAIT_MS", None)
+    monkeypatch.setattr(connectors, "WAIT_MS", None)
     async with Redis.from_url(url) as client:
         for number in range(5):
             await client.xadd("orders", {"id": str(number), "what": "tea"})
@@ -123,9 +123,9 @@ async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
 ) -> None:
     from redis.asyncio import Redis
 
-    from ottla.connect.connectors.redis import RedisSource, source
+    from ottla.connect.connectors.redis import RedisSource, connectors
 
-    monkeypatch.setattr(source, "WAIT_MS", None)
+    monkeypatch.setattr(connectors, "WAIT_MS", None)
     ledger = testing.MemoryOffsetStore()
 
     async def read() -> list[bytes | None]:
@@ -176,9 +176,9 @@ async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
 ) -> None:
     from redis.asyncio import Redis
 
-    from ottla.connect.connectors.redis import RedisSource, source
+    from ottla.connect.connectors.redis import RedisSource, connectors
 
-    monkeypatch.setattr(source, "WAIT_MS", None)
+    monkeypatch.setattr(connectors, "WAIT_MS", None)
     ledger = testing.MemoryOffsetStore()
     async with Redis.from_url(url) as client:
 
@@ -210,9 +210,9 @@ async def test_a_stream_that_is_created_again_with_the_same_ids_is_read_from_its
 ) -> None:
     from redis.asyncio import Redis
 
-    from ottla.connect.connectors.redis import RedisSource, source
+    from ottla.connect.connectors.redis import RedisSource, connectors
 
-    monkeypatch.setattr(source, "WAIT_MS", None)
+    monkeypatch.setattr(connectors, "WAIT_MS", None)
     ledger = testing.MemoryOffsetStore()
     async with Redis.from_url(url) as client:
 

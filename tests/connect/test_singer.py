@@ -11,7 +11,7 @@ import pytest
 from ottla.client import ConfigError
 from ottla.connect import Bad, Batch, Record
 from ottla.connect.connectors.singer import SingerTap, SingerTarget
-from ottla.connect.connectors.singer.writing import messages
+from ottla.connect.connectors.singer.protocol import messages
 from ottla.connect.settings import configured
 from ottla.connect.testing import MemoryOffsetStore, check_sink, read_source
 from tests.client.time_limit import limited

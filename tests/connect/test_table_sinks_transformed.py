@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.connect.kafka_transforms.chosen import chosen_transforms
+from ottla.connect.kafka_transforms.chain import chosen_transforms
 from ottla.connect.model import Bad, DestinationError
 from ottla.connect.tasks.calls import call
 from ottla.connect.tasks.sink_task import SinkTask

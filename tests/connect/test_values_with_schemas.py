@@ -15,8 +15,8 @@ from ottla.connect import Bad, Record
 from ottla.connect.configuration import check_connector
 from ottla.connect.preview import preview
 from ottla.connect.run import make_task
-from ottla.connect.tasks.ledger import ClusterOffsetStore
-from ottla.connect.tasks.schemas import NoSchema, SchemaForm
+from ottla.connect.tasks.encoding import NoSchema, SchemaForm
+from ottla.connect.tasks.offset_store import ClusterOffsetStore
 from tests.client.time_limit import limited
 
 NUMBER = {"name": "number", "type": "long"}

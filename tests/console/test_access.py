@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.cluster.dev_security import write_secret
+from ottla.cli.cluster.dev_nodes import write_secret
 from ottla.client.testing import LocalCluster, cluster
 
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import pytest
 
-from ottla.cli.cluster.dev_security import write_secret
+from ottla.cli.cluster.dev_nodes import write_secret
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 

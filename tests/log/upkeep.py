@@ -3,11 +3,11 @@
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from ottla.broker.storage.housekeeping import LogCleaner, LogCleanerSettings, RunBlocking
+from ottla.broker.replication.log_cleaner import LogCleaner, LogCleanerSettings, RunBlocking
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.directory.manager import LogManager
-from ottla.log.environment.chance import RandomSource
+from ottla.log.environment.randomness import RandomSource
 from ottla.log.model import Offset
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, HandClock

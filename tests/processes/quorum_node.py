@@ -30,11 +30,11 @@ import msgspec
 from aiohttp import web
 
 from ottla.log.batch.checksum import crc32c
-from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
-from ottla.raft.consensus.snapshot_keeper import Captured, StateHooks
+from ottla.raft.consensus.snapshot_manager import Captured, StateHooks
 from ottla.raft.consensus.transport import VoterEndpoint
 from ottla.raft.membership.quorum import MetadataQuorum, Proposal, ProposalStatus
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic

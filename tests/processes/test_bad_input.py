@@ -13,12 +13,12 @@ import pytest
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
 from ottla.protocol.frames import PREFIX, decode_response, encode_frame
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 
 from .harness import Cluster, NodeProcess, is_ready
 

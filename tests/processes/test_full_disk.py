@@ -10,7 +10,7 @@ import pytest
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResult
 

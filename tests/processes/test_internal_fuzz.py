@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from ottla.client.client import connect
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.raft.consensus.codec import RequestVote, encode
-from ottla.raft.membership.forming_desk import PROOF_HEADER
+from ottla.raft.membership.bootstrap import PROOF_HEADER
 from ottla.raft.peers.handshake import ClientHandshake, PeerIdentity, introduce
 
 from ..broker.internal_input import mutate, pickles, raft_message, valid_frames

@@ -11,9 +11,7 @@ import confluent_kafka as ck
 import pytest
 from msgspec.structs import replace
 
-from ottla.cli.cluster.dev_nodes import DevNodes
-from ottla.cli.cluster.dev_ports import free_ports
-from ottla.cli.cluster.dev_security import write_secret
+from ottla.cli.cluster.dev_nodes import DevNodes, free_ports, write_secret
 from ottla.cli.cluster.dev_state import new_state, write_state
 from ottla.client import sync
 

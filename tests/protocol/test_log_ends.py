@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from ottla.broker.http.read_options import _start
-from ottla.cli.records.places import LastPosition, parse_place, parse_start
+from ottla.cli.records.positions import LastPosition, parse_place, parse_start
 from ottla.client import ConfigError, connect
 from ottla.client.administration.offset_targets import check_to
-from ottla.client.consume.group_starts import start_of
+from ottla.client.consume.arguments import start_of
 from ottla.client.testing import LocalCluster
 from ottla.protocol.log_ends import with_plain_end
 

@@ -4,9 +4,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.protocol.fetch import ReplicaFetchRequest
-from ottla.protocol.frames import BadFrame, encode_frame
-from ottla.protocol.short_fetches import (
+from ottla.protocol.compact_fetch import (
     SHORT,
     PartitionNumbers,
     decode_answer,
@@ -14,6 +12,8 @@ from ottla.protocol.short_fetches import (
     encode_answer,
     encode_question,
 )
+from ottla.protocol.fetch import ReplicaFetchRequest
+from ottla.protocol.frames import BadFrame, encode_frame
 
 U32, U64 = st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1)
 

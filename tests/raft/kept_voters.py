@@ -20,10 +20,9 @@ from ottla.raft.consensus.proposals import Proposal, ProposalStatus, failed, pro
 from ottla.raft.consensus.pysyncobj_core import Applied
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
 from ottla.raft.controller.controller import Controller, ControllerSettings, Heartbeat
-from ottla.raft.controller.quorum_keeper import VoterPolicy
-from ottla.raft.controller.quorum_seats import VoterManager
-from ottla.raft.membership.identity import LockedDirectory, open_directory
-from ottla.raft.membership.seal import DowngradeGuard
+from ottla.raft.controller.voter_manager import VoterManager
+from ottla.raft.controller.voter_planner import VoterPolicy
+from ottla.raft.membership.identity import DowngradeGuard, LockedDirectory, open_directory
 from ottla.raft.metadata.commands import (
     AlterConfigs2,
     Body,
@@ -37,7 +36,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.image import empty_image
 from ottla.raft.metadata.results import CommandResult, Done, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-from ottla.raft.peers.levels import FIRST, KNOWN
+from ottla.raft.peers.feature_levels import FIRST, KNOWN
 from tests.simulation.loop import SimulatedLoop
 
 from .cluster import Boom, CrashingStorage, SeededChance, VirtualClock

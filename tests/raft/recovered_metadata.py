@@ -16,7 +16,7 @@ from ottla.raft.consensus.snapshot import SnapshotStore
 from ottla.raft.consensus.voter_set import VoterEndpoint
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.controller.log_elections import LogElections, LogEnd, LogReport
-from ottla.raft.membership import rescue
+from ottla.raft.membership import unsafe_recovery
 from ottla.raft.membership.identity import LockedDirectory, Voter, open_directory
 from ottla.raft.metadata.commands import (
     AllocateProducerIds,
@@ -37,7 +37,7 @@ from ottla.raft.metadata.image import MetadataImage, Partition, empty_image
 from ottla.raft.metadata.image_codec import decode_image
 from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, ProducerIdBlock, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-from ottla.raft.peers.generation import FIRST_GENERATION
+from ottla.raft.peers.identity import FIRST_GENERATION
 
 from .cluster import Boom, CrashingStorage, PowerCut, SeededChance
 
@@ -198,8 +198,8 @@ def _recover(disk: CrashingStorage, chance: Random) -> tuple[MetadataImage, int]
     while (generation := _opened(disk).identity.generation) == FIRST_GENERATION:
         disk.cut_power_at(chance.randint(1, 80))
         try:
-            heir, tag = rescue.RecoverableMetadata("c", 2), f"{chance.getrandbits(32):x}"
-            rescue.begin_generation(_opened(disk), FIRST_GENERATION, VoterEndpoint("h", 1), heir, tag)
+            heir, tag = unsafe_recovery.RecoverableMetadata("c", 2), f"{chance.getrandbits(32):x}"
+            unsafe_recovery.begin_generation(_opened(disk), FIRST_GENERATION, VoterEndpoint("h", 1), heir, tag)
         except PowerCut:
             pass
         finally:

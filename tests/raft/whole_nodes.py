@@ -9,7 +9,7 @@ import io
 from collections.abc import Coroutine, Iterator, Sequence
 from typing import Any, TypeVar
 
-from ottla.broker.lifecycle.assembly import Components
+from ottla.broker.server.components import Components
 from ottla.cli.backup.create import BackupSelection, make_backup
 from ottla.cli.backup.restore import RestoreSelection, restore
 from ottla.client.client import Client, connect

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from ottla.broker.control import control_messages as control
+from ottla.broker.peers import controller_channel as control
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.consensus import codec
 from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult

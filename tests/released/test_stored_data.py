@@ -23,7 +23,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.raft.peers.levels import KNOWN
+from ottla.raft.peers.feature_levels import KNOWN
 
 pytestmark = pytest.mark.processes
 

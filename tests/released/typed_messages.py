@@ -18,10 +18,10 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import inspect as shapes
 
-from ottla.broker.control import control_messages, transaction_messages
-from ottla.protocol import records, short_fetches
+from ottla.broker.peers import controller_channel, coordinator_messages
+from ottla.protocol import compact_fetch, requests
 from ottla.raft.consensus import codec
-from ottla.raft.membership import committed_tail, forming_desk, forming_rules, joining, survey
+from ottla.raft.membership import bootstrap, bootstrap_rules, joining, observer_fetch, unsafe_recovery
 from ottla.raft.metadata import commands, results
 from ottla.raft.peers import handshake
 
@@ -39,21 +39,21 @@ class Channel(NamedTuple):
 CHANNELS = {
     "handshake": Channel(handshake._Frame),
     "raft": Channel(codec.RaftMessage),
-    "log tail": Channel(committed_tail.TailResponse),
-    "forming requests": Channel(forming_desk._Ask, msgspec.json),
-    "forming responses": Channel(forming_rules.BootstrapResponse, msgspec.json),
+    "log tail": Channel(observer_fetch.TailResponse),
+    "forming requests": Channel(bootstrap._Ask, msgspec.json),
+    "forming responses": Channel(bootstrap_rules.BootstrapResponse, msgspec.json),
     "join requests": Channel(joining._Ask, msgspec.json),
     "join responses": Channel(joining._Answer, msgspec.json),
-    "recovery requests": Channel(survey._Ask, msgspec.json),
-    "recovery responses": Channel(survey.Survivor, msgspec.json),
-    "control requests": Channel(control_messages.ControlRequest),
-    "control responses": Channel(control_messages.ControlResponse),
+    "recovery requests": Channel(unsafe_recovery._Ask, msgspec.json),
+    "recovery responses": Channel(unsafe_recovery.Survivor, msgspec.json),
+    "control requests": Channel(controller_channel.ControlRequest),
+    "control responses": Channel(controller_channel.ControlResponse),
     "commands": Channel(commands.Body),
     "results": Channel(results.CommandResult),
-    "transaction and share state requests": Channel(transaction_messages.CoordinatorRequest),
-    "transaction and share state responses": Channel(transaction_messages.CoordinatorResponse),
-    "replication and client requests": Channel(records.Request),
-    "replication and client responses": Channel(records.Response),
+    "transaction and share state requests": Channel(coordinator_messages.CoordinatorRequest),
+    "transaction and share state responses": Channel(coordinator_messages.CoordinatorResponse),
+    "replication and client requests": Channel(requests.Request),
+    "replication and client responses": Channel(requests.Response),
 }
 
 
@@ -132,10 +132,10 @@ def short_messages() -> dict[str, str]:
     positions: Any = [(1, 2**40), (3, 4)]
     news: Any = [(1, 2, 3, 2**40, 5), (6, 7, 0, 8, 9)]
     return {
-        "one position": short_fetches.encode_question(positions[:1]).hex(),
-        "two positions": short_fetches.encode_question(positions).hex(),
-        "one partition": short_fetches.encode_one_answer(1, 2, *news[0][3:], b"abc").hex(),
-        "two partitions": short_fetches.encode_answer(news).hex(),
+        "one position": compact_fetch.encode_question(positions[:1]).hex(),
+        "two positions": compact_fetch.encode_question(positions).hex(),
+        "one partition": compact_fetch.encode_one_answer(1, 2, *news[0][3:], b"abc").hex(),
+        "two partitions": compact_fetch.encode_answer(news).hex(),
     }
 
 

@@ -7,11 +7,11 @@ from typing import Any
 from unittest import mock
 
 from ottla.connect.configuration import BUILT_IN, find_connector
-from ottla.connect.described import describe_settings
-from ottla.connect.workers.rest import figures as connect_figures, server
-from ottla.streams import figures as streams_figures
-from ottla.streams.http_port import http_port
+from ottla.connect.settings import describe_settings
+from ottla.connect.workers.rest import server, server as connect_figures
 from ottla.streams.queries.routes import store_routes
+from ottla.streams.runtime import http_server as streams_figures
+from ottla.streams.runtime.http_server import http_port
 
 from .compatible import Surface
 from .node_surface import describe_routes, noting_routers

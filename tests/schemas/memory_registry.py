@@ -6,11 +6,10 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from ottla.broker.schemas.preparing import Preparation
-from ottla.broker.schemas.records import decode_record, encode_key, encode_value
-from ottla.broker.schemas.refusals import RegistryError
-from ottla.broker.schemas.requests import asked_in
-from ottla.broker.schemas.table import SchemaTable
+from ottla.broker.coordinator.schemas.preparation import Preparation
+from ottla.broker.coordinator.schemas.records import RegistryError, decode_record, encode_key, encode_value
+from ottla.broker.coordinator.schemas.requests import asked_in
+from ottla.broker.coordinator.schemas.table import SchemaTable
 from ottla.protocol.schemas import SchemasRequest
 
 T = TypeVar("T")

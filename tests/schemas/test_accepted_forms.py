@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ottla.schemas import aside
+from ottla.schemas import subprocess_runner
 from ottla.schemas.jobs import Compare, RegisteredSchema
 from ottla.schemas.json_schema import compare
 from ottla.schemas.json_schema.schema import breaks, stored
@@ -40,10 +40,10 @@ def test_changed_recursive_alternatives_need_few_steps(monkeypatch: pytest.Monke
 
 
 def test_small_jobs_have_a_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(aside, "TIMEOUT_S", -1)
+    monkeypatch.setattr(subprocess_runner, "TIMEOUT_S", -1)
     known = RegisteredSchema("JSON", blocks(2, {}))
     with pytest.raises(InvalidSchema, match="could not be checked within"):
-        aside.do_here_or_aside(Compare("FULL", False, known, ((1, known),)), list)
+        subprocess_runner.do_here_or_aside(Compare("FULL", False, known, ((1, known),)), list)
 
 
 def test_references_in_a_bundle_are_relative_to_their_part() -> None:

@@ -4,18 +4,18 @@ import json
 
 import pytest
 
-from ottla.schemas import aside
-from ottla.schemas.aside import do_here_or_aside
+from ottla.schemas import subprocess_runner
+from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
-from ottla.schemas.levels import CompatibilityResult
 from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
+from ottla.schemas.subprocess_runner import do_here_or_aside
 
 COUNT = 1_000
 
 
 @pytest.fixture(autouse=True)
 def this_process_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(aside, "do", lambda job: pytest.fail("this process does the job"))
+    monkeypatch.setattr(subprocess_runner, "do", lambda job: pytest.fail("this process does the job"))
 
 
 def of_size(kind: str) -> RegisteredSchema:
@@ -52,6 +52,6 @@ def test_a_megabyte_of_nonsense_is_refused(kind: str, text: str) -> None:
 
 
 def test_what_takes_too_long_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(aside, "TIMEOUT_S", 0.001)
+    monkeypatch.setattr(subprocess_runner, "TIMEOUT_S", 0.001)
     with pytest.raises(InvalidSchema, match="could not be checked within"):
         do_here_or_aside(Normalize(of_size("string")), StoredSchema)

@@ -4,11 +4,8 @@ import json
 
 import pytest
 
-from ottla.client.schemas.avro_scalars import default_scalar
-from ottla.schemas.avro.compare import type_breaks
-from ottla.schemas.avro.parse import parse
-from ottla.schemas.avro.text import to_text
-from ottla.schemas.avro.types import Type
+from ottla.client.schemas.avro_from_json import default_scalar
+from ottla.schemas.avro.schema import Type, parse, to_text, type_breaks
 from ottla.schemas.model import InvalidSchema
 
 from .java_avro import GROUPS, RECORDED

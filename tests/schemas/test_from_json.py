@@ -17,12 +17,12 @@ from google.api.log_pb2 import LogDescriptor
 from hypothesis import given, settings, strategies as st
 
 import ottla.client as ottla
+from ottla.client.schemas.codec import KnownSchema
 from ottla.client.schemas.from_json import JsonWriter, newest_writer
 from ottla.client.schemas.protobuf import ProtobufFormat
 from ottla.client.schemas.readable import shown
-from ottla.client.schemas.registry import KnownSchema
 from ottla.client.testing import LocalCluster
-from ottla.protocol.schema_framing import PREFIX_SIZE
+from ottla.protocol.schemas import PREFIX_SIZE
 
 
 def writer_of(schema: object, kind: str = "AVRO", *others: tuple[str, str]) -> JsonWriter:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.schemas.known_answers import BYTES_MAX, KEPT_S, ResponseCache
+from ottla.broker.coordinator.schemas.response_cache import BYTES_MAX, KEPT_S, ResponseCache
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
 FOUND = SchemasResponse(200, b'{"schema": "\\"string\\""}')

@@ -8,8 +8,8 @@ import pytest
 from google.protobuf import timestamp_pb2, type_pb2
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
+from ottla.client.schemas.codec import KnownSchema
 from ottla.client.schemas.protobuf_json import shown
-from ottla.client.schemas.registry import KnownSchema
 from ottla.schemas.model import READS_OLD, Direction, InvalidSchema, ReferencedSchema, SchemaText
 from ottla.schemas.protobuf import protoc
 from ottla.schemas.protobuf.protoc import compiled

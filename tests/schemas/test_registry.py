@@ -11,7 +11,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
-from ottla.client.schemas.registry import SchemaCache
+from ottla.client.schemas.codec import SchemaCache
 from ottla.client.testing import LocalCluster
 
 ORDER = {"type": "record", "name": "Order", "namespace": "shop", "fields": [{"name": "number", "type": "long"}]}

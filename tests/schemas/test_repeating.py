@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.lifecycle import schema_parts
+from ottla.broker.server import coordinators
 from ottla.log.environment.clock import SystemClock
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
@@ -15,10 +15,10 @@ async def test_only_deletions_are_not_repeated(
     method: str, statuses: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader may have carried out the first request, and would then answer that nothing is left to delete."""
-    monkeypatch.setattr(schema_parts, "level_to_use", lambda image: schema_parts.SCHEMA_REGISTRY_LEVEL)
+    monkeypatch.setattr(coordinators, "level_to_use", lambda image: coordinators.SCHEMA_REGISTRY_LEVEL)
     manager: Any = SimpleNamespace(image=None, clock=SystemClock())
     none: Any = None
-    parts = schema_parts.SchemaComponents(manager, none, none, none, none, 1)
+    parts = coordinators.SchemaComponents(manager, none, none, none, none, 1)
     answers = [SchemasResponse(500, b'{"error_code":50002}'), SchemasResponse(200, b"{}")]
 
     async def answer(request: SchemasRequest) -> SchemasResponse:

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from ottla.broker.concurrency.threads import LOG_WORKERS, Executors
+from ottla.broker.coordinator.schemas import coordinator
+from ottla.broker.coordinator.schemas.preparation import Preparation
 from ottla.broker.http import schemas as http
-from ottla.broker.schemas import registrar
-from ottla.broker.schemas.preparing import Preparation
+from ottla.broker.resources.environment import LOG_WORKERS, Executors
 from ottla.client.errors import ConnectFailed
 from ottla.protocol.schemas import SchemasRequest
 
@@ -29,8 +29,8 @@ async def test_schema_jobs_leave_the_threads_of_the_logs_free() -> None:
 
 
 async def test_a_request_that_gets_no_thread_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registrar, "PREPARE_S", 0)
-    busy = registrar.SchemaCoordinator.__new__(registrar.SchemaCoordinator)
+    monkeypatch.setattr(coordinator, "PREPARE_S", 0)
+    busy = coordinator.SchemaCoordinator.__new__(coordinator.SchemaCoordinator)
     busy._preparation = Preparation(lambda call: asyncio.Event().wait())
     request = SchemasRequest("POST", ("subjects", "a", "versions"), {}, b'{"schema": "int"}')
     answer = json.loads((await asyncio.wait_for(busy._decided(None, request), 10)).body)

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ottla.log.environment.chance import RandomSource
+from ottla.log.environment.randomness import RandomSource
 from ottla.log.environment.storage import Buffer, DirectoryLocked
 
 SECTOR = 512

@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ottla.broker.lifecycle.assembly import Components
+from ottla.broker.coordinator.transaction.records import TransactionState
 from ottla.broker.replication.partition_leader import PartitionLeader
 from ottla.broker.replication.replica import Replica
 from ottla.broker.replication.replica_session import ReplicaSession
-from ottla.broker.txn.records import TransactionState
+from ottla.broker.server.components import Components
 from ottla.log.batch.records import batches_in
 from ottla.log.directory.manager import STRAY_SUFFIX
 from ottla.log.model import BrokerId, Offset, TopicIdPartition

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from ottla.wire.masks import KEY_BYTES, apply_mask
+from ottla.wire.frames import KEY_BYTES, apply_mask
 
 if TYPE_CHECKING:
     from .loop import SimulatedLoop

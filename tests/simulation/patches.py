@@ -21,10 +21,10 @@ import aiohttp.connector
 import structlog
 from aiohttp._websocket.writer import WebSocketWriter
 
-from ottla.broker.kafka.codec import entities
+from ottla.broker.kafka.codec import messages
 from ottla.client.cluster import connection
-from ottla.client.queue.watchdog import LockRenewalThread
-from ottla.streams import heartbeats
+from ottla.client.queue.shared_fetcher import LockRenewalThread
+from ottla.streams.runtime import worker
 from ottla.wire.port import Port
 
 from .loop import PROCESS, SimulatedLoop
@@ -55,10 +55,10 @@ def simulated_world(loop: SimulatedLoop, seed: int, skew_s: Callable[[str], floa
         stack.enter_context(mock.patch.object(aiohttp.connector, "aiohappyeyeballs", _one_address_at_a_time()))
         stack.enter_context(_seeded_masks(generator))
         stack.enter_context(_ports_on(loop))
-        stack.enter_context(mock.patch.object(entities, "_loaded", set()))  # a thread loads each at its first use
+        stack.enter_context(mock.patch.object(messages, "_loaded", set()))  # a thread loads each at its first use
         stack.enter_context(mock.patch.object(connection, "PROGRAM", "simulated"))  # otherwise its name is in the trace
         # This thread of a streams worker would read the virtual clock at real times, and connect from outside the loop.
-        stack.enter_context(mock.patch.object(heartbeats._Pulse, "start", return_value=None))
+        stack.enter_context(mock.patch.object(worker._Pulse, "start", return_value=None))
         stack.enter_context(
             mock.patch.object(LockRenewalThread, "start", return_value=None)
         )  # so would that of a queue

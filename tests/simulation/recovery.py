@@ -19,13 +19,18 @@ from typing import Any, TypeVar
 
 import aiohttp
 
-from ottla.broker.lifecycle.assembly import Components
 from ottla.broker.replication.replica import Replica
+from ottla.broker.server.components import Components
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
 from ottla.raft.controller.log_elections import WAIT_S
-from ottla.raft.membership.rescue import INDEX_LEAP
-from ottla.raft.membership.survey import BeginRecovery, RecoveryRefused, SurvivorUnreachable, ask_survivor
+from ottla.raft.membership.unsafe_recovery import (
+    INDEX_LEAP,
+    BeginRecovery,
+    RecoveryRefused,
+    SurvivorUnreachable,
+    ask_survivor,
+)
 from tests.processes.load import Load, check_stored, read_stored
 
 from .crashing_storage import SeededChance

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.lifecycle.run_record import read_run_record
+from ottla.broker.server.startup import read_run_record
 
 from .workload import Workload
 from .world import Outcome, SimulatedCluster, seeded, simulate

@@ -7,11 +7,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from ottla.broker.coordinator.placement import partition_of
-from ottla.broker.group.internal_topic import INTERNAL_TOPIC
+from ottla.broker.coordinator.group.decision import INTERNAL_TOPIC
+from ottla.broker.coordinator.runtime import partition_of
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection, ConnectionLost
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.lifecycle import run_registration
+from ottla.broker.server import registration
 
 from .invariants import Invariants
 from .loop import PROCESS
@@ -19,7 +19,7 @@ CHECK_EVERY_S = 0.05
 def dying(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """Let the next starts of some hosts die after the quorum has given them an epoch, before it is on the disk."""
     plan: dict[str, Any] = {"cluster": None, "left": {}}
-    write = run_registration.write_run_record
+    write = registration.write_run_record
 
     def write_or_die(*arguments: Any) -> None:
         host = host_of(PROCESS.get())
@@ -29,7 +29,7 @@ def dying(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
             raise OSError("the process is gone")
         write(*arguments)
 
-    monkeypatch.setattr(run_registration, "write_run_record", write_or_die)
+    monkeypatch.setattr(registration, "write_run_record", write_or_die)
     return plan
 
 

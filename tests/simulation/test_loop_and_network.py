@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from ottla.wire.frames import Opcode, frame_header
-from ottla.wire.masks import apply_mask
+from ottla.wire.frames import Opcode, apply_mask, frame_header
 
 from .loop import SimulatedLoop, SimulationStuck
 from .network import FakeSocket

@@ -5,8 +5,8 @@ from unittest import mock
 
 import pytest
 
-from ottla.broker.lifecycle.run_record import OLD_COPY_NAME
-from ottla.broker.lifecycle.run_registration import RunRegistration
+from ottla.broker.server.registration import RunRegistration
+from ottla.broker.server.startup import OLD_COPY_NAME
 from ottla.client.client import connect
 
 from .world import CLIENT, Member, SimulatedCluster, simulate

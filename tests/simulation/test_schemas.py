@@ -9,8 +9,8 @@ import pytest
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
-from ottla.log.environment.chance import SystemRandomSource
-from ottla.protocol.group_fields import SCHEMA_TOPIC
+from ottla.log.environment.randomness import SystemRandomSource
+from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.schemas import SchemasRequest
 
 from .planted.schemas import SCHEMAS

@@ -27,8 +27,8 @@ from typing import Any
 
 import structlog
 
-from ottla.broker.lifecycle.startup import RestartRequired
 from ottla.broker.node import Node
+from ottla.broker.server.startup import RestartRequired
 from ottla.broker.settings import Settings
 from ottla.client.errors import OttlaError
 from ottla.client.testing import _forget_handlers

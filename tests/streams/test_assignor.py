@@ -10,8 +10,8 @@ import pytest
 
 from ottla.log.model import TopicPartition
 from ottla.protocol.subscriptions import MemberSubscription
-from ottla.streams.assignor import TaskAssignor, WorkerSubscription
-from ottla.streams.roster.entries import UnitProgram
+from ottla.streams.registry.entries import UnitProgram
+from ottla.streams.runtime.assignor import TaskAssignor, WorkerSubscription
 
 PROGRAM = (UnitProgram(("a", "b")), UnitProgram(("c",)))
 UNITS = ("a", "c")

@@ -5,9 +5,9 @@ import re
 from pathlib import Path
 
 import ottla.streams as streams
-from ottla.streams.aggregates import Aggregate
+from ottla.streams.dsl.aggregates import Aggregate
+from ottla.streams.dsl.windows import Results, Windowed
 from ottla.streams.testing import World
-from ottla.streams.windows.description import Results, Windowed
 
 MANUAL = Path(__file__).parents[2] / "docs" / "streams.md"
 OF_THE_ENGINE = {

@@ -9,12 +9,12 @@ import pytest
 
 from ottla.client import ConfigError, TransactionAborted
 from ottla.streams import App, Collect, Last, Record, StepFailed, Store, tumbling
-from ottla.streams.event_time import NEVER, IdlePolicy, InputProgress, PartitionWatermark, TimeContext
-from ottla.streams.figures import StreamsMetrics
-from ottla.streams.repartition import IDLE, MARK, ORDER, ORDER_TIMES
 from ottla.streams.rows import InputBatch
+from ottla.streams.runtime import input_merge
+from ottla.streams.runtime.http_server import StreamsMetrics
+from ottla.streams.runtime.repartition import IDLE, MARK, ORDER, ORDER_TIMES
+from ottla.streams.runtime.watermarks import NEVER, IdlePolicy, InputProgress, PartitionWatermark, TimeContext
 from ottla.streams.simulation.memory import MemoryTransactionalIO
-from ottla.streams.state import channels
 from ottla.streams.state.store import StoreSpec
 from ottla.streams.testing import BEGAN_MS, World
 
@@ -189,7 +189,7 @@ def collecting() -> App:
 def test_records_that_wait_for_a_slow_partition_survive_crashes_in_their_store(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(channels, "PART_BYTES", 500)
+    monkeypatch.setattr(input_merge, "PART_BYTES", 500)
     with collecting().test(partitions=3, workers=2, batch=7, seed=seed) as world:
         for partition in (2, 0, 1):
             for number in range(partition, 300, 3):
@@ -206,9 +206,9 @@ def test_records_that_wait_for_a_slow_partition_survive_crashes_in_their_store(
 def test_a_chunk_that_is_partly_handled_goes_on_at_its_next_record() -> None:
     store = Store[bytes, bytes](StoreSpec("pending", "pending-changelog", None, None))
 
-    def opened() -> tuple[channels.Channels, channels.Channel]:
+    def opened() -> tuple[input_merge.Channels, input_merge.Channel]:
         store.commit()
-        found = channels.Channels("keys", {"in": 1}, {}, store, BEGAN_MS)
+        found = input_merge.Channels("keys", {"in": 1}, {}, store, BEGAN_MS)
         return found, found.all[0]
 
     waiting, channel = opened()
@@ -218,7 +218,7 @@ def test_a_chunk_that_is_partly_handled_goes_on_at_its_next_record() -> None:
     for offset in range(6):
         waiting.save()
         waiting, channel = opened()
-        assert channel.head[channels.OFFSET] == offset
+        assert channel.head[input_merge.OFFSET] == offset
         waiting.remove(channel, 1)
     assert list(store) == []
 

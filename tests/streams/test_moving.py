@@ -17,24 +17,22 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.subscriptions import MemberSubscription
 from ottla.streams import App
-from ottla.streams.assignor import TaskAssignor, WorkerSubscription
-from ottla.streams.http_port import http_port
-from ottla.streams.queries import answers as answers_module
-from ottla.streams.queries.answers import QueryService
+from ottla.streams.queries import service as answers_module
 from ottla.streams.queries.events import Events
-from ottla.streams.queries.others import OtherWorkers
-from ottla.streams.queries.questions import StoreEntry
 from ottla.streams.queries.routes import store_routes
-from ottla.streams.roster.entries import RUNNING, TaskEntry, WorkerEntry, this_network
-from ottla.streams.roster.reading import WorkerRegistry
-from ottla.streams.state import standbys, task, task_copy
+from ottla.streams.queries.service import OtherWorkers, QueryService, StoreEntry
+from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry, this_network
+from ottla.streams.registry.reader import WorkerRegistry
+from ottla.streams.runtime import stateful_task
+from ottla.streams.runtime.assignor import TaskAssignor, WorkerSubscription
+from ottla.streams.runtime.http_server import http_port
+from ottla.streams.runtime.worker import ApplicationWorker
+from ottla.streams.state import standbys
 from ottla.streams.state.changelog import ClusterChangelogs
-from ottla.streams.state.committed import EntryChange
 from ottla.streams.state.directory import copies
-from ottla.streams.state.on_disk import StoreCache
 from ottla.streams.state.storage import ChangelogBounds
-from ottla.streams.state.task_file import TaskFile
-from ottla.streams.worker import ApplicationWorker
+from ottla.streams.state.store import EntryChange
+from ottla.streams.state.task_file import StoreCache, TaskFile
 from tests.client.time_limit import limited
 
 from .test_assignor import PARTITIONS, PROGRAM, tasks_of
@@ -102,7 +100,7 @@ async def test_a_file_catches_up_while_its_task_works(tmp_path: Path) -> None:
 
 def test_a_copy_goes_on_behind_what_the_file_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The owner continues while its file is copied, so the file is newer than the known position."""
-    monkeypatch.setattr(task_copy, "FEW_RECORDS", 5)
+    monkeypatch.setattr(standbys, "FEW_RECORDS", 5)
     spec, begins, now = spec_of(int), list[int](), 100
     owner = TaskFile(tmp_path / "owner.sqlite", StoreCache(1 << 30), lambda: 0)
     store = open_store(owner, spec, now)
@@ -121,7 +119,7 @@ def test_a_copy_goes_on_behind_what_the_file_has(tmp_path: Path, monkeypatch: py
         return True
 
     async def follow() -> None:
-        copy = task_copy.StandbyTask([spec], 0, TaskFile(tmp_path / "copy.sqlite", StoreCache(1 << 30), lambda: 0))
+        copy = standbys.StandbyTask([spec], 0, TaskFile(tmp_path / "copy.sqlite", StoreCache(1 << 30), lambda: 0))
         for end in (now, now + 50):
             await copy.go_on(Changes(), {spec.changelog: {0: ChangelogBounds("id", 0, end)}}, end, fetch)  # type: ignore[arg-type]
         assert copy.complete_ms == now + 50
@@ -221,7 +219,7 @@ async def test_a_new_worker_copies_stores_before_it_gets_their_tasks(
 ) -> None:
     """The other worker continues meanwhile, each query is answered, and all counts are right afterwards."""
     monkeypatch.setattr(standbys, "LOOK_S", 0.1)
-    for module in (task, task_copy):
+    for module in (stateful_task, standbys):
         monkeypatch.setattr(module, "FEW_RECORDS", COUNT // 10)
     read, reads = ClusterChangelogs.read, list[int]()
 
@@ -272,7 +270,7 @@ async def test_a_worker_that_starts_again_gets_its_large_tasks_back(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nobody else reads their changelogs meanwhile."""
-    monkeypatch.setattr(task, "FEW_RECORDS", COUNT // 10)
+    monkeypatch.setattr(stateful_task, "FEW_RECORDS", COUNT // 10)
     app = App("back")
     app.stream("back-in", key=int, value=int).count("counts").to("back-out")
     async with ottla.connect(servers) as client, client.producer(key=int, value=int) as producer:

@@ -13,11 +13,11 @@ import ottla.client as ottla
 from ottla.client.group import classic_membership
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Count, Sum, session, sliding, tumbling
-from ottla.streams.state import internal_topics
+from ottla.streams.runtime import internal_topics
+from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.steps.topic_limits import TIMESTAMP
-from ottla.streams.upkeep.dead_letters import retry, waiting_letters
-from ottla.streams.upkeep.plan import CHANGED, MISSING, REFUSALS, REFUSED, STAYS, plan
-from ottla.streams.worker import ApplicationWorker
+from ottla.streams.tools.checks import CHANGED, MISSING, REFUSALS, REFUSED, STAYS, plan
+from ottla.streams.tools.dead_letters import retry, waiting_letters
 from tests.client.time_limit import limited
 
 from .test_workers import stopped

@@ -13,15 +13,14 @@ import pytest
 
 from ottla.client import ConfigError, partition_for_key
 from ottla.streams import App, Record, Store, session, tumbling
-from ottla.streams.roster.programs import program_of
+from ottla.streams.registry.topologies import program_of
+from ottla.streams.runtime import internal_topics
+from ottla.streams.runtime.internal_topics import create_internal_topics, trim_forever
 from ottla.streams.simulation.memory import MemoryChangelogs, MemoryTransactionalIO
-from ottla.streams.state import internal_topics
-from ottla.streams.state.committed import EntryChange
-from ottla.streams.state.identity import worker_identity
-from ottla.streams.state.internal_topics import create_internal_topics, trim_forever
-from ottla.streams.state.on_disk import StoreCache
+from ottla.streams.state.directory import worker_identity
 from ottla.streams.state.storage import ChangelogBounds
-from ottla.streams.state.task_file import TaskFile
+from ottla.streams.state.store import EntryChange
+from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import BEGAN_MS, World
 
 from .test_store_files import open_store, spec_of

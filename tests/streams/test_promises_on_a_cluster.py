@@ -10,7 +10,8 @@ import pytest
 import ottla.client as ottla
 from ottla.client.group.positions import is_at_end
 from ottla.client.testing import LocalCluster, cluster
-from ottla.streams import App, worker
+from ottla.streams import App
+from ottla.streams.runtime import worker
 from ottla.streams.state.changelog import ClusterChangelogs
 from tests.client.time_limit import limited
 

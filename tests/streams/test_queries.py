@@ -16,13 +16,12 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Count, Max
-from ottla.streams.queries.others import OtherWorkers
-from ottla.streams.queries.questions import StoreQuery
+from ottla.streams.queries.service import OtherWorkers, StoreQuery
 from ottla.streams.queries.texts import read_key, spans_between
-from ottla.streams.roster.entries import RUNNING, TaskEntry, WorkerEntry, this_network
-from ottla.streams.roster.reading import WorkerRegistry, read_roster
+from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry, this_network
+from ottla.streams.registry.reader import WorkerRegistry, read_roster
+from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state.store import Store, StoreSpec
-from ottla.streams.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 

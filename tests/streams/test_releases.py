@@ -10,9 +10,9 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
-from ottla.streams.roster import describing, programs
-from ottla.streams.upkeep.plan import CHANGED, NEW, STAYS, UNUSED, plan
-from ottla.streams.worker import ApplicationWorker
+from ottla.streams.registry import announcer, topologies
+from ottla.streams.runtime.worker import ApplicationWorker
+from ottla.streams.tools.checks import CHANGED, NEW, STAYS, UNUSED, plan
 from tests.client.time_limit import limited
 
 from .test_queries import until_roster
@@ -86,11 +86,11 @@ async def test_a_worker_with_repartition_topics_waits_for_those_of_an_older_form
     async with ottla.connect(servers) as client, client.producer(value=str) as producer:
         await producer.send("words", "tea")
         with monkeypatch.context() as older:
-            older.setattr(describing, "FORMAT", 2)
-            older.setattr(programs, "FORMAT", 2)
+            older.setattr(announcer, "FORMAT", 2)
+            older.setattr(topologies, "FORMAT", 2)
             first = asyncio.create_task(ApplicationWorker(app, ",".join(servers), None, str(tmp_path)).run())
             await until_roster(client, app, 1, 4)
-            older.setattr(programs, "FORMAT", 3)
+            older.setattr(topologies, "FORMAT", 3)
             second = asyncio.create_task(ApplicationWorker(app, ",".join(servers), None, str(tmp_path)).run())
             while "this worker waits" not in caplog.text:
                 await asyncio.sleep(0.05)

@@ -8,7 +8,7 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import cluster
 from ottla.streams import App
-from ottla.streams.worker import ApplicationWorker
+from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 

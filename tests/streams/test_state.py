@@ -11,7 +11,7 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.streams import App, Record, StepFailed, Store
-from ottla.streams.state.engine import COMMIT_S
+from ottla.streams.runtime.transactional_engine import COMMIT_S
 from ottla.streams.testing import World
 
 

@@ -21,8 +21,7 @@ from ottla.streams import (
     sliding,
     tumbling,
 )
-from ottla.streams.state.on_disk import StoreCache
-from ottla.streams.state.task_file import TaskFile
+from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import BEGAN_MS, World
 
 from .test_state import Basket

@@ -23,7 +23,7 @@ import pytest
 from ottla.client import OttlaError, partition_for_key
 from ottla.client.serializers import codec_for
 from ottla.streams import App, Collect, Distinct, First, Last, Max, Mean, Min, Record, StepFailed, Store, Sum, tumbling
-from ottla.streams.aggregates import calculating
+from ottla.streams.dsl.aggregates import calculating
 from ottla.streams.errors import StateRefused
 from ottla.streams.queries.texts import to_json
 from ottla.streams.state.codecs import store_codec

@@ -13,12 +13,10 @@ from ottla.streams import App, Store
 from ottla.streams.app import MEMORY_BYTES_MIN
 from ottla.streams.simulation.memory import MemoryChangelogs
 from ottla.streams.state import directory, task_file
-from ottla.streams.state.committed import EntryChange
 from ottla.streams.state.directory import store_files
-from ottla.streams.state.on_disk import StoreCache
 from ottla.streams.state.storage import ChangelogBounds, Storages
-from ottla.streams.state.store import StoreSpec
-from ottla.streams.state.task_file import TaskFile
+from ottla.streams.state.store import EntryChange, StoreSpec
+from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import World
 
 from .test_state import ledger, play_ledger

@@ -24,7 +24,7 @@ from ottla.streams import (
     sliding,
     tumbling,
 )
-from ottla.streams.state.grouped import ALWAYS
+from ottla.streams.state.store import ALWAYS
 from ottla.streams.testing import BEGAN_MS, World
 
 Found = dict[tuple[str, int, int], Any]

@@ -12,12 +12,12 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, StepFailed
-from ottla.streams.roster.entries import RUNNING, STANDBY, WorkerEntry
-from ottla.streams.roster.reading import read_roster
+from ottla.streams.registry.entries import RUNNING, STANDBY, WorkerEntry
+from ottla.streams.registry.reader import read_roster
+from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state import standbys
 from ottla.streams.state.changelog import ClusterChangelogs
-from ottla.streams.state.committed import EntryChange
-from ottla.streams.worker import ApplicationWorker
+from ottla.streams.state.store import EntryChange
 from tests.client.time_limit import limited
 
 COUNT = 2_000

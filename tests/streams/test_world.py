@@ -9,7 +9,7 @@ import pytest
 from ottla.client import ConfigError, OttlaError
 from ottla.client.serializers import FunctionCodec
 from ottla.streams import App, Record, StepFailed, tumbling
-from ottla.streams.figures import StreamsMetrics
+from ottla.streams.runtime.http_server import StreamsMetrics
 from ottla.streams.testing import BEGAN_MS
 
 

@@ -12,7 +12,7 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, tumbling
 from ottla.streams.steps.topic_limits import TIMESTAMP
-from ottla.streams.upkeep.dead_letters import retry, waiting_letters
+from ottla.streams.tools.dead_letters import retry, waiting_letters
 from tests.client.time_limit import limited
 
 from .test_workers import stopped

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.client import Client, ConfigError, OttlaError, connect
 from ottla.protocol.metadata import BrokerEndpoint
-from ottla.raft.peers.levels import KNOWN
+from ottla.raft.peers.feature_levels import KNOWN
 from tests.compatibility.stored import codecs_of
 from tests.conftest import NIGHTLY
 from tests.processes.failover import make_topic, resumed, until_in_sync

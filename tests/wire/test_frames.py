@@ -6,8 +6,8 @@ import struct
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.log.environment.chance import SystemRandomSource
-from ottla.wire import masks
+from ottla.log.environment.randomness import SystemRandomSource
+from ottla.wire import frames
 from ottla.wire.frames import (
     GROW_BYTES,
     LARGE_BYTES,
@@ -208,16 +208,16 @@ def test_heads_are_the_rfcs(size: int) -> None:
 @given(st.binary(min_size=4, max_size=4), st.binary(max_size=100))
 def test_both_masks_are_the_same_and_undo_themselves(key: bytes, data: bytes) -> None:
     one, other = bytearray(data), bytearray(data)
-    masks.apply_mask(key, one)
-    masks.mask_in_python(key, other)
+    frames.apply_mask(key, one)
+    frames.mask_in_python(key, other)
     assert one == other
-    masks.apply_mask(key, one)
+    frames.apply_mask(key, one)
     assert one == data
 
 
 def test_the_compiled_mask_is_where_it_was() -> None:
     """If this fails, aiohttp has moved the function. Streams still work, but large produces are slower."""
-    assert masks.apply_mask is not masks.mask_in_python
+    assert frames.apply_mask is not frames.mask_in_python
 
 
 def test_no_key_is_given_twice() -> None:
@@ -229,7 +229,7 @@ def test_no_key_is_given_twice() -> None:
             return super().token_bytes(size)
 
     chance = Counting()
-    keys = masks.MaskingKeys(chance)
+    keys = frames.MaskingKeys(chance)
     given_out = [keys.next() for _ in range(3000)]
     assert {len(key) for key in given_out} == {4}
     assert len(set(given_out)) > 2990

@@ -7,8 +7,7 @@ from itertools import pairwise
 import pytest
 
 from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, RequestFrameReader
-from ottla.wire.frames import Opcode
-from ottla.wire.spare_buffer import SPARE_BYTES_MAX, SPARE_BYTES_MIN, SpareBuffer
+from ottla.wire.frames import SPARE_BYTES_MAX, SPARE_BYTES_MIN, Opcode, SpareBuffer
 
 from .fake_transport import give
 from .test_frames import encode

@@ -6,16 +6,7 @@ Only clusters in mode ``on`` check this. A request without a row is refused.
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, get_args
 
-from ottla.protocol import (
-    clients,
-    dry_runs,
-    hanging_transactions as hanging,
-    jobs,
-    queues,
-    replicas,
-    schemas,
-    transactions,
-)
+from ottla.protocol import dry_runs, jobs, nodes, replicas, schemas, transactions, transactions as hanging
 from ottla.protocol.admin import (
     AlterConfigsRequest,
     AlterPartitionReassignmentsRequest,
@@ -30,8 +21,7 @@ from ottla.protocol.admin import (
     SaveMetadataRequest,
     SetLevelRequest,
 )
-from ottla.protocol.backup.requests import BackupMadeRequest, BackupRequest
-from ottla.protocol.backup.restoring import RestoreLogRequest, RestoreQueueRequest
+from ottla.protocol.backups import BackupMadeRequest, BackupRequest, RestoreLogRequest, RestoreQueueRequest
 from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
 from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
@@ -47,7 +37,7 @@ from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import DescribeNodeRequest, HistoryRequest, KafkaMetricsRequest
 from ottla.protocol.offsets import DeleteRecordsRequest, ListOffsetsRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
-from ottla.protocol.security import acls, logins, quotas, trial, users
+from ottla.protocol.security import requests
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     DeleteShareOffsetsRequest,
@@ -57,7 +47,7 @@ from ottla.protocol.share_groups import (
 )
 from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.acl_decisions import CLUSTER
+from ottla.raft.metadata.security.decisions import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ...security.reauthorization import CHANGING
@@ -304,7 +294,7 @@ _ROWS: Mapping[type, SdkPermissions] = {
     AlterShareOffsetsRequest: (_READ_GROUP, _READ_TOPICS),
     DeleteShareOffsetsRequest: (_DELETE_GROUP, PerRequest("read", "topic", _field("topics"))),
     # queues
-    queues.OpenQueueRequest: (_READ_GROUP, PerRequest("read", "topic", _field("topics"))),
+    jobs.OpenQueueRequest: (_READ_GROUP, PerRequest("read", "topic", _field("topics"))),
     jobs.TakeJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.SettleJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.ReviveJobsRequest: (_READ_GROUP, _READ_QUEUE),
@@ -330,8 +320,8 @@ _ROWS: Mapping[type, SdkPermissions] = {
         PerRequest("describe", "cluster", _of_node),
         PerRequest("describe", "topic", _of_topic),
     ),
-    clients.ListClientsRequest: (_DESCRIBE_CLUSTER,),
-    clients.ClientMetricsRequest: (_DESCRIBE_CLUSTER,),
+    nodes.ListClientsRequest: (_DESCRIBE_CLUSTER,),
+    nodes.ClientMetricsRequest: (_DESCRIBE_CLUSTER,),
     replicas.DescribeLogDirsRequest: (_DESCRIBE_CLUSTER,),
     replicas.AlterReplicaLogDirsRequest: (_ALTER_CLUSTER,),
     AlterPartitionReassignmentsRequest: (_ALTER_CLUSTER,),
@@ -349,20 +339,20 @@ _ROWS: Mapping[type, SdkPermissions] = {
     # backups, which have all records and the keys that check passwords
     **dict.fromkeys(get_args(BackupRequest), (PerRequest("cluster-action", "cluster", _cluster),)),
     # users
-    users.ListUsersRequest: (_DESCRIBE_CLUSTER,),
-    users.AlterUsersRequest: (_ALTER_CLUSTER,),
-    users.RemoveUserRequest: (_ALTER_CLUSTER,),
-    acls.ListAclsRequest: (_DESCRIBE_CLUSTER,),
-    acls.CheckAclRequest: (_DESCRIBE_CLUSTER,),
-    acls.CreateAclsRequest: (_ALTER_CLUSTER,),
-    acls.DeleteAclsRequest: (_ALTER_CLUSTER,),
-    logins.SetModeRequest: (_ALTER_CLUSTER,),
-    logins.ListTokensRequest: (_DESCRIBE_CLUSTER,),
-    logins.AddTokenRequest: (_ALTER_CLUSTER,),
-    logins.RemoveTokensRequest: (_ALTER_CLUSTER,),
-    quotas.AlterQuotasRequest: (PerRequest("alter-configs", "cluster", _cluster),),
-    quotas.ListQuotasRequest: (PerRequest("describe-configs", "cluster", _cluster),),
-    trial.ListRefusalsRequest: (_DESCRIBE_CLUSTER, PerRequest("alter", "cluster", _if_forgotten)),
+    requests.ListUsersRequest: (_DESCRIBE_CLUSTER,),
+    requests.AlterUsersRequest: (_ALTER_CLUSTER,),
+    requests.RemoveUserRequest: (_ALTER_CLUSTER,),
+    requests.ListAclsRequest: (_DESCRIBE_CLUSTER,),
+    requests.CheckAclRequest: (_DESCRIBE_CLUSTER,),
+    requests.CreateAclsRequest: (_ALTER_CLUSTER,),
+    requests.DeleteAclsRequest: (_ALTER_CLUSTER,),
+    requests.SetModeRequest: (_ALTER_CLUSTER,),
+    requests.ListTokensRequest: (_DESCRIBE_CLUSTER,),
+    requests.AddTokenRequest: (_ALTER_CLUSTER,),
+    requests.RemoveTokensRequest: (_ALTER_CLUSTER,),
+    requests.AlterQuotasRequest: (PerRequest("alter-configs", "cluster", _cluster),),
+    requests.ListQuotasRequest: (PerRequest("describe-configs", "cluster", _cluster),),
+    requests.ListRefusalsRequest: (_DESCRIBE_CLUSTER, PerRequest("alter", "cluster", _if_forgotten)),
 }
 
 PERMISSIONS: Mapping[type, SdkPermissions] = {
@@ -374,7 +364,7 @@ PERMISSIONS: Mapping[type, SdkPermissions] = {
 _CHANGES = frozenset(
     {
         *(OffsetCommitRequest, LeaveGroupRequest, AlterShareOffsetsRequest),
-        *(queues.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
+        *(jobs.OpenQueueRequest, jobs.SettleJobsRequest, jobs.ReviveJobsRequest),
         *(BackupMadeRequest, RestoreLogRequest, RestoreQueueRequest),
         *(kind for kind, row in PERMISSIONS.items() if any(getattr(need, "operation", "") in CHANGING for need in row)),
     }

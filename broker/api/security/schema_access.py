@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import SCHEMA_OWNERS_LEVEL
-from ottla.protocol.group_fields import SCHEMA_TOPIC
-from ottla.protocol.records import Response
+from ottla.protocol.message import SCHEMA_TOPIC
+from ottla.protocol.requests import Response
 from ottla.protocol.schemas import (
     OWNERS,
     SchemaOwner,
@@ -36,11 +36,11 @@ from ottla.protocol.schemas import (
     without_context,
 )
 from ottla.protocol.security.refusals import refusal_text
+from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.levels import level_to_use
 
-from ...security.caller import Caller
-from ..queues.new_queues import DEAD_LETTERS
+from ...security.access import Caller
+from ..share import DEAD_LETTERS
 from .permissions import schema_topic
 
 REFERENCES_MAX = 1_000
@@ -113,8 +113,8 @@ class SchemaAccess:
             return SchemasResponse(404, msgspec.json.encode(missing))
         if not lists_subjects or not isinstance(response, SchemasResponse) or response.status != 200:
             return response
-        from ...schemas.reading import page_of  # the registry is loaded at its first use
-        from ...schemas.requests import asked_in
+        from ...coordinator.schemas.reads import page_of  # the registry is loaded at its first use
+        from ...coordinator.schemas.requests import asked_in
 
         shared = {owner.subject for owner in owners if self._may_use(owner)}
         listed = [
@@ -136,8 +136,8 @@ class SchemaAccess:
         """Raise Refused if the schema in the request refers to a version that the caller may not see."""
         if self._describes(SCHEMA_TOPIC):
             return
-        from ...schemas.refusals import RegistryError
-        from ...schemas.requests import asked_in, given_in
+        from ...coordinator.schemas.records import RegistryError
+        from ...coordinator.schemas.requests import asked_in, given_in
 
         asked = asked_in(request)
         try:

@@ -1,16 +1,25 @@
 """The clients that are connected to the nodes, by the SDK, Kafka's protocol or HTTP."""
 
 import asyncio
+from typing import Any
 
 import msgspec
 
-from ottla.protocol.clients import ConnectedClient, ListClientsRequest, ListClientsResponse
+from ottla.client.errors import RequestFailed
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.nodes import (
+    ClientMetricsRequest,
+    ClientMetricsResponse,
+    ConnectedClient,
+    ListClientsRequest,
+    ListClientsResponse,
+    ReportingClient,
+)
 
-from .all_nodes import ask_all
-from .answers import Unanswered
-from .door import RestContext
-from .lists import PartQuery, part_of
-from .traffic import ConnectionKey, TrafficSample
+from .cluster import NoQuery
+from .cluster_metrics import ConnectionKey, TrafficSample
+from .context import PartQuery, RestContext, ask_all, part_of
+from .documents import Unanswered
 
 
 class ClientRow(msgspec.Struct, kw_only=True):
@@ -76,3 +85,85 @@ def _row(place: ConnectionKey, client: ConnectedClient, rate: TrafficSample) -> 
         bytes_out_per_s=rate.sent,
         throttled_ms=client.throttled_ms,
     )
+
+
+# --- client metrics ---------------------------------------------------------------------------------------------------
+# The metrics that Kafka clients report about themselves, if the config telemetry.clients is "on".
+
+
+class ReportingRow(msgspec.Struct, kw_only=True):
+    """A client that has reported ``count`` metrics to ``node``, ``age_s`` ago. It chooses their names itself."""
+
+    instance: str
+    client: str
+    software: str
+    user: str
+    node: int
+    age_s: float
+    count: int
+
+
+class ReportingList(msgspec.Struct):
+    """A part of the clients that report."""
+
+    clients: list[ReportingRow]
+    total: int
+    next: str | None
+    unanswered: list[Unanswered]
+
+
+class ClientMetric(msgspec.Struct):
+    """A metric with its attributes, such as the topic."""
+
+    name: str
+    attributes: dict[str, str]
+    value: float
+
+
+class MetricsOfClient(msgspec.Struct, kw_only=True):
+    """The last report of a client."""
+
+    instance: str
+    client: str
+    software: str
+    user: str
+    node: int
+    age_s: float
+    metrics: list[ClientMetric]
+
+
+async def list_reporting(door: RestContext, query: PartQuery) -> ReportingList:
+    """List the Kafka clients that report their metrics."""
+    answers, silent = await ask_all(door, ClientMetricsRequest(), ClientMetricsResponse)
+    rows = [
+        ReportingRow(**_about(node, each), count=each.count)
+        for node, answer in answers.items()
+        for each in answer.clients
+    ]
+    return ReportingList(*part_of(rows, query, _reporter_text, ReportingRow.__struct_fields__), silent)
+
+
+def _reporter_text(row: ReportingRow) -> str:
+    return f"{row.client} {row.software} {row.user} {row.instance} n{row.node}"
+
+
+async def show_metrics(door: RestContext, query: NoQuery, *, instance: str) -> MetricsOfClient:
+    """Return the metrics that a client has reported."""
+    answers, _ = await ask_all(door, ClientMetricsRequest(instance), ClientMetricsResponse)
+    found = [(each.age_s, node, each) for node, answer in answers.items() for each in answer.clients]
+    if not found:
+        raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"no client {instance:.50} has reported metrics lately")
+    _, node, client = min(found, key=lambda each: each[0])
+    metrics = [ClientMetric(each.name, dict(each.attributes), each.value) for each in client.metrics]
+    return MetricsOfClient(**_about(node, client), metrics=sorted(metrics, key=lambda each: each.name))
+
+
+def _about(node: int, client: ReportingClient) -> dict[str, Any]:
+    return {
+        "instance": client.instance,
+        "client": client.client_id,
+        "software": client.software,
+        "user": client.principal.removeprefix("User:"),
+        "node": node,
+        "age_s": client.age_s,
+    }

@@ -1,16 +1,48 @@
 """The security mode, and the clients that mode ``on`` would refuse."""
 
+from collections.abc import Iterable
+from datetime import UTC, datetime
 from itertools import starmap
 
 import msgspec
 
 from ottla.client.administration import security_modes as modes
-from ottla.client.administration.remedies import by_client, refused_row
+from ottla.client.administration.acl_texts import resource_text
+from ottla.client.administration.security_admin import NAMES, id_of_token
+from ottla.client.administration.security_modes import by_client, refused_row
+from ottla.client.errors import RequestFailed
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.errors import OttlaError
+from ottla.protocol.security.requests import AclEntry
+from ottla.raft.metadata.security.decisions import CLUSTER
 
-from .access_answers import Mode, RefusalList, RefusedClient, SecurityState
-from .answers import Done, Unanswered
-from .clusters import NoQuery
-from .door import RestContext
+from ...security.access import is_private
+from ..authentication import TLS_REQUIRED, current_caller
+from .cluster import NoQuery
+from .context import PartQuery, RestContext, part_of
+from .documents import Done, Unanswered
+from .security_documents import (
+    AclDecision,
+    AclList,
+    AclRow,
+    Entries,
+    Mode,
+    NewAcls,
+    NewSecret,
+    NewToken,
+    NewUser,
+    QuotaLimits,
+    QuotaList,
+    QuotaRow,
+    RefusalList,
+    RefusedClient,
+    SecurityState,
+    TokenList,
+    TokenRow,
+    UserChanges,
+    UserList,
+    UserRow,
+)
 
 
 async def show_security(door: RestContext, query: NoQuery) -> SecurityState:
@@ -51,3 +83,219 @@ async def forget_refusals(door: RestContext, query: NoQuery) -> Done:
     """Begin the list of clients that mode "on" would refuse anew."""
     await (await door.admin()).list_refusals(forget=True)
     return Done(True)
+
+
+# --- acls -------------------------------------------------------------------------------------------------------------
+# Permissions: the entries of the access control lists (ACLs).
+
+
+class AclQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
+    """With ``user``, only the entries that name this user. ``match`` is text anywhere in an entry."""
+
+    user: str = ""
+
+
+class Revoked(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """The entries to remove, named as for a grant. Without ``operations``, these are all entries for the user."""
+
+    user: str
+    operations: str = ""
+    resource: str = ""
+    host: str = "*"
+    deny: bool = False
+
+
+class Question(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """May this user do this? ``operation`` is such as "read", and ``resource`` such as "topic:orders".
+
+    ``host`` is the client's IP address.
+    """
+
+    user: str
+    operation: str
+    resource: str
+    host: str = "*"
+
+
+def _rows(entries: Iterable[AclEntry]) -> list[AclRow]:
+    return [
+        AclRow(
+            principal=entry.principal,
+            permission=entry.permission,
+            operation=entry.operation,
+            resource=resource_text(entry),
+            host=entry.host,
+        )
+        for entry in entries
+    ]
+
+
+def _acl_text(row: AclRow) -> str:
+    """Return an entry as text, which sorts what one user may do with one resource together."""
+    return f"{row.principal} {row.resource} {row.host} {row.permission} {row.operation}"
+
+
+async def list_acls(door: RestContext, query: AclQuery) -> AclList:
+    """List who may do what."""
+    rows = _rows(await (await door.admin()).list_acls(query.user or None))
+    return AclList(*part_of(rows, query, _acl_text, AclRow.__struct_fields__))
+
+
+async def grant(door: RestContext, query: NoQuery, body: NewAcls) -> Entries:
+    """Allow a user something, or deny it, and return the entries for this."""
+    admin = await door.admin()
+    entries = await admin.grant(
+        body.user, body.operations, body.resources, groups=body.groups, host=body.host, deny=body.deny
+    )
+    return Entries(_rows(entries))
+
+
+async def revoke(door: RestContext, query: Revoked) -> Entries:
+    """Remove entries, and return them."""
+    if not query.operations and (query.resource or query.host != "*" or query.deny):
+        raise ValueError("name the operations, too; a user alone means all its entries")
+    admin, resources = await door.admin(), (query.resource,) if query.resource else ()
+    entries = await admin.revoke(query.user, query.operations or None, resources, host=query.host, deny=query.deny)
+    if not entries:
+        raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, "there is no such ACL entry")
+    return Entries(_rows(entries))
+
+
+async def test_acl(door: RestContext, query: Question) -> AclDecision:
+    """Return whether a user may do something, and the entry that decides."""
+    admin = await door.admin()
+    decided = await admin.test_acl(query.user, query.operation, query.resource, host=query.host)
+    return AclDecision(decided.allowed, None if decided.entry is None else _rows([decided.entry])[0])
+
+
+# --- quotas -----------------------------------------------------------------------------------------------------------
+# Quotas: what users, client ids and addresses may use of each node.
+
+
+class QuotaEntityQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """For whom a quota is: a user, a client id, both, or an IP address."""
+
+    user: str = ""
+    client: str = ""
+    ip: str = ""
+
+
+def _quota_text(row: QuotaRow) -> str:
+    return " ".join(
+        f"{kind}={name}" for kind, name in (("user", row.user), ("client", row.client), ("ip", row.ip)) if name
+    )
+
+
+async def list_quotas(door: RestContext, query: PartQuery) -> QuotaList:
+    """List the quotas."""
+    rows = [
+        QuotaRow(user=quota.user, client=quota.client, ip=quota.ip, **{name: quota.limits.get(name) for name in NAMES})
+        for quota in await (await door.admin()).list_quotas()
+    ]
+    return QuotaList(*part_of(rows, query, _quota_text, QuotaRow.__struct_fields__))
+
+
+async def set_quota(door: RestContext, query: NoQuery, body: QuotaLimits) -> Done:
+    """Set or remove limits of a user, a client id, both, or an IP address."""
+    limits = {name: limit for name in NAMES if (limit := getattr(body, name)) is not msgspec.UNSET}
+    if not limits:
+        raise ValueError(f"name at least one limit: {', '.join(NAMES)}")
+    await (await door.admin()).set_quota(limits, user=body.user, client=body.client, ip=body.ip)
+    return Done(True)
+
+
+async def remove_quota(door: RestContext, query: QuotaEntityQuery) -> Done:
+    """Remove all limits of a user, a client id, both, or an IP address."""
+    admin, wanted = await door.admin(), (query.user or None, query.client or None, query.ip or None)
+    found = next((quota for quota in await admin.list_quotas() if (quota.user, quota.client, quota.ip) == wanted), None)
+    if found is None:
+        raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, "there is no such quota")
+    await admin.set_quota(dict.fromkeys(found.limits), user=found.user, client=found.client, ip=found.ip)
+    return Done(True)
+
+
+# --- users ------------------------------------------------------------------------------------------------------------
+# Users and tokens. Passwords never come back, and a new token comes only once.
+
+
+async def list_users(door: RestContext, query: PartQuery) -> UserList:
+    """List the users that can log in."""
+    rows = [
+        UserRow(user=user.name, is_super=user.is_super, mechanisms=[mechanism for mechanism, _ in user.mechanisms])
+        for user in await (await door.admin()).list_users()
+    ]
+    return UserList(*part_of(rows, query, lambda row: row.user, ("user",)))
+
+
+async def add_user(door: RestContext, query: NoQuery, body: NewUser) -> Done:
+    """Add a user."""
+    _check_nobody_reads_this()
+    await (await door.admin()).add_user(body.user, body.password, is_super=body.is_super, check_length=True)
+    return Done(True)
+
+
+async def change_user(door: RestContext, query: NoQuery, body: UserChanges, *, user: str) -> Done:
+    """Change a user's password, or whether it is a super user."""
+    if body.password is None and body.is_super is None:
+        raise ValueError("name a password, or whether the user is a super user")
+    if body.password is not None:
+        _check_nobody_reads_this()
+        _check_old_password(user)
+    await (await door.admin()).change_user(user, password=body.password, is_super=body.is_super, check_length=True)
+    return Done(True)
+
+
+async def remove_user(door: RestContext, query: NoQuery, *, user: str) -> Done:
+    """Remove a user. The ACL entries for this name remain."""
+    await (await door.admin()).remove_user(user)
+    return Done(True)
+
+
+async def list_tokens(door: RestContext, query: PartQuery) -> TokenList:
+    """List the tokens with which programs log in."""
+    rows = [
+        TokenRow(
+            token=token.token_id,
+            user=token.user,
+            expires=datetime.fromtimestamp(token.expires_at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+        )
+        for token in await (await door.admin()).list_tokens()
+    ]
+    return TokenList(*part_of(rows, query, lambda row: f"{row.user} {row.token}", ("user", "expires")))
+
+
+async def add_token(door: RestContext, query: NoQuery, body: NewToken) -> NewSecret:
+    """Make a token, and return it. Nobody can find it out later."""
+    _check_nobody_reads_this()
+    secret = await (await door.admin()).add_token(body.user, expires_s=body.expires_s)
+    return NewSecret(secret, id_of_token(secret))
+
+
+async def remove_token(door: RestContext, query: NoQuery, *, token: str) -> Done:
+    """Remove the token with this id."""
+    await (await door.admin()).remove_token(token)
+    return Done(True)
+
+
+def _check_old_password(user: str) -> None:
+    """Raise OttlaError if users change their own password without the old one. Other nodes cannot check this."""
+    caller = current_caller()
+    if caller.principal != f"User:{user}" or (caller.login is not None and caller.login.by_password):
+        return
+    if not caller.is_permitted("alter", "cluster", CLUSTER):
+        raise OttlaError(
+            "to change your own password, log in with the old one.",
+            code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code,
+            hint="Send it in place of the token: curl -u USER",
+        )
+
+
+def _check_nobody_reads_this() -> None:
+    """Raise OttlaError if others could read the password or token in this request on its way."""
+    caller = current_caller()
+    if not is_private(caller.host, has_tls=caller.has_tls):
+        raise OttlaError(
+            "passwords and new tokens cross the network only with TLS.",
+            code=TLS_REQUIRED,
+            hint="Use https, or the commands: ottla user add, ottla user passwd, ottla token add",
+        )

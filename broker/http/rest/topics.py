@@ -3,15 +3,22 @@
 import msgspec
 
 from ottla.client.admin import PartitionDescription
-from ottla.protocol.group_fields import INTERNAL_TOPICS
+from ottla.client.administration.offset_targets import SetTo
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.image import Topic
 
-from .answers import (
+from .cluster import NoQuery
+from .cluster_metrics import ClusterSample, TopicSample
+from .context import ListQuery, RestContext, part_of
+from .documents import (
     Done,
     GroupLag,
     MorePartitions,
     NewTopic,
+    OffsetMove,
+    OffsetMoves,
     PartitionRow,
+    SeekTo,
     Setting,
     SettingChanges,
     TopicList,
@@ -19,10 +26,6 @@ from .answers import (
     TopicState,
     Unanswered,
 )
-from .clusters import NoQuery
-from .door import RestContext
-from .figures import ClusterSample, TopicSample
-from .lists import ListQuery, part_of
 
 SORTS = (
     *("topic", "partitions", "replicas", "records", "bytes", "records_per_s", "bytes_per_s", "under_replicated"),
@@ -140,3 +143,38 @@ async def add_partitions(door: RestContext, query: NoQuery, body: MorePartitions
     """Raise the number of partitions. Keys map to other partitions from then on."""
     await (await door.admin()).grow_topic(topic, body.total)
     return await show_topic(door, query, topic=topic)
+
+
+# --- group changes ----------------------------------------------------------------------------------------------------
+# Changes of consumer groups: where they begin, and their end.
+
+
+async def seek(door: RestContext, query: DryRun, body: SeekTo, *, group: str) -> OffsetMoves:
+    """Set the committed offsets of a group without members. With ``dry_run``, only show what would change."""
+    to: SetTo
+    if isinstance(body.to, dict):
+        if body.topic is None:
+            raise ValueError("offsets by partition need a topic")
+        to = {(body.topic, _number(partition)): offset for partition, offset in body.to.items()}
+    else:
+        to = body.to
+    topics = None if isinstance(body.to, dict) else body.topic
+    changes = await (await door.admin()).set_offsets(group, to, topics=topics, validate_only=query.dry_run)
+    return OffsetMoves(
+        [
+            OffsetMove(topic=each.topic, partition=each.partition, before=each.before, after=each.after)
+            for each in changes
+        ]
+    )
+
+
+def _number(text: str) -> int:
+    if not text.isascii() or not text.isdigit() or len(text) > 9:
+        raise ValueError(f"{text[:20]!r} is no number of a partition")
+    return int(text)
+
+
+async def delete_group(door: RestContext, query: DryRun, *, group: str) -> Done:
+    """Delete a group without members, with its committed offsets."""
+    await (await door.admin()).delete_group(group, validate_only=query.dry_run)
+    return Done(not query.dry_run)

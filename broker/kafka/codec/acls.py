@@ -5,9 +5,9 @@ from typing import Any, TypeVar
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.security.acls import AclEntry, AclFilter, Operation, PatternType, Permission, ResourceType
+from ottla.protocol.security.requests import AclEntry, AclFilter, Operation, PatternType, Permission, ResourceType
 
-from .entities import KafkaMessage
+from .messages import KafkaMessage
 
 RESOURCE_TYPES: dict[int, ResourceType] = {
     2: "topic",

@@ -12,7 +12,7 @@ from collections.abc import Generator
 from typing import TypeAlias, TypeVar
 
 from ..versions import SUPPORTED_VERSIONS, ApiKey
-from .wire import INT32, Malformed, size
+from .primitives import INT32, Malformed, size
 
 REQUEST_BYTES_MAX = 1 << 30
 """A larger length is not that of a Kafka request: no client allows such a one."""

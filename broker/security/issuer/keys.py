@@ -11,7 +11,7 @@ import aiohttp
 import msgspec
 import structlog
 
-from ottla.raft.peers.http_body import read_body
+from ottla.raft.peers.session import read_body
 
 from ..accounts import LoginFailed
 

@@ -14,8 +14,7 @@ from ottla.client import ConfigError
 from ...connector import Sink, Source
 from ...model import Bad, Batch, CaughtUp, Origin, Record
 from ...tasks.progress import SLOW_S
-from ..singer.reading import read_tap
-from ..singer.writing import by_topic, messages, note_tombstones, run_target
+from ..singer.protocol import by_topic, messages, note_tombstones, read_tap, run_target
 
 
 def _program(name: str) -> list[str]:

@@ -12,7 +12,7 @@ from typing import Any, BinaryIO
 import msgspec
 
 from ...model import Bad, Headers, Record, Records
-from .found import size_of
+from .finder import size_of
 from .layout import Dialect, OpenQuote, TableLayout, csv_rows, find_layout, with_decimal_point
 from .text import LINE_BYTES_MAX, UNDECODED, FileEncoding, TextLines, Unreadable, chunks, lines
 

@@ -14,8 +14,7 @@ from ottla.client import ConfigError
 from ...connector import Source
 from ...model import Position, Waiting
 from . import text
-from .formats import FileParser, NoColumn, ParsedRecords
-from .found import (
+from .finder import (
     FORMER_MAX,
     DuplicateFile,
     FileFinder,
@@ -27,6 +26,7 @@ from .found import (
     size_of,
     unrotated,
 )
+from .formats import FileParser, NoColumn, ParsedRecords
 from .layout import Dialect
 from .text import Unreadable, encoding_of, has_writer
 

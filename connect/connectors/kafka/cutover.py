@@ -19,7 +19,7 @@ from confluent_kafka.admin import AdminClient
 
 from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
 
-from ...tasks.ledger import OFFSETS, read_positions
+from ...tasks.offset_store import OFFSETS, read_positions
 from .source import COPY_ID, KafkaSource, PartitionPositions, is_recreated
 from .topics import ANSWER_S, KafkaPartition, assignments, config_of, copy_id, deferred, described, offsets_of
 

@@ -11,8 +11,7 @@ import msgspec
 from psycopg import sql
 
 from .connection import SourceConnection
-from .row_changes import ColumnType
-from .values import TEXT
+from .row_changes import TEXT, ColumnType
 
 FIRST_USER_OID = 10_000
 

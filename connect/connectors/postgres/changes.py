@@ -32,12 +32,11 @@ from .messages import (
     decode,
     plain_row,
 )
-from .pieces import SnapshotChunk
 from .position import Checkpoint, RelationStorage, TableState
-from .row_changes import RecordFormat, RowChange, TableSchema, TextRow
+from .row_changes import UNCHANGED, RecordFormat, RowChange, TableSchema, TextRow
 from .row_format import EncodedRows, RowFormat, nulls_header
 from .selection import SourceTable, TableSelection
-from .values import UNCHANGED
+from .snapshot import SnapshotChunk
 
 log = logging.getLogger("ottla.connect")
 

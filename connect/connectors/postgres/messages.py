@@ -4,7 +4,7 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from .values import UNCHANGED
+from .row_changes import UNCHANGED
 
 _BEGIN, _COMMIT, _TYPE = struct.Struct(">qqI"), struct.Struct(">bqqq"), struct.Struct(">Ii")
 EPOCH_US = 946_684_800_000_000

@@ -14,8 +14,7 @@ from ...model import Headers, Record
 from ...table_headers import NULLS, TRUNCATE_KEY
 from ..rows import key_of
 from .messages import PlainRow
-from .row_changes import RowChange, TableSchema, TextRow
-from .values import BOOL, JSON, NUMBERS, TEXT, TIMES, json_kind, json_value
+from .row_changes import BOOL, JSON, NUMBERS, TEXT, TIMES, RowChange, TableSchema, TextRow, json_kind, json_value
 
 ESCAPED = re.compile(rb'[\x01-\x1f"\\]')
 BETWEEN = b"\0"

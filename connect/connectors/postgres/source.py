@@ -17,14 +17,13 @@ from ...connector import Source
 from ...model import Item, Items, Position, Waiting
 from ...secrets import Secret
 from ...tasks.encoding import unit_key
-from ...tasks.ledger import OFFSETS
+from ...tasks.offset_store import OFFSETS
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
 from .changes import ChangeDecoder, OutputSettings
 from .connection import OPTIONS, Blocked, SourceConnection, connected
 from .envelope import Envelope
 from .messages import position_of
-from .pieces import read_status
 from .position import (
     Checkpoint,
     PositionCodec,
@@ -38,6 +37,7 @@ from .position import (
 from .replication import Replication
 from .row_changes import RowChange
 from .selection import SourceTable, TableSelection
+from .snapshot import read_status
 from .stream import REPORT_S, RETRY_S, CatalogSnapshot, ChangeStream, SourceContext, up_to
 
 log = logging.getLogger("ottla.connect")

@@ -28,7 +28,6 @@ from .catalog import TypeCache, ancestors_of, any_of, read_tables
 from .changes import ChangeDecoder, Incomplete, OutputSettings, TableWriter
 from .connection import Blocked, SourceConnection
 from .messages import Relation
-from .pieces import SnapshotReader, TableChanged, TransactionSnapshot, read_status, watermark
 from .position import (
     Checkpoint,
     PositionCodec,
@@ -42,6 +41,7 @@ from .position import (
 from .publication import RESET, publish, read_publication
 from .replication import Replication
 from .selection import Publication, SourceTable, TableProblem, TableSelection, problem_of
+from .snapshot import SnapshotReader, TableChanged, TransactionSnapshot, read_status, watermark
 
 log = logging.getLogger("ottla.connect")
 

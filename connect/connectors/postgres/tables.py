@@ -28,7 +28,7 @@ from ..tables.destination import (
     quoted,
 )
 from ..tables.records import RecordRun, RecordShape, text_of
-from .copied_rows import BulkCopy, NotCopyable, qualified, upsert
+from .bulk_copy import BulkCopy, NotCopyable, qualified, upsert
 
 NAME_BYTES = 63
 ROWS = "\0"

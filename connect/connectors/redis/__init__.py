@@ -1,6 +1,5 @@
 """Streams of Redis as a source and as a sink."""
 
-from .sink import RedisSink
-from .source import RedisSource
+from .connectors import RedisSink, RedisSource
 
 __all__ = ["RedisSink", "RedisSource"]

@@ -1,6 +1,5 @@
 """Singer: taps as sources, and targets as sinks. Both are programs of their own."""
 
-from .tap import SingerTap
-from .target import SingerTarget
+from .connectors import SingerTap, SingerTarget
 
 __all__ = ["SingerTap", "SingerTarget"]

@@ -1,14 +1,497 @@
 """The sink for SQLite: rows are inserted, updated and deleted by their key, exactly once."""
 
-from collections.abc import Coroutine, Iterable, Mapping
+import re
+import secrets
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from decimal import Decimal
+from itertools import product
 from pathlib import Path
 from typing import Any, TypeVar
 
+import msgspec
+
 from ...model import Batch
-from ..tables.destination import TableError, TableName
+from ..tables.column_types import FLOATS, JSONS, NUMBERS, TEXTS, TIMESTAMPTZ, affinity, parse_type, sqlite_type
+from ..tables.destination import (
+    Cell,
+    Cells,
+    Column,
+    ConflictError,
+    Converter,
+    DestinationTable,
+    KeyChange,
+    RefusedError,
+    RoundedError,
+    TableError,
+    TableName,
+    folded,
+    quoted,
+)
+from ..tables.records import RecordRun, RecordShape, key_value, text_of
 from ..tables.writer import DatabaseWriter, TableSink
 from .database import open_database
-from .tables import SqliteTables, explained
+
+# --- definition -------------------------------------------------------------------------------------------------------
+# Edits the text of a CREATE TABLE statement, since SQLite's ALTER TABLE cannot change a column or a key.
+
+_TOKEN = re.compile(
+    r"""--[^\n]*|/\*.*?\*/|"(?:[^"]|"")*"|'(?:[^']|'')*'|`(?:[^`]|``)*`|\[[^]]*]|[(),]|(?:(?!--|/\*)[^\s(),"'`[])+""",
+    re.DOTALL,
+)
+_TABLE_CONSTRAINTS = ("CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
+_COLUMN_CONSTRAINTS = (*_TABLE_CONSTRAINTS, "NOT", "NULL", "DEFAULT", "COLLATE", "REFERENCES", "GENERATED", "AS")
+
+
+class Definition:
+    """The columns and constraints of a table. Each is a list of words, and text in parentheses is one word."""
+
+    def __init__(self, statement: str) -> None:
+        self._items: list[list[str]] = [[]]
+        self._options = ""
+        depth = begin = 0
+        for token in _TOKEN.finditer(statement):
+            text = token[0]
+            if text == "(":
+                depth += 1
+                begin = token.start() if depth == 2 else begin
+            elif text == ")":
+                depth -= 1
+                if depth == 1:
+                    self._items[-1].append(statement[begin : token.end()])
+                elif depth == 0:
+                    self._options = statement[token.end() :]
+                    break
+            elif depth == 1 and text == ",":
+                self._items.append([])
+            elif depth == 1 and not text.startswith(("--", "/*")):
+                is_blob = text[0] == "'" and statement[token.start() - 1] in "xX" and self._items[-1][-1] in "xX"
+                self._items[-1].append(self._items[-1].pop() + text if is_blob else text)
+
+    def statement(self, table: str) -> str:
+        """Return the statement that creates such a table."""
+        return f"CREATE TABLE {quoted(table)} ({', '.join(map(' '.join, self._items))}){self._options}"
+
+    def conflict_clauses(self) -> frozenset[str]:
+        """Return the kinds of constraints whose ON CONFLICT is not ABORT: PRIMARY, UNIQUE, NULL or CHECK."""
+        found, kind = set(), ""
+        words = [word.upper() for item in self._items for word in item]
+        for number, word in enumerate(words):
+            if word in ("PRIMARY", "UNIQUE", "NULL", "CHECK"):
+                kind = word
+            elif word == "ON" and words[number + 1] == "CONFLICT" and words[number + 2] != "ABORT":
+                found.add(kind)
+        return frozenset(found)
+
+    def _column(self, name: str) -> list[str]:
+        columns = (item for item in self._items if item[0].upper() not in _TABLE_CONSTRAINTS)
+        return next(item for item in columns if folded(_unquoted(item[0])) == folded(name))
+
+    def set_type(self, name: str, kind: str) -> None:
+        """Replace the type of a column."""
+        item = self._column(name)
+        end = next((n for n, word in enumerate(item) if n and word.upper() in _COLUMN_CONSTRAINTS), len(item))
+        item[1:] = [kind, *(word for word in item[end:] if word.upper() != "AUTOINCREMENT")]
+
+    def allow_null(self, name: str) -> None:
+        """Remove the NOT NULL constraint of a column."""
+        _remove(self._column(name), "NOT", "NULL")
+
+    def set_primary_key(self, key: Sequence[str]) -> None:
+        """Replace the primary key."""
+        for item in self._items:
+            _remove(item, "PRIMARY", "KEY")
+        self._items = [*filter(None, self._items), ["PRIMARY", "KEY", f"({', '.join(map(quoted, key))})"]]
+
+
+def _remove(item: list[str], *constraint: str) -> None:
+    """Remove a constraint with its name, its columns and its options."""
+    words = [word.upper() for word in item]
+    begin = next((n for n in range(len(words)) if tuple(words[n : n + 2]) == constraint), None)
+    if begin is None:
+        return
+    end = begin + 2
+    while end < len(words) and (words[end] in ("ASC", "DESC", "AUTOINCREMENT", "ON") or words[end][0] == "("):
+        end += 3 if words[end] == "ON" else 1
+    del item[begin - 2 if begin > 1 and words[begin - 2] == "CONSTRAINT" else begin : end]
+
+
+def _unquoted(word: str) -> str:
+    if word[0] == "[":
+        return word[1:-1]
+    return word[1:-1].replace(word[0] * 2, word[0]) if word[0] in "\"'`" else word
+
+
+# --- tables -----------------------------------------------------------------------------------------------------------
+# The tables of an SQLite database as the destination of a sink.
+#
+# A table has no object id. The sink gives it one as the name of an empty partial index, which is dropped with the
+# table, and survives VACUUM and a dump.
+
+MARKER = re.compile(r"ottla_table_([0-9]{1,18})")
+NUMERIC = ("INTEGER", "REAL", "NUMERIC")
+"""These affinities turn a text that looks like a number into one."""
+LOOKS_NUMERIC = re.compile(r"\s*[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\s*")
+BITS = ("bit", "bit varying")
+TIMESTAMP_KEY = re.compile(r"[0-9]{4,}-[0-9]{2}-[0-9]{2} [0-9]{2}:")
+QUOTE = ord('"')
+INFINITE = ("inf", "-inf")
+HINTS = {
+    "SQLITE_BUSY": "Another program holds a lock on the file. End its transaction.",
+    "SQLITE_READONLY": "Let the sink's user write the file and its directory.",
+    "SQLITE_FULL": "Free space on the disk.",
+}
+
+
+@contextmanager
+def explained(table: DestinationTable | None = None) -> Iterator[None]:
+    """Translate SQLite's errors. Only those of statements that write the rows of ``table`` can be a record's fault."""
+    try:
+        yield
+    except sqlite3.Error as error:
+        code, why = getattr(error, "sqlite_errorname", ""), str(error)
+        if table is None or not isinstance(error, sqlite3.IntegrityError | sqlite3.DataError):
+            hint = HINTS.get("_".join(code.split("_")[:2]), "")
+            raise TableError(f"SQLite refuses the write: {why}.", hint=hint) from error
+        if code.endswith(("_UNIQUE", "_PRIMARYKEY", "_FOREIGNKEY")):
+            raise ConflictError(why) from error
+        if code.endswith("_TRIGGER"):  # which may refuse this row or all of them
+            raise
+        null_in = why.removeprefix(f"NOT NULL constraint failed: {table.name}.") if code.endswith("_NOTNULL") else ""
+        is_type = code == "SQLITE_MISMATCH" or why.startswith("cannot store")
+        raise RefusedError(why, null_in=null_in, is_type=is_type) from error
+
+
+class SqliteTables:
+    """See Database."""
+
+    dialect = "sqlite"
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+
+    def _run(self, statement: str, *arguments: Any, rows_of: DestinationTable | None = None) -> list[Any]:
+        with explained(rows_of):
+            return self._connection.execute(statement, arguments).fetchall()
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        """See Database.transaction."""
+        is_nested = self._connection.in_transaction
+        self._run("SAVEPOINT ottla" if is_nested else "BEGIN IMMEDIATE")
+        try:
+            yield
+            self._run("RELEASE ottla" if is_nested else "COMMIT")
+        except BaseException as error:
+            if self._connection.in_transaction:
+                for statement in ("ROLLBACK TO ottla", "RELEASE ottla") if is_nested else ("ROLLBACK",):
+                    self._run(statement)
+            elif isinstance(error, ConflictError | RefusedError):  # its caller would go on without a transaction
+                raise TableError(f"SQLite has rolled the transaction back: {error}.") from error
+            raise
+
+    async def query(self, statement: str, *arguments: Any) -> list[Any]:
+        """See Database.query."""
+        return self._run(statement, *arguments)
+
+    async def own_table(self, name: str, definition: str = "") -> int | None:
+        """See Database.own_table. Ids survive a dump, so these tables need none."""
+        if definition:
+            self._run(f"CREATE TABLE IF NOT EXISTS {name} ({definition}) WITHOUT ROWID")
+        return 1 if self._run("SELECT 1 FROM sqlite_master WHERE name = ?", name) else None
+
+    async def lock(self, name: TableName, *, is_exclusive: bool) -> None:
+        """See Database.lock. A transaction has locked the whole file already."""
+
+    async def describe(self, name: TableName) -> DestinationTable | None:
+        """See Database.describe."""
+        select = "SELECT name, type, sql FROM sqlite_master WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE"
+        found = self._run(select, name.table)
+        if not found:
+            return None
+        stored, what, create = found[0]
+        if what == "view" or create.upper().startswith("CREATE VIRTUAL"):
+            raise TableError(
+                f"{stored} is a {'view' if what == 'view' else 'virtual table'}, which sqlite-sink does not support.",
+                hint="Set table to an ordinary table.",
+            )
+        about = self._run('SELECT name, type, "notnull", dflt_value, pk, hidden FROM pragma_table_xinfo(?)', stored)
+        key = tuple(row[0] for row in sorted(about, key=lambda row: row[4]) if row[4])
+        indexes = self._run('SELECT name, "unique" AND NOT partial, origin FROM pragma_index_list(?)', stored)
+        has_rowid_key = bool(key) and not any(origin == "pk" for _, _, origin in indexes)
+        columns = {
+            column: Column(
+                column,
+                "" if kind.upper() == "ANY" else kind,
+                bool(is_not_null),
+                default is not None or (has_rowid_key and bool(place)),
+                hidden > 1,
+                is_identity=has_rowid_key and bool(place),
+            )
+            for column, kind, is_not_null, default, place, hidden in about
+        }
+        arbiters = [frozenset(key)] if key else []
+        table = DestinationTable(
+            TableName("", stored), self._id(stored, indexes), columns, key, arbiters, ignores_case=True
+        )
+        if "CONFLICT" in create.upper():
+            table.conflict_clauses = Definition(create).conflict_clauses()
+        return table
+
+    def _id(self, table: str, indexes: list[Any]) -> int:
+        ids = [int(found[1]) for name, *_ in indexes if (found := MARKER.fullmatch(name))]
+        if ids:
+            return min(ids)
+        number = secrets.randbelow(10**18 - 1) + 1
+        self._run(f"CREATE INDEX ottla_table_{number} ON {quoted(table)} ((0 + 0)) WHERE 0")
+        return number
+
+    def column_type(self, declared: str, dialect: str) -> str | None:
+        """See Database.column_type."""
+        return sqlite_type(declared, dialect)
+
+    def inferred_type(self, value: bytes, *, is_key: bool) -> str:
+        """See Database.inferred_type. A column without a type keeps every value as it is."""
+        return "" if not is_key else "INT" if value.lstrip(b"-").isdigit() else "TEXT"
+
+    def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
+        """See Database.changed_type."""
+        present, wanted, kind = affinity(column.type), sqlite_type(declared, dialect), parse_type(declared)
+        if present not in NUMERIC or (present == wanted and not column.is_identity):
+            return None
+        if dialect == "sqlite":
+            return None if wanted in NUMERIC and (present != "REAL" or wanted == "REAL") else "BLOB"
+        if wanted == "TEXT" and (column.is_identity or (kind and kind.name in (*NUMBERS, *TEXTS, *JSONS, *BITS))):
+            return "TEXT"
+        is_narrow = wanted != "INTEGER" if column.is_identity else (present, declared) == ("REAL", "bigint")
+        return "INT" if is_narrow else None
+
+    def key_type(self, column: Column) -> str:
+        """See Database.key_type."""
+        declared = column.type.upper()
+        for part, kind in (("BOOL", "boolean"), ("TIMESTAMP", TIMESTAMPTZ), ("DATETIME", TIMESTAMPTZ)):
+            if part in declared:
+                return kind
+        return "numeric" if affinity(declared) in NUMERIC[:2] else "text"
+
+    def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
+        """See Database.converter."""
+        declared, kind, is_sqlite = shape.types.get(name, ""), affinity(column.type), shape.dialect == "sqlite"
+        has_bytes = shape.has_bytes(name, is_binary=kind == "BLOB")
+        if name not in shape.blobs:
+            declared = declared or shape.schema_type(name)
+        is_json = declared in JSONS and not is_sqlite
+        is_bytea = declared == "bytea" and not is_sqlite and kind != "TEXT"
+        keeps_text = bool(declared) and sqlite_type(declared, shape.dialect) == "TEXT" and not is_sqlite
+        is_float = declared in FLOATS and not is_sqlite
+        takes_integers = kind in ("INTEGER", "NUMERIC") and not is_json
+        takes_texts = kind == "TEXT" and not is_json and not has_bytes
+
+        def convert(value: msgspec.Raw) -> Cell:
+            data = bytes(value)
+            if takes_integers and data.isdigit() and len(data) < 19:
+                return int(data)
+            if takes_texts and data[0] == QUOTE:
+                return text_of(data)
+            if data == b"null":
+                return "null" if name in shape.nulls else None
+            if is_json:
+                return _text(data.decode(), kind)
+            if data[0] in b"{[":
+                return msgspec.json.format(data, indent=-1).decode()
+            if data[0] in b"tf":
+                return int(data == b"true")
+            if data[0] != QUOTE:
+                return _number(data.decode(), kind, keeps_text, is_float)
+            if has_bytes:
+                return msgspec.json.decode(data, type=bytes)
+            text = text_of(data)
+            if is_bytea:
+                return bytes.fromhex(text.removeprefix("\\x"))
+            if is_sqlite and text in INFINITE and affinity(declared) == "REAL":
+                return float(text)
+            return _text(text, kind) if keeps_text else _numeric_text(text, kind)
+
+        return convert
+
+    async def create(self, name: TableName, types: dict[str, str], key: Sequence[str]) -> None:
+        """See Database.create."""
+        columns = ", ".join(f"{quoted(column)} {kind}".strip() for column, kind in types.items())
+        self._run(f"CREATE TABLE {quoted(name.table)} ({columns}, PRIMARY KEY ({', '.join(map(quoted, key))}))")
+
+    async def add_column(self, table: DestinationTable, name: str, kind: str) -> None:
+        """See Database.add_column."""
+        self._run(f"ALTER TABLE {quoted(table.name.table)} ADD COLUMN {quoted(name)} {kind}")
+
+    @contextmanager
+    def _rebuilt(self, table: DestinationTable) -> Iterator[Definition]:
+        """Replace a table by one with an edited definition, and the same rows, indexes and triggers."""
+        name, new = table.name.table, "ottla_rebuilt"
+        select = "SELECT sql FROM sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND sql IS NOT NULL"
+        create, *others = (text for (text,) in self._run(f"{select} ORDER BY type <> 'table'", name))
+        definition = Definition(create)
+        yield definition
+        columns = ", ".join(quoted(column.name) for column in table.columns.values() if not column.is_generated)
+        self._run("PRAGMA legacy_alter_table = ON")  # views keep referring to the name
+        try:
+            self._run(definition.statement(new))
+            self._run(f"INSERT INTO {new} ({columns}) SELECT {columns} FROM {quoted(name)}")
+            for statement in (f"DROP TABLE {quoted(name)}", f"ALTER TABLE {new} RENAME TO {quoted(name)}", *others):
+                self._run(statement)
+        finally:
+            self._run("PRAGMA legacy_alter_table = OFF")
+
+    async def set_type(self, table: DestinationTable, name: str, kind: str) -> None:
+        """See Database.set_type."""
+        with self._rebuilt(table) as definition:
+            definition.set_type(name, kind)
+
+    async def allow_null(self, table: DestinationTable, name: str) -> None:
+        """See Database.allow_null."""
+        with self._rebuilt(table) as definition:
+            definition.allow_null(name)
+
+    async def set_primary_key(self, table: DestinationTable, key: Sequence[str]) -> None:
+        """See Database.set_primary_key."""
+        with self._rebuilt(table) as definition:
+            definition.set_primary_key(key)
+
+    async def rename_column(self, table: DestinationTable, old: str, new: str) -> None:
+        """See Database.rename_column."""
+        self._run(f"ALTER TABLE {quoted(table.name.table)} RENAME COLUMN {quoted(old)} TO {quoted(new)}")
+
+    async def is_empty(self, table: DestinationTable) -> bool:
+        """See Database.is_empty."""
+        return not self._run(f"SELECT 1 FROM {quoted(table.name.table)} LIMIT 1")
+
+    async def delete_all(self, table: DestinationTable) -> None:
+        """See Database.delete_all."""
+        self._run(f"DELETE FROM {quoted(table.name.table)}", rows_of=table)
+
+    async def keys(self, table: DestinationTable, names: Sequence[str]) -> list[Sequence[str]]:
+        """See Database.keys."""
+        texts = ", ".join(f"CAST({quoted(name)} AS TEXT)" for name in names)
+        return self._run(f"SELECT {texts} FROM {quoted(table.name.table)}")
+
+    async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
+        """See Database.delete. A key without types is text, whereas its row may have a number or another text."""
+        statement = f"DELETE FROM {quoted(table.name.table)} WHERE {_match(changes[0])}"
+        kinds = [affinity(table.columns[name].type) for name in changes[0].key]
+        with explained(table):
+            for change in changes:
+                cells = [*change.key.values()]
+                for key in (cells,) if change.is_typed else product(*map(_forms, cells, kinds)):
+                    if self._connection.execute(statement, key).rowcount:
+                        break
+
+    async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
+        """See Database.write.
+
+        OR ABORT overrides a table's ON CONFLICT clauses, which would drop rows. It also overrides those of the
+        statements in triggers, so it is only used if needed. A row that is found by its primary key cannot violate it.
+        """
+        first, target = changes[0], quoted(table.name.table)
+        harmless = {"PRIMARY"} if set(first.key) == set(table.primary_key) else set()
+        abort = " OR ABORT" if table.conflict_clauses - harmless else ""
+        names = [name for name in first.row or () if not table.columns[name].is_generated]
+        updated = [name for name in names if name not in first.key] or names
+        insert = f"INSERT{abort} INTO {target} ({', '.join(map(quoted, names))}) VALUES ({', '.join('?' * len(names))})"
+        assignments = ", ".join(f"{quoted(name)} = ?" for name in updated)
+        update = f"UPDATE{abort} {target} SET {assignments} WHERE {_match(first)}"
+        absent: list[KeyChange] = []
+        lacks_required = any(column.is_not_null and column.name not in names for column in table.columns.values())
+        is_whole = not (first.lacks or first.is_obsolete or lacks_required)
+        has_null_key = any(None in change.key.values() for change in changes)  # which conflicts with no row
+        with explained(table):
+            if is_whole and frozenset(first.key) in table.arbiters and not has_null_key:
+                excluded = ", ".join(f"{quoted(name)} = excluded.{quoted(name)}" for name in updated)
+                upsert = f"{insert} ON CONFLICT ({', '.join(map(quoted, first.key))}) DO UPDATE SET {excluded}"
+                self._connection.executemany(upsert, ([*(change.row or {}).values()] for change in changes))
+                return []
+            for change in changes:
+                row = change.row or {}
+                arguments = [*map(row.__getitem__, updated), *change.key.values()]
+                if change.key and self._connection.execute(update, arguments).rowcount:
+                    continue
+                if change.lacks or change.is_obsolete:
+                    absent.append(change)
+                else:
+                    self._connection.execute(insert, [*map(row.__getitem__, names)])
+        return absent
+
+    async def vacate(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[Cells]:
+        """See Database.vacate. The sink's connection does not enforce foreign keys, so nothing cascades."""
+        names = [column.name for column in table.columns.values() if not column.is_generated]
+        rows = f"FROM {quoted(table.name.table)} WHERE {_match(changes[0])}"
+        old: list[Cells] = []
+        for change in changes:
+            found = self._run(f"SELECT {', '.join(map(quoted, names))} {rows}", *change.key.values())
+            self._run(f"DELETE {rows}", *change.key.values(), rows_of=table)
+            old.append(dict(zip(names, found[0], strict=True)) if found else {})
+        return old
+
+    async def copy(
+        self, table: DestinationTable, runs: Sequence[RecordRun], delete: Callable[[list[bytes]], list[KeyChange]]
+    ) -> bool:
+        """See Database.copy. SQLite has no faster path."""
+        return False
+
+
+def _match(change: KeyChange) -> str:
+    return " AND ".join(f"{quoted(name)} IS ?" for name in change.key)
+
+
+def _forms(cell: Cell, kind: str) -> list[Cell]:
+    """Return what a column of this affinity may have for a part of a key, beginning with the part itself."""
+    if not isinstance(cell, str):
+        return [cell]
+    if kind != "TEXT" and cell in ("t", "f"):
+        return [cell, int(cell == "t")]
+    if kind not in ("TEXT", *NUMERIC) and _is_integer(cell, kind):
+        return [cell, int(cell)]
+    return [cell, text_of(key_value(cell, TIMESTAMPTZ))] if TIMESTAMP_KEY.match(cell) else [cell]
+
+
+def _is_integer(text: str, kind: str) -> bool:
+    """Whether a column of this affinity stores the text as an integer, and returns the same digits."""
+    is_canonical = len(text) <= 20 and re.fullmatch(r"0|-?[1-9][0-9]*", text) is not None
+    return is_canonical and kind != "REAL" and -(1 << 63) <= int(text) < 1 << 63
+
+
+def _text(text: str, kind: str) -> str:
+    """Return a text for a column of this affinity. Raises RoundedError if that would make another text of it."""
+    if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text) and not _is_integer(text, kind):
+        raise RoundedError(text)
+    return text
+
+
+def _numeric_text(text: str, kind: str) -> str:
+    """Return a text that may be stored as a number. Raises RoundedError if that would be another number."""
+    if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text):
+        try:
+            _number(re.sub(r"^\+?0*(?=[0-9])", "", text.strip()), kind, keeps_text=False, is_float=False)
+        except (RoundedError, ArithmeticError):
+            raise RoundedError(text) from None
+    return text
+
+
+def _number(text: str, kind: str, keeps_text: bool, is_float: bool) -> Cell:
+    """Return a JSON number for a column of this affinity. Raises RoundedError."""
+    if kind == "TEXT" or (keeps_text and kind not in NUMERIC):
+        return text
+    if "." not in text and _is_integer(text, kind):
+        return int(text)
+    number = float(text)
+    is_short = len(text) <= 15 and 1e-300 < abs(number) < 1e300  # a double keeps 15 digits
+    if is_float or is_short or Decimal(repr(number)) == Decimal(text):
+        return number
+    if kind in NUMERIC:
+        raise RoundedError(number)
+    return text
+
+
+# --- sink -------------------------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 

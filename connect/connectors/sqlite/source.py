@@ -1,9 +1,12 @@
 """The source for SQLite: rows of tables, and those that come later."""
 
+import hashlib
 import logging
+import math
 import sqlite3
 import time
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any
 
@@ -15,11 +18,245 @@ from ...connector import Source
 from ...model import Headers, Position, Record
 from ...table_headers import BLOBS, KEY, TABLE, TableHeader
 from ..rows import key_of
-from ..tables.destination import quoted
+from ..tables.destination import folded, quoted
 from .database import columns_of, open_database, primary_key
-from .new_rows import NewRows, SqliteRow, rowid_name
 
 log = logging.getLogger("ottla.connect")
+
+
+# --- new rows ---------------------------------------------------------------------------------------------------------
+# Finds the new rows of a table, by their rowids or by a column that grows.
+#
+# Neither only grows. SQLite uses the rowids of deleted rows again, VACUUM renumbers them, and a file or a table may be
+# replaced. So a position also has *anchors*, the digests of the last rows and of a few earlier ones, and the number of
+# rows before it. If the table contradicts them, it is read again from a point that is still valid: rows may then come
+# twice, but are not missed.
+#
+# Positions of earlier releases, a rowid or ``{"value", "seen"}``, get their anchors from the table as it is.
+
+ROWS_AT_ONCE, BYTES_AT_ONCE = 1_000, 1 << 20
+SAME_MAX = 10_000
+"""At most so many rows may have the same value in a column that grows."""
+RECENT = 16
+"""So many of the last rows are anchors. Before them, the distance between anchors doubles."""
+
+SqliteRow = dict[str, Any]
+Anchor = list[Any]
+"""The count of rows that were read before a row, its rowid or value, its digest, and the number of its columns."""
+
+
+def rowid_name(database: sqlite3.Connection, table: str) -> str | None:
+    """Return a name of the rowid that no column hides. Views and tables WITHOUT ROWID have none."""
+    taken = set(map(folded, columns_of(database, table)))
+    name = next((each for each in ("rowid", "_rowid_", "oid") if each not in taken), None)
+    if database.execute(
+        "SELECT 1 FROM sqlite_master WHERE type = 'view' AND name = ? COLLATE NOCASE", (table,)
+    ).fetchone():
+        return None
+    try:
+        database.execute(f"SELECT {name or 'rowid'} FROM {quoted(table)} LIMIT 0")
+    except sqlite3.OperationalError as error:
+        if "no such column" not in str(error):
+            raise
+        return None
+    return name
+
+
+class NewRows:
+    """One step of reading, within one transaction. ``cursor_sql`` is the expression that orders the rows."""
+
+    def __init__(self, database: sqlite3.Connection, table: str, cursor_sql: str, warn: Callable[[str], None]) -> None:
+        self._database, self._table, self._cursor_sql, self._warn = database, table, cursor_sql, warn
+        self._anchors: list[Anchor] = []
+        self._count: int | None = None
+
+    def _value(self, expression: str, condition: str = "1", *arguments: Any) -> Any:
+        query = f"SELECT {expression} FROM {quoted(self._table)} WHERE {condition}"
+        return self._database.execute(query, arguments).fetchone()[0]
+
+    def _rows(self, condition: str, *arguments: Any, extra: str = "0") -> Iterator[tuple[Any, Any, SqliteRow]]:
+        """Yield the cursor value of each row, the value of ``extra``, and the row."""
+        query = f"SELECT {self._cursor_sql}, {extra}, * FROM {quoted(self._table)} WHERE {condition}"
+        with closing(self._database.execute(query, arguments)) as cursor:
+            names = [about[0] for about in cursor.description[2:]]
+            for values in cursor:
+                yield values[0], values[1], dict(zip(names, map(_finite, values[2:]), strict=True))
+
+    def _is_intact(self, anchor: Anchor) -> bool:
+        _, cursor, digest, width = anchor
+        return any(
+            _digest([*row.values()][:width]) == digest for *_, row in self._rows(f"{self._cursor_sql} = ?", cursor)
+        )
+
+    def _add_anchors(self, rows: list[tuple[Any, SqliteRow]]) -> None:
+        first = self._anchors[-1][0] + 1 if self._anchors else 0
+        last = first + len(rows) - 1
+
+        def is_kept(number: int) -> bool:
+            return last - number < RECENT or number % (1 << (last - number).bit_length() - 1) == 0
+
+        self._anchors = [anchor for anchor in self._anchors if is_kept(anchor[0])] + [
+            [number, cursor, _digest([*row.values()]), len(row)]
+            for number, (cursor, row) in enumerate(rows, first)
+            if is_kept(number)
+        ]
+
+    def _adopt(self, last: Any) -> None:
+        """Make anchors of the rows that an earlier release has read."""
+        found = self._rows(f"{self._cursor_sql} <= ? ORDER BY {self._cursor_sql} DESC LIMIT {RECENT}", last)
+        self._add_anchors([(cursor, row) for cursor, _, row in found][::-1])
+
+    def _has_grown(self, count: int) -> bool:
+        """Whether there are more rows before the position than were read. Otherwise their count is noted."""
+        has_grown = self._count is not None and count > self._count
+        if has_grown:
+            self._warn(f"{self._table} has new rows before its position, so it is read again from its first row")
+        self._count = count
+        return has_grown
+
+    def by_rowid(self, position: Any, *, counts: bool) -> tuple[list[SqliteRow], Any]:
+        """Return the next rows and the position after them. With ``counts``, the earlier rows are counted."""
+        last = position
+        if isinstance(position, dict):
+            last, self._anchors, self._count = position["rowid"], list(position["anchors"]), position["count"]
+        valid = None if last is None else self._valid_rowid(last, is_released=isinstance(position, int))
+        if valid != last:
+            self._count = None
+            if self._value("count(*)", f"{self._cursor_sql} BETWEEN ? AND ?", _after(valid), last):
+                self._warn(f"rows of {self._table} up to the rowid {last} have changed, so they are read again")
+        if valid is not None and (counts or self._count is None):
+            count = self._database.execute(f"SELECT count(*) FROM {quoted(self._table)}").fetchone()[0]
+            if self._has_grown(count - self._value("count(*)", f"{self._cursor_sql} > ?", valid)):
+                valid = None
+        if valid is None:
+            self._anchors, self._count = [], 0
+        condition = f"{self._cursor_sql} {'>=' if valid is None else '>'} ? ORDER BY {self._cursor_sql}"
+        rows: list[tuple[Any, SqliteRow]] = []
+        size = 0
+        for cursor, _, row in self._rows(condition, _after(None) if valid is None else valid):
+            rows.append((cursor, row))
+            size += _size(row)
+            if len(rows) == ROWS_AT_ONCE or size >= BYTES_AT_ONCE:
+                break
+        if not rows and position is None:
+            return [], None
+        self._add_anchors(rows)
+        count = (self._count or 0) + len(rows)
+        after = {"rowid": rows[-1][0] if rows else valid, "anchors": self._anchors, "count": count}
+        return [row for _, row in rows], after
+
+    def _valid_rowid(self, last: int, *, is_released: bool) -> int | None:
+        """Return the rowid up to which all rows were read. SQLite uses none again that is below a surviving row."""
+        is_reserved = self._sequence() >= last
+        if is_released:
+            self._adopt(last)
+            return last if is_reserved or self._value("count(*) > 0", f"{self._cursor_sql} >= ?", last) else None
+        is_changed = not is_reserved
+        while self._anchors and not self._is_intact(self._anchors[-1]):
+            is_changed |= self._value("count(*) > 0", f"{self._cursor_sql} = ?", self._anchors.pop()[1])
+        if not self._anchors:  # AUTOINCREMENT begins again in a table that was dropped and created
+            is_changed |= self._value("count(*) > 0", f"{self._cursor_sql} <= ?", last)
+        if not is_changed:
+            return last
+        return self._anchors[-1][1] if self._anchors else None
+
+    def _sequence(self) -> float:
+        """Return the highest rowid that AUTOINCREMENT will never use again."""
+        if not self._database.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'").fetchone():
+            return -math.inf
+        select = "SELECT seq FROM sqlite_sequence WHERE name = ? COLLATE NOCASE"
+        found = self._database.execute(select, (self._table,)).fetchone()
+        return found[0] if found else -math.inf
+
+    def by_column(self, position: Any, *, counts: bool) -> tuple[list[SqliteRow], Any]:
+        """See by_rowid. Several rows may share a value, so the position has the digests of those with the last one."""
+        value, seen = self._valid_value(position, counts) if position else (None, set[str]())
+        if value is None:
+            self._anchors, self._count = [], 0
+        if counts and self._value("count(*)", f"{self._cursor_sql} IS NULL"):
+            self._warn(f"rows of {self._table} in which {self._cursor_sql} is NULL are not read")
+        since = f"{self._cursor_sql} IS NOT NULL AND ? IS NULL" if value is None else f"{self._cursor_sql} >= ?"
+        rows: list[tuple[Any, SqliteRow]] = []
+        present: set[str] = set()  # the rows that have the value now
+        equal: Counter[str] = Counter()
+        begin, size, passed = value, 0, 0
+        for cursor, is_same, row in self._rows(
+            f"{since} ORDER BY {self._cursor_sql}", value, value, extra=f"{self._cursor_sql} = ?"
+        ):
+            if isinstance(cursor, bytes) or cursor != _finite(cursor):
+                raise ConfigError(
+                    f"{self._cursor_sql} of {self._table} is {cursor!r:.100}.", hint="Use numbers or texts."
+                )
+            if cursor != value and not (is_same and value == begin):
+                value, passed, seen, present, equal = cursor, passed + len(present), set(), set(), Counter()
+            digest = _digest(row)
+            equal[digest] += 1
+            digest += f"-{equal[digest]}" if equal[digest] > 1 else ""
+            present.add(digest)
+            if digest not in seen:
+                rows.append((cursor, row))
+                size += _size(row)
+                if len(rows) == ROWS_AT_ONCE or size >= BYTES_AT_ONCE:
+                    present |= seen
+                    break
+        if len(present) > SAME_MAX:
+            why = f"over {SAME_MAX} rows of {self._table} have {self._cursor_sql} = {value!r:.100}."
+            raise ConfigError(why, hint="Use a finer column.")
+        if not rows and position is None:
+            return [], None
+        self._add_anchors(rows)
+        after = {
+            "value": value,
+            "seen": sorted(present),
+            "anchors": self._anchors,
+            "count": (self._count or 0) + passed,
+        }
+        return [row for _, row in rows], after
+
+    def _valid_value(self, position: Any, counts: bool) -> tuple[Any, set[str]]:
+        """Return the value up to which all rows were read, and the digests of the rows that have it."""
+        value, seen, before = position["value"], set(position["seen"]), f"{self._cursor_sql} < ?"
+        self._anchors, self._count = list(position.get("anchors", ())), position.get("count")
+        if value is None:
+            return None, set()
+        if "anchors" not in position:
+            self._adopt(value)
+        if self._anchors and not any(map(self._is_intact, reversed(self._anchors))):
+            if self._value("count(*) > 0", before, value):
+                self._warn(f"{self._table} has none of the rows that were read, so it is read again from its first row")
+                return None, set()
+            self._anchors = []
+        if (counts or self._count is None) and self._has_grown(self._value("count(*)", before, value)):
+            return None, set()
+        if counts and not self._value(
+            "count(*) > 0", f"{self._cursor_sql} >= ?", value
+        ):  # later rows may have lower values
+            value = self._value(f"max({self._cursor_sql})")
+            digests = Counter(_digest(row) for *_, row in self._rows(f"{self._cursor_sql} = ?", value))
+            seen = {
+                digest + (f"-{n}" if n > 1 else "") for digest, count in digests.items() for n in range(1, count + 1)
+            }
+            self._count = self._value("count(*)", before, value)
+        return value, seen
+
+
+def _after(rowid: int | None) -> int:
+    return -(1 << 63) if rowid is None else rowid + 1
+
+
+def _finite(value: Any) -> Any:
+    return str(value) if isinstance(value, float) and not math.isfinite(value) else value
+
+
+def _digest(values: Any) -> str:
+    return hashlib.blake2b(msgspec.json.encode(values), digest_size=8).hexdigest()
+
+
+def _size(row: SqliteRow) -> int:
+    return sum(len(value) if isinstance(value, str | bytes) else 8 for value in row.values())
+
+
+# --- source -----------------------------------------------------------------------------------------------------------
 
 COUNTING_SHARE = 0.05
 """Counting the rows of a table takes at most this share of the time, unless it takes less than ``CHEAP_S``."""

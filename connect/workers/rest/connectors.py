@@ -10,9 +10,9 @@ from aiohttp import web
 from ottla.client.version import VERSION
 
 from ...tasks.supervisor import ConnectorStatus
-from ..changes import DecideConfigChange, change
 from ..configs import STATES, ConfigRecords, Configs, TargetState, created, removed, restarted, restarted_task, targeted
-from ..placement import ConnectorTaskId
+from ..groups import ConnectorTaskId
+from ..overview import DecideConfigChange, change
 from ..properties import Properties, check_properties, is_sink
 from ..separately import separately
 from ..statuses import TOPIC, Status

@@ -12,7 +12,7 @@ from ottla.client import Client, OttlaError, TopicNotFound, connect
 from ...configuration import find_connector
 from ...connector import Sink
 from ...tasks.encoding import position_value, unit_key
-from ...tasks.ledger import change_positions, read_positions
+from ...tasks.offset_store import change_positions, read_positions
 from ..configs import TargetState
 from ..properties import OF_KAFKA, full_class, is_sink, use_of
 from ..separately import separately

@@ -9,9 +9,8 @@ from ottla.client.version import VERSION
 
 from ...configuration import find_connector, installed_connectors
 from ...connector import Connector, Sink
-from ...described import describe_settings
 from ...secrets import Secret
-from ...settings import check_setting, normal_name, settings_of
+from ...settings import check_setting, describe_settings, normal_name, settings_of
 from ..properties import CLASS, CONVERTERS, OF_KAFKA, checked, full_class
 from ..separately import separately
 from .problems import RestError, answer, body_of

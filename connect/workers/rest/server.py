@@ -1,25 +1,114 @@
 """Serves the HTTP port of a worker."""
 
 import errno
+import logging
 import socket
-from collections.abc import AsyncIterator, Collection
+import time
+from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
+from typing import Any
 
 from aiohttp import web
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import GaugeMetricFamily, Metric
 
 from ottla.client import ConfigError, OttlaError
-from ottla.client.cluster.visitors import HttpAuthenticator
+from ottla.client.cluster.worker_authentication import HttpAuthenticator
 from ottla.client.cluster.worker_port import WorkerTls, serving
 from ottla.client.version import VERSION
 
+from ...metrics import LABELS, TaskSample, task_metrics
+from ...tasks.supervisor import ConnectorStatus
 from ..worker import ConnectWorker
 from .access import guard
 from .connectors import ConnectorHandlers
-from .figures import WorkerMetrics
-from .loggers import LoggerHandlers
 from .offsets import OffsetHandlers
 from .plugins import routes as plugin_routes
-from .problems import answer, problems
+from .problems import RestError, answer, body_of, problems
+
+# --- figures ----------------------------------------------------------------------------------------------------------
+# A worker's figures for Prometheus.
+
+
+class WorkerMetrics:
+    """Renders the page /metrics of one worker."""
+
+    def __init__(self, worker: ConnectWorker) -> None:
+        self._worker = worker
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+
+    def collect(self) -> Iterable[Metric]:
+        """Yield all metrics. The registry calls this at every scrape."""
+        memory = GaugeMetricFamily("ottla_connect_memory_bytes", "Memory of a task's process", labels=LABELS)
+        samples = {}
+        for (name, number), task in self._worker.tasks.items():
+            samples[name, number] = TaskSample(
+                records=task.records + task.report.records,
+                dead_letters=task.dead_letters + task.report.dead_letters,
+                restarts=task.restarts,
+                running=task.state is ConnectorStatus.RUNNING,
+                lag_seconds=task.lag_s,
+                waiting=bool(task.waiting),
+                skipped_records=task.skipped + task.report.skipped,
+            )
+            memory.add_metric([name, str(number)], task.memory_bytes())
+        yield from (*task_metrics(samples), memory)
+
+    def page(self) -> bytes:
+        """Return the page as text in Prometheus' format."""
+        return generate_latest(self._registry)
+
+
+# --- loggers ----------------------------------------------------------------------------------------------------------
+# The requests about the levels of loggers, which apply to a worker and its tasks.
+
+LEVELS = {"TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERROR": 40, "FATAL": 50, "OFF": 60}
+
+
+class LoggerHandlers:
+    """Answers requests."""
+
+    def __init__(self, worker: ConnectWorker) -> None:
+        self._worker = worker
+        self._changed_ms: dict[str, int] = {}
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the paths."""
+        one = "/admin/loggers/{logger}"
+        return [web.get("/admin/loggers", self._all), web.get(one, self._one), web.put(one, self._set)]
+
+    def _shown(self, name: str) -> dict[str, Any]:
+        level = logging.getLogger(None if name == "root" else name).getEffectiveLevel()
+        return {
+            "level": next((text for text, number in LEVELS.items() if number >= level), "OFF"),
+            "last_modified": self._changed_ms.get(name),
+        }
+
+    async def _all(self, request: web.Request) -> web.Response:
+        known = logging.root.manager.loggerDict
+        names = [name for name, each in known.items() if isinstance(each, logging.Logger) and each.level]
+        return answer({name: self._shown(name) for name in sorted({"root", *names})})
+
+    async def _one(self, request: web.Request) -> web.Response:
+        name = request.match_info["logger"]
+        if name != "root" and name not in logging.root.manager.loggerDict:
+            raise RestError(404, f"Logger {name} not found.")
+        return answer(self._shown(name))
+
+    async def _set(self, request: web.Request) -> web.Response:
+        body, name = await body_of(request), request.match_info["logger"]
+        if "level" not in body:
+            raise RestError(400, "Desired 'level' parameter was not specified in request.")
+        level = str(body["level"]).upper()
+        if level not in LEVELS:
+            raise RestError(404, f"invalid log level '{level}'.", hint=f"Give one of {', '.join(LEVELS)}.")
+        self._changed_ms[name] = time.time_ns() // 1_000_000
+        self._worker.set_level(name, LEVELS[level])
+        return answer([name])
+
+
+# --- server -----------------------------------------------------------------------------------------------------------
 
 DEFAULT = "127.0.0.1:8083"
 TEXT = "text/plain; version=0.0.4; charset=utf-8"

@@ -4,9 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from .filters import AclFilter
-from .quotas import QuotaChange
-from .state import AclEntry, Credential, Mechanism, Mode, TokenDigest, UserName
+from .state import AclEntry, AclFilter, Credential, Mechanism, Mode, QuotaChange, TokenDigest, UserName
 
 AT_ONCE = 250
 """Limit for the users or ACL entries that one command changes. Even the longest ones then fit into a control frame."""

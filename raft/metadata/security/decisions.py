@@ -1,8 +1,12 @@
 """Passes each command about users, ACLs and tokens to its decision."""
 
-from ..decision import Decision, DecisionContext
-from .acl_decisions import create_acls, delete_acls
+import re
+from itertools import islice
+
+from ..decision import Decision, DecisionContext, refuse
+from ..results import AclsDeleted, Done, QuotaRefusal, QuotasAltered, UserRefusal, UsersAltered
 from .commands import (
+    AT_ONCE,
     AddToken,
     AlterQuotas,
     AlterUsers,
@@ -12,11 +16,208 @@ from .commands import (
     RemoveUser,
     SecurityCommand,
     SetMode,
+    UserChange,
 )
-from .mode_decisions import set_mode
-from .quota_decisions import alter_quotas
-from .token_decisions import add_token, remove_tokens
-from .user_decisions import alter_users, remove_user
+from .events import AclsChanged, ModeChanged, QuotasChanged, SecurityEvent, TokensChanged, UsersChanged
+from .state import QUOTAS_MAX, AclEntry, Credential, QuotaEntity, Security, Token, User, selected, why_illegal
+
+# --- acl decisions ----------------------------------------------------------------------------------------------------
+# Decisions about ACL entries.
+#
+# Messages are results and so part of the replicated state. Names are printed in ASCII, because Python releases differ
+# in what they escape otherwise.
+
+ACLS_MAX = 10_000
+CLUSTER = "kafka-cluster"
+"""The only name of the cluster as a resource."""
+
+
+def create_acls(context: DecisionContext, body: CreateAcls) -> Decision:
+    """Add all entries or none."""
+    for entry in body.entries:
+        if (why := why_illegal_entry(entry)) is not None:
+            return refuse("INVALID_REQUEST", why)
+    acls = context.image.security.acls
+    added = sorted({entry for entry in body.entries if entry not in acls})
+    if len(acls) + len(added) > ACLS_MAX:
+        return refuse("POLICY_VIOLATION", f"the ACLs have {len(acls)} entries, and at most {ACLS_MAX} are allowed")
+    return Decision([AclsChanged(added=tuple(added))] if added else [], Done())
+
+
+def why_illegal_entry(entry: AclEntry) -> str | None:
+    """Return why this entry cannot be added, or None."""
+    kind, colon, name = entry.principal.partition(":")
+    if not (kind and colon and name):
+        return f"the principal {entry.principal!a} has no type: write it as User:NAME"
+    if entry.resource_type == "cluster" and entry.name != CLUSTER:
+        return f"the only name of the cluster is {CLUSTER}, not {entry.name!a}"
+    return None
+
+
+def delete_acls(context: DecisionContext, body: DeleteAcls) -> Decision:
+    """Remove the selected entries, up to a limit. Those that allow something come first, so that no denial is missing
+    while there are more to remove."""
+    acls = context.image.security.acls
+    found = {entry for wanted in body.filters for entry in selected(acls, wanted)}
+    ordered = sorted(found, key=lambda entry: (entry.permission, entry))
+    removed = tuple(islice(ordered, AT_ONCE))
+    return Decision([AclsChanged(removed=removed)] if removed else [], AclsDeleted(removed, len(found) > len(removed)))
+
+
+# --- mode decisions ---------------------------------------------------------------------------------------------------
+# Decides about the mode. Messages are results and so part of the replicated state.
+
+
+def set_mode(context: DecisionContext, body: SetMode) -> Decision:
+    """Set the mode. Mode ``on`` needs a super user, since otherwise nobody could manage the cluster."""
+    security = context.image.security
+    if body.mode in ("on", "on-tls") and not any(user.is_super for user in security.users.values()):
+        return refuse("INVALID_REQUEST", "there is no super user, who could manage the cluster in mode on")
+    return Decision([] if body.mode == security.mode else [ModeChanged(body.mode)], Done())
+
+
+# --- quota decisions --------------------------------------------------------------------------------------------------
+# Decisions about quotas. Messages are results and so part of the replicated state.
+
+
+def alter_quotas(context: DecisionContext, body: AlterQuotas) -> Decision:
+    """Decide the change to each entity by itself."""
+    quotas = dict(context.image.quotas)
+    changed: dict[QuotaEntity, dict[str, float]] = {}
+    failed: list[QuotaRefusal] = []
+    for number, change in enumerate(body.changes):
+        if (why := why_illegal(change)) is not None:
+            failed.append(QuotaRefusal(number, "INVALID_REQUEST", why))
+            continue
+        before = quotas.get(change.entity, {})
+        merged = {**before, **change.limits}
+        limits = {name: limit for name, limit in merged.items() if limit is not None}
+        if limits and not before and len(quotas) >= QUOTAS_MAX:
+            why = f"there already are quotas for {QUOTAS_MAX} entities, and more are not allowed"
+            failed.append(QuotaRefusal(number, "POLICY_VIOLATION", why))
+        elif limits != before:
+            changed[change.entity] = quotas[change.entity] = limits
+            if not limits:
+                del quotas[change.entity]
+    events = [QuotasChanged(tuple(sorted(changed.items(), key=lambda each: each[0])))] if changed else []
+    return Decision(events, QuotasAltered(tuple(failed)))
+
+
+# --- token decisions --------------------------------------------------------------------------------------------------
+# Decisions about tokens. Messages are results and so part of the replicated state.
+
+TOKENS_MAX = 10_000
+
+
+def add_token(context: DecisionContext, body: AddToken, now_ms: int) -> Decision:
+    """Add a token. ``now_ms`` is the proposer's time, so that all nodes find the same tokens expired."""
+    security = context.image.security
+    if body.user not in security.users:
+        return refuse("RESOURCE_NOT_FOUND", f"there is no user {body.user}")
+    if body.expires_at_ms <= now_ms:
+        return refuse("INVALID_REQUEST", "the token would have expired already")
+    expired = sorted(digest for digest, token in security.tokens.items() if token.expires_at_ms <= now_ms)
+    if body.digest not in security.tokens and len(security.tokens) - len(expired) >= TOKENS_MAX:
+        return refuse("POLICY_VIOLATION", f"there already are {TOKENS_MAX} tokens, and more are not allowed")
+    added = {body.digest: Token(body.user, body.expires_at_ms)}
+    return Decision([TokensChanged({**dict.fromkeys(expired), **added})], Done())
+
+
+def remove_tokens(context: DecisionContext, body: RemoveTokens) -> Decision:
+    """Remove tokens. Unknown ones are no error."""
+    known = [digest for digest in body.digests if digest in context.image.security.tokens]
+    return Decision([TokensChanged(dict.fromkeys(known))] if known else [], Done())
+
+
+# --- user decisions ---------------------------------------------------------------------------------------------------
+# Decisions about users. Messages are results and so part of the replicated state.
+
+USERS_MAX = 10_000
+RESERVED_NAMES = frozenset({"*", "ANONYMOUS"})
+"""In ACLs these names stand for everybody, and for clients that have not logged in."""
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+_KEY_BYTES = {"SCRAM-SHA-256": 32, "SCRAM-SHA-512": 64}
+
+
+class _Illegal(Exception):
+    """A change to a user is refused, with the name of Kafka's error and a sentence."""
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+def alter_users(context: DecisionContext, body: AlterUsers) -> Decision:
+    """Decide each change by itself. A user whose last credential is removed does not exist any more."""
+    users = dict(context.image.security.users)
+    changed: dict[str, User | None] = {}
+    failed: list[UserRefusal] = []
+    for change in body.changes:
+        try:
+            user = _altered(users.get(change.name), change, context.index, len(users))
+        except _Illegal as illegal:
+            failed.append(UserRefusal(change.name, illegal.code, str(illegal)))
+            continue
+        changed[change.name] = user
+        users.pop(change.name, None)
+        if user is not None:
+            users[change.name] = user
+    events: list[SecurityEvent] = [UsersChanged(changed)] if changed else []
+    events += _without_tokens(context.image.security, {name for name, user in changed.items() if user is None})
+    return Decision(events, UsersAltered(tuple(failed)))
+
+
+def _altered(user: User | None, change: UserChange, index: int, count: int) -> User | None:
+    """Return the user after a change, or None if no credential is left. Raises _Illegal."""
+    if user is None and change.known:
+        raise _Illegal("RESOURCE_NOT_FOUND", f"there is no user {change.name}")
+    if user is not None and change.known is False:
+        raise _Illegal("DUPLICATE_RESOURCE", f"there already is a user {change.name}")
+    if user is None and change.credentials:
+        _check_new(change.name, count)
+    credentials = {each.mechanism: each for each in (() if user is None else user.credentials)}
+    for mechanism in change.without:
+        if credentials.pop(mechanism, None) is None:
+            raise _Illegal("RESOURCE_NOT_FOUND", f"user {change.name} has no password for {mechanism}")
+    for credential in change.credentials:
+        _check_keys(credential)
+        credentials[credential.mechanism] = credential
+    if not credentials:
+        if user is None:
+            raise _Illegal("UNACCEPTABLE_CREDENTIAL", f"user {change.name} needs a password")
+        return None
+    is_super = change.is_super if change.is_super is not None else user is not None and user.is_super
+    return User(index, is_super, tuple(credentials[mechanism] for mechanism in sorted(credentials)))
+
+
+def _check_new(name: str, count: int) -> None:
+    if name in RESERVED_NAMES or _CONTROL.search(name):
+        raise _Illegal("UNACCEPTABLE_CREDENTIAL", f"{name!a} cannot be the name of a user")
+    if count >= USERS_MAX:
+        raise _Illegal("POLICY_VIOLATION", f"there already are {USERS_MAX} users, and more are not allowed")
+
+
+def _check_keys(credential: Credential) -> None:
+    size = _KEY_BYTES[credential.mechanism]
+    if len(credential.stored_key) != size or len(credential.server_key) != size:
+        raise _Illegal("UNACCEPTABLE_CREDENTIAL", f"the keys of {credential.mechanism} have {size} bytes")
+
+
+def remove_user(context: DecisionContext, body: RemoveUser) -> Decision:
+    """Remove a user with all tokens."""
+    if body.name not in context.image.security.users:
+        return refuse("RESOURCE_NOT_FOUND", f"there is no user {body.name}")
+    tokens = _without_tokens(context.image.security, {body.name})
+    return Decision([UsersChanged({body.name: None}), *tokens], Done())
+
+
+def _without_tokens(security: Security, removed: set[str]) -> list[SecurityEvent]:
+    """Return the event that removes all tokens of these users, if they have any."""
+    theirs = sorted(digest for digest, token in security.tokens.items() if token.user in removed)
+    return [TokensChanged(dict.fromkeys(theirs))] if theirs else []
+
+
+# --- decisions --------------------------------------------------------------------------------------------------------
 
 
 def decide_security(context: DecisionContext, body: SecurityCommand, now_ms: int) -> Decision:

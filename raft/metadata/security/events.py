@@ -3,8 +3,7 @@
 import msgspec
 from msgspec.structs import replace
 
-from .quotas import QuotaEntity, Quotas
-from .state import AclEntry, Mode, Security, Token, User
+from .state import AclEntry, Mode, QuotaEntity, Quotas, Security, Token, User
 
 
 class UsersChanged(msgspec.Struct, frozen=True, tag="UsersChanged/1"):

@@ -3,7 +3,8 @@
 No password is stored, nor anything from which one could log in: a credential can only check a password.
 """
 
-from collections.abc import Mapping
+import math
+from collections.abc import Mapping, Set as AbstractSet
 from types import MappingProxyType
 from typing import Annotated, Any, Literal
 
@@ -141,3 +142,133 @@ def restored(found: StoredSecurity | None) -> Security:
     if found is None:
         return NO_SECURITY
     return Security(found.mode, dict(found.users), frozenset(found.acls), dict(found.tokens))
+
+
+# --- hidden -----------------------------------------------------------------------------------------------------------
+# Leaves credentials out of what is printed.
+
+HIDDEN = "[hidden]"
+_SECRETS = frozenset({"salt", "stored_key", "server_key"})
+
+
+def without_secrets(value: Any) -> Any:
+    """Return a command in JSON's types with ``[hidden]`` for each part of a credential."""
+    if isinstance(value, dict):
+        return {key: HIDDEN if key in _SECRETS else without_secrets(each) for key, each in value.items()}
+    return [without_secrets(each) for each in value] if isinstance(value, list | tuple) else value
+
+
+def may_have_secrets(data: bytes) -> bool:
+    """Return whether bytes that are no command of this release could be one of a later release with credentials."""
+    return any(name.encode() in data for name in _SECRETS)
+
+
+# --- filters ----------------------------------------------------------------------------------------------------------
+# Filters for ACL entries, with the meaning of Kafka's AclBindingFilter.
+
+
+class AclFilter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Selects entries. None stands for any value.
+
+    With the pattern type ``match``, ``name`` is that of a resource, and the filter selects all entries that apply to
+    it. Otherwise, ``name`` is that in the entry.
+    """
+
+    resource_type: ResourceType | None = None
+    name: Annotated[str, msgspec.Meta(max_length=RESOURCE_MAX)] | None = None
+    pattern_type: PatternType | Literal["match"] | None = None
+    principal: Annotated[str, msgspec.Meta(max_length=PRINCIPAL_MAX)] | None = None
+    host: Annotated[str, msgspec.Meta(max_length=HOST_MAX)] | None = None
+    operation: Operation | None = None
+    permission: Permission | None = None
+
+    def matches(self, entry: AclEntry) -> bool:
+        """Return whether the filter selects this entry."""
+        return (
+            self.principal in (None, entry.principal)
+            and self.resource_type in (None, entry.resource_type)
+            and self.operation in (None, entry.operation)
+            and self.permission in (None, entry.permission)
+            and self.host in (None, entry.host)
+            and self._matches_pattern(entry)
+        )
+
+    def _matches_pattern(self, entry: AclEntry) -> bool:
+        if self.pattern_type != "match":
+            return self.pattern_type in (None, entry.pattern_type) and self.name in (None, entry.name)
+        return self.name is None or applies_to(entry, self.name)
+
+
+def applies_to(entry: AclEntry, name: str) -> bool:
+    """Return whether the entry's pattern covers the resource with this name."""
+    if entry.pattern_type == "prefixed":
+        return name.startswith(entry.name)
+    return entry.name in (name, "*")
+
+
+def selected(acls: AbstractSet[AclEntry], wanted: AclFilter) -> list[AclEntry]:
+    """Return the entries that a filter selects, in no particular order.
+
+    A filter without None selects one entry at most, so the others are not looked at.
+    """
+    fields = msgspec.structs.astuple(wanted)
+    if None not in fields and wanted.pattern_type != "match":
+        exact = AclEntry(*fields)
+        return [exact] if exact in acls else []
+    return [entry for entry in acls if wanted.matches(entry)]
+
+
+# --- quotas -----------------------------------------------------------------------------------------------------------
+# Quotas: limits for users, clients and IP addresses, with Kafka's names. Each node applies them by itself.
+
+EntityType = Literal["client-id", "ip", "user"]
+EntityName = Annotated[str, msgspec.Meta(max_length=HOST_MAX)]
+QuotaEntity = tuple[tuple[EntityType, EntityName], ...]
+"""Those for whom a quota counts: a user, a client id, both, or an IP address. Sorted by type.
+
+An empty name stands for each one that has no quota of its own.
+"""
+ANY = ""
+
+PRODUCE, CONSUME = "producer_byte_rate", "consumer_byte_rate"
+REQUESTS, MUTATIONS = "request_percentage", "controller_mutation_rate"
+CONNECTIONS = "connection_creation_rate"
+QUOTAS_MAX = 10_000
+
+Quotas = Mapping[QuotaEntity, Mapping[str, float]]
+"""The limits of each entity, by name: bytes or partitions or connections a second, and per cent of one core."""
+NO_QUOTAS: Quotas = MappingProxyType({})
+
+_OF_IP = frozenset({CONNECTIONS})
+_OF_OTHERS = frozenset({PRODUCE, CONSUME, REQUESTS, MUTATIONS})
+
+
+class QuotaChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A change to the quotas of one entity. A limit of None is removed."""
+
+    entity: Annotated[QuotaEntity, msgspec.Meta(max_length=3)]
+    limits: Annotated[dict[Annotated[str, msgspec.Meta(max_length=64)], float | None], msgspec.Meta(max_length=8)]
+
+
+def why_illegal(change: QuotaChange) -> str | None:
+    """Return why a change is refused, or None. The words are part of the replicated state."""
+    types = [kind for kind, _ in change.entity]
+    if types not in (["user"], ["client-id"], ["client-id", "user"], ["ip"]):
+        return "a quota is for a user, a client id, both, or an IP address"
+    known = _OF_IP if types == ["ip"] else _OF_OTHERS
+    for name, limit in change.limits.items():
+        if name not in known:
+            return f"there is no quota {name!a} for {' and '.join(types)}"
+        if limit is not None and not 0 < limit < math.inf:
+            return f"the quota {name} must be above 0"
+    return None
+
+
+def stored_quotas(quotas: Quotas) -> list[tuple[QuotaEntity, list[tuple[str, float]]]]:
+    """Return the quotas in a fixed order, for snapshots and digests."""
+    return [(entity, sorted(limits.items())) for entity, limits in sorted(quotas.items())]
+
+
+def restored_quotas(found: list[tuple[QuotaEntity, list[tuple[str, float]]]]) -> Quotas:
+    """Return the quotas that were stored."""
+    return {entity: dict(limits) for entity, limits in found}

@@ -4,10 +4,9 @@ import asyncio
 
 import pytest
 
-from ottla.broker.api import record_sampling
-from ottla.broker.api.batch_gate import ON_LOOP_BYTES_MAX, BatchValidator
+from ottla.broker.api import batch_validator
+from ottla.broker.api.batch_validator import FIRST_BATCHES, ON_LOOP_BYTES_MAX, BatchSource, BatchValidator
 from ottla.broker.api.produce import PendingProduce
-from ottla.broker.api.record_sampling import FIRST_BATCHES, BatchSource
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.records import RecordBatch, batches_in
@@ -179,7 +178,7 @@ async def test_a_batch_in_the_right_codec_needs_no_executor(broker: OneBroker, m
     broker.executor.free.clear()
     producer = Producer(broker)
     producer.source.batches = FIRST_BATCHES
-    monkeypatch.setattr(record_sampling, "BATCH_NS", 10**12)  # the node is too busy to validate it
+    monkeypatch.setattr(batch_validator, "BATCH_NS", 10**12)  # the node is too busy to validate it
     assert await producer.errors(producer.send(records(b"k", size=BIG, codec=Compression.ZSTD))) == [ErrorCode.NONE]
 
 

@@ -2,9 +2,9 @@
 
 import asyncio
 
-from ottla.broker.api.committed_offsets import STEP, fetch_in_steps
-from ottla.broker.group.offsets import OffsetMetadataManager, fetch
-from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
+from ottla.broker.api.groups import STEP, fetch_in_steps
+from ottla.broker.coordinator.group.offsets import OffsetMetadataManager, fetch
+from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
 from ottla.protocol.committed_offsets import FetchedOffset, OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
 from ottla.protocol.error_codes import ErrorCode

@@ -4,13 +4,13 @@ import msgspec
 import pytest
 
 from ottla.broker.api.configs import ConfigsApi
-from ottla.broker.api.quorum_door import ControllerClient
+from ottla.broker.api.controller_client import ControllerClient
 from ottla.broker.errors import ApiError
-from ottla.broker.observability.log_level import LogLevel
-from ottla.broker.queue.limits import share_limits
+from ottla.broker.metrics.logs import LogLevel
 from ottla.broker.replication.log_configs import log_config, topic_settings
 from ottla.broker.replication.throttle import throttled_partitions
 from ottla.broker.settings import Settings
+from ottla.broker.share.limits import share_limits
 from ottla.log.config import LogConfig
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, DescribeConfigsRequest

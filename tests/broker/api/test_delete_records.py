@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.api.delete_records import delete_records
 from ottla.broker.api.list_offsets import list_offsets
+from ottla.broker.api.partitions import delete_records
 from ottla.broker.replication.partition_follower import FollowerStep
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.batch_builder import BatchBuilder

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from ottla.broker.api import packed_topics
-from ottla.broker.api.packed_topics import EncodedTopicCache, describe_topic
+from ottla.broker.api import metadata
+from ottla.broker.api.metadata import EncodedTopicCache, describe_topic
 from ottla.log.model import BrokerId
 from ottla.protocol.frames import decode_response, encode_frame
 from ottla.protocol.metadata import MetadataResponse
@@ -40,7 +40,7 @@ def test_a_topic_is_encoded_again_only_when_it_has_changed() -> None:
 
 
 def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(packed_topics, "PACKED_BYTES_MAX", 500)
+    monkeypatch.setattr(metadata, "PACKED_BYTES_MAX", 500)
     packed, cluster = EncodedTopicCache(), made(40)
     for _ in range(3):
         for topic in cluster.image.topics.values():

@@ -6,14 +6,10 @@ import errno
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.api.batch_gate import BatchValidator
-from ottla.broker.api.fetch import LongPolls, fetch
+from ottla.broker.api.batch_validator import BatchSource, BatchValidator
+from ottla.broker.api.fetch import LongPolls, fetch, read_usual
 from ottla.broker.api.list_offsets import list_offsets
-from ottla.broker.api.produce import PendingProduce
-from ottla.broker.api.produce_wait import WAIT_S_MAX, DelayedProduce
-from ottla.broker.api.record_sampling import BatchSource
-from ottla.broker.api.usual_fetch import read_usual
-from ottla.broker.api.usual_produce import FastPathProduce, begin_usual
+from ottla.broker.api.produce import WAIT_S_MAX, DelayedProduce, FastPathProduce, PendingProduce, begin_usual
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.batch_format import TRANSACTIONAL_BIT
 from ottla.log.batch.checksum import crc32c

@@ -3,9 +3,8 @@
 import pytest
 from structlog.testing import capture_logs
 
-from ottla.broker.api import record_sampling
-from ottla.broker.api.batch_gate import BatchValidator
-from ottla.broker.api.record_sampling import FIRST_BATCHES, SAMPLE_INTERVAL, BatchSource, RecordSampler
+from ottla.broker.api import batch_validator
+from ottla.broker.api.batch_validator import FIRST_BATCHES, SAMPLE_INTERVAL, BatchSource, BatchValidator, RecordSampler
 from ottla.broker.errors import ApiError
 from ottla.log.batch.records import RecordBatch
 from ottla.protocol.error_codes import ErrorCode
@@ -45,7 +44,7 @@ def test_the_setting_validates_all():
 
 @pytest.fixture
 async def replica(monkeypatch):
-    monkeypatch.setattr(record_sampling, "BATCH_NS", 10**12)  # the node is busy
+    monkeypatch.setattr(batch_validator, "BATCH_NS", 10**12)  # the node is busy
     quorum = SmallQuorum(A)
     quorum.create("t", TOPIC, A)
     broker = OneBroker(quorum)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.api.setting_places import misplaced_broker_config, misplaced_topic_config
+from ottla.broker.api.configs import misplaced_broker_config, misplaced_topic_config
 from ottla.broker.config import load_settings
 from ottla.protocol.errors import ConfigError
 

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from ottla.broker.api.quorum_door import ControllerClient
+from ottla.broker.api.controller_client import ControllerClient
 from ottla.broker.api.topics import TopicsApi
 from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from ottla.broker.api.transaction_gate import TransactionVerifier
+from ottla.broker.api.batch_validator import TransactionVerifier
 from ottla.broker.errors import ApiError
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.markers import Marker

@@ -3,7 +3,7 @@
 import itertools
 from dataclasses import dataclass, field
 
-from ottla.broker.group.classic_state import ClassicGroup, ClassicGroupState
+from ottla.broker.coordinator.group.classic_state import ClassicGroup, ClassicGroupState
 from ottla.client.group.assignors import ASSIGNORS
 from ottla.log.model import TopicIdPartition, TopicPartition
 from ottla.protocol.classic_groups import (

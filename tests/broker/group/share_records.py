@@ -1,7 +1,7 @@
 """Examples of the records of share groups, which Kafka's coordinator can read too."""
 
-from ottla.broker.group.records import GroupKey, GroupRecord, MemberKey, TargetMemberValue, TargetValue
-from ottla.broker.group.share.records import (
+from ottla.broker.coordinator.group.records import GroupKey, GroupRecord, MemberKey, TargetMemberValue, TargetValue
+from ottla.broker.coordinator.group.share.records import (
     CURRENT,
     GROUP,
     MEMBER,
@@ -14,7 +14,7 @@ from ottla.broker.group.share.records import (
     ShareMemberValue,
     TopicProgress,
 )
-from ottla.broker.queue.share_states import SinceTimestamp
+from ottla.broker.coordinator.share.interface import SinceTimestamp
 from ottla.log.model import Offset, TopicIdPartition
 
 from .worlds import topic_id

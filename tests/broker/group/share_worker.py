@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass, field
 
-from ottla.broker.group.share.progress import StateChanges
-from ottla.broker.group.share.records import ShareStartPosition
+from ottla.broker.coordinator.group.share.offsets import StateChanges
+from ottla.broker.coordinator.group.share.records import ShareStartPosition
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 

@@ -3,11 +3,10 @@
 import asyncio
 
 from ottla.broker.api.groups import GroupsApi
+from ottla.broker.coordinator.group.coordinator import GroupCoordinator
+from ottla.broker.coordinator.group.decision import INTERNAL_TOPIC, GroupLimits
+from ottla.broker.coordinator.share.interface import SharePartitionKey, ShareStartPosition, ShareSummary
 from ottla.broker.errors import ApiError
-from ottla.broker.group.coordinator import GroupCoordinator
-from ottla.broker.group.internal_topic import INTERNAL_TOPIC
-from ottla.broker.group.outcome import GroupLimits
-from ottla.broker.queue.share_states import SharePartitionKey, ShareStartPosition, ShareSummary
 from ottla.log.model import Offset, TopicId
 from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode

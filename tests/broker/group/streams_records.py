@@ -1,7 +1,7 @@
 """Examples of the records of streams groups, which Kafka's coordinator can read too."""
 
-from ottla.broker.group.records import GroupKey, GroupRecord, MemberKey, TargetValue
-from ottla.broker.group.streams.records import (
+from ottla.broker.coordinator.group.records import GroupKey, GroupRecord, MemberKey, TargetValue
+from ottla.broker.coordinator.group.streams.records import (
     CURRENT,
     GROUP,
     MEMBER,
@@ -13,9 +13,10 @@ from ottla.broker.group.streams.records import (
     StreamsGroupValue,
     StreamsMemberValue,
     StreamsTargetValue,
+    TaskId,
+    TasksByRole,
     TopologyValue,
 )
-from ottla.broker.group.streams.tasks import TaskId, TasksByRole
 from ottla.protocol.streams_groups import CopartitionGroup, StreamsTopic, Subtopology, Topology
 
 ONE, TWO, THREE = TaskId("0", 1), TaskId("0", 2), TaskId("1", 300)

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ottla.broker.group.streams.tasks import NO_TASKS, TasksByRole, as_ids, tasks_of
+from ottla.broker.coordinator.group.streams.records import NO_TASKS, TasksByRole, as_ids, tasks_of
 from ottla.protocol.streams_groups import (
     Endpoint,
     StreamsGroupHeartbeatRequest,

@@ -2,7 +2,7 @@
 
 from hypothesis import given, strategies as st
 
-from ottla.broker.group.assignors import ASSIGNORS, range_, uniform
+from ottla.broker.coordinator.group.assignors import ASSIGNORS, range_, uniform
 from ottla.log.model import TopicIdPartition
 
 from .worlds import topic_id

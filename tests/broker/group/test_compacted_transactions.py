@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from ottla.broker.group.hosted import decode_batches, make_batch
-from ottla.broker.group.outcome import GroupLimits
-from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
-from ottla.broker.group.shard import GroupCoordinatorShard
+from ottla.broker.coordinator.group.coordinator import decode_batches, make_batch
+from ottla.broker.coordinator.group.decision import GroupLimits
+from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
+from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
 from ottla.log.batch.markers import Marker
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId

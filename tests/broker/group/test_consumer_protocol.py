@@ -4,8 +4,8 @@ import pytest
 from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.broker.group.consumer_state import ConsumerGroupState
-from ottla.broker.group.records import UNREVOKED
+from ottla.broker.coordinator.group.consumer_state import ConsumerGroupState
+from ottla.broker.coordinator.group.records import UNREVOKED
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest

@@ -6,17 +6,15 @@ import contextlib
 import pytest
 
 from ottla.broker.api.groups import GroupsApi
-from ottla.broker.control.controller_channel import ControllerUnavailable
-from ottla.broker.coordinator import hosting
-from ottla.broker.coordinator.placement import partition_of
+from ottla.broker.coordinator import runtime
+from ottla.broker.coordinator.group import coordinator
+from ottla.broker.coordinator.group.coordinator import GroupCoordinator
+from ottla.broker.coordinator.group.decision import INTERNAL_TOPIC, GroupLimits, GroupResult, coordinator_error
+from ottla.broker.coordinator.group.records import GroupRecord
+from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
+from ottla.broker.coordinator.runtime import partition_of
 from ottla.broker.errors import ApiError
-from ottla.broker.group import hosted
-from ottla.broker.group.coordinator import GroupCoordinator
-from ottla.broker.group.internal_topic import INTERNAL_TOPIC
-from ottla.broker.group.outcome import GroupLimits, GroupResult
-from ottla.broker.group.records import GroupRecord
-from ottla.broker.group.refusals import coordinator_error
-from ottla.broker.group.shard import GroupCoordinatorShard
+from ottla.broker.peers.controller_channel import ControllerUnavailable
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.markers import Marker
 from ottla.log.model import ProducerEpoch, ProducerId, TopicId
@@ -230,14 +228,14 @@ async def test_groups_that_could_not_be_read_are_read_again(
         replay(shard, record, written_ms)
 
     monkeypatch.setattr(GroupCoordinatorShard, "replay", stumbles)
-    monkeypatch.setattr(hosting, "LOOK_S", 0.0)
+    monkeypatch.setattr(runtime, "LOOK_S", 0.0)
     async with asyncio.timeout(120):
         assert (await (await fresh.fetch())).partitions[0].offset == 9
     await fresh.coordinator.stop()
 
 
 async def test_the_regular_checks_begin_when_the_internal_topic_exists(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hosting, "LOOK_S", 0.0)
+    monkeypatch.setattr(runtime, "LOOK_S", 0.0)
     quorum = SmallQuorum(A, B, C)
     here = Coordinating(quorum, OneBroker(quorum))
     await here.broker.start()
@@ -383,7 +381,7 @@ STABLE = OffsetFetchRequest(GROUP, (OffsetPartition("t", 0),), require_stable=Tr
 async def test_a_reader_of_stable_offsets_waits_for_the_marker(
     here: Coordinating, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hosted, "STABLE_S", 60.0)
+    monkeypatch.setattr(coordinator, "STABLE_S", 60.0)
 
     async def at_once(*_: float) -> int:
         return 0
@@ -418,7 +416,7 @@ async def test_a_reader_of_stable_offsets_waits_for_the_marker(
 async def test_a_reader_of_stable_offsets_waits_a_moment_only(
     here: Coordinating, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hosted, "STABLE_S", 0.0)
+    monkeypatch.setattr(coordinator, "STABLE_S", 0.0)
     await commit_in_transaction(here, 5)
     shard = await here.loaded()
     await shard.until_stable(STABLE)

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from ottla.broker.group.classic_state import ClassicGroup, ClassicGroupState
-from ottla.broker.group.consumer_state import ConsumerGroupState
-from ottla.broker.group.outcome import GroupLimits
+from ottla.broker.coordinator.group.classic_state import ClassicGroup, ClassicGroupState
+from ottla.broker.coordinator.group.consumer_state import ConsumerGroupState
+from ottla.broker.coordinator.group.decision import GroupLimits
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,

@@ -2,8 +2,8 @@
 
 import pytest
 
+from ottla.broker.coordinator.group.decision import GroupLimits, GroupResult
 from ottla.broker.errors import ApiError
-from ottla.broker.group.outcome import GroupLimits, GroupResult
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol, MemberAssignment, SyncGroupRequest
 from ottla.protocol.committed_offsets import (

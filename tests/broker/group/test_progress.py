@@ -2,13 +2,13 @@
 
 from types import SimpleNamespace
 
-from ottla.broker.group.classic_state import ClassicGroup, ClassicMember
-from ottla.broker.group.group_table import GroupTable
-from ottla.broker.group.outcome import GroupLimits
-from ottla.broker.group.progress import GroupProgress, progress_of
-from ottla.broker.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
-from ottla.broker.group.streams.state import StreamsGroupState
-from ottla.broker.group.streams.tasks import TasksByRole
+from ottla.broker.coordinator.group.classic_state import ClassicGroup, ClassicMember
+from ottla.broker.coordinator.group.coordinator import GroupProgress, progress_of
+from ottla.broker.coordinator.group.decision import GroupLimits
+from ottla.broker.coordinator.group.group_table import GroupTable
+from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
+from ottla.broker.coordinator.group.streams.records import TasksByRole
+from ottla.broker.coordinator.group.streams.state import StreamsGroupState
 from ottla.log.model import Offset, TopicId, TopicPartition
 from ottla.protocol.subscriptions import encode_assignment
 

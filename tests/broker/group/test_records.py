@@ -5,10 +5,7 @@ import contextlib
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.broker.coordinator.placement import partition_of
-from ottla.broker.coordinator.record_wire import BadCoordinatorRecord
-from ottla.broker.group.record_codec import decode_record, encode_key, encode_value
-from ottla.broker.group.records import (
+from ottla.broker.coordinator.group.records import (
     CONSUMER_GROUP,
     CURRENT,
     GROUP,
@@ -28,7 +25,12 @@ from ottla.broker.group.records import (
     OffsetCommitKey,
     TargetMemberValue,
     TargetValue,
+    decode_record,
+    encode_key,
+    encode_value,
 )
+from ottla.broker.coordinator.record_format import BadCoordinatorRecord
+from ottla.broker.coordinator.runtime import partition_of
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 
 from .share_records import SHARE_RECORDS

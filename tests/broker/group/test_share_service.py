@@ -6,15 +6,16 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 from msgspec.structs import replace
 
+from ottla.broker.coordinator.group import coordinator
+from ottla.broker.coordinator.group.share import service
 from ottla.broker.errors import ApiError
-from ottla.broker.group.share import service, upkeep
 from ottla.log.model import TopicId
 from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest, OffsetPartition
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, TopicPartitions
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import DeleteGroupsRequest, DeleteGroupsResponse, ListGroupsRequest
-from ottla.protocol.queues import OpenQueueRequest
+from ottla.protocol.jobs import OpenQueueRequest
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     DeleteShareOffsetsRequest,
@@ -41,7 +42,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 @pytest.fixture
 async def here(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Sharing]:
-    monkeypatch.setattr(upkeep, "PAUSE_S", 0.0)
+    monkeypatch.setattr(coordinator, "PAUSE_S", 0.0)
     world = await sharing()
     yield world
     await world.coordinator.stop()

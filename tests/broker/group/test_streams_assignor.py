@@ -4,8 +4,8 @@ from collections import Counter
 
 from hypothesis import given, strategies as st
 
-from ottla.broker.group.streams.assignor import assign
-from ottla.broker.group.streams.tasks import TaskId, TasksByRole
+from ottla.broker.coordinator.group.streams.assignor import assign
+from ottla.broker.coordinator.group.streams.records import TaskId, TasksByRole
 
 MEMBERS = [f"m{n}" for n in range(8)]
 members = st.dictionaries(st.sampled_from(MEMBERS), st.sampled_from(["p", "q", "r"]), min_size=1)

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ottla.broker.coordinator.group.streams.topology import ConfiguredTopology, make_plan
 from ottla.broker.errors import ApiError
-from ottla.broker.group.streams.plan import ConfiguredTopology, make_plan
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.streams_groups import (
     INCORRECTLY_PARTITIONED_TOPICS,

@@ -6,10 +6,9 @@ import pytest
 from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.broker.group.outcome import GroupLimits
-from ottla.broker.group.streams.records import UNREVOKED
-from ottla.broker.group.streams.state import StreamsGroupState
-from ottla.broker.group.streams.tasks import NO_TASKS, TaskId
+from ottla.broker.coordinator.group.decision import GroupLimits
+from ottla.broker.coordinator.group.streams.records import NO_TASKS, UNREVOKED, TaskId
+from ottla.broker.coordinator.group.streams.state import StreamsGroupState
 from ottla.protocol.classic_groups import JoinGroupRequest
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
 from ottla.protocol.error_codes import ErrorCode

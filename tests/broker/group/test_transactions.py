@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.group.outcome import GroupLimits, GroupResult
+from ottla.broker.coordinator.group.decision import GroupLimits, GroupResult
 from ottla.log.model import ProducerId
 from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol
 from ottla.protocol.committed_offsets import (

@@ -5,10 +5,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ottla.broker.coordinator.group.decision import GroupLimits, GroupResult
+from ottla.broker.coordinator.group.records import decode_record, encode_key, encode_value
+from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
 from ottla.broker.errors import ApiError
-from ottla.broker.group.outcome import GroupLimits, GroupResult
-from ottla.broker.group.record_codec import decode_record, encode_key, encode_value
-from ottla.broker.group.shard import GroupCoordinatorShard
 from ottla.log.batch.markers import Marker
 from ottla.log.model import ProducerEpoch, ProducerId, TopicId, TopicIdPartition
 from ottla.protocol.committed_offsets import OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest
@@ -17,7 +17,7 @@ from ottla.protocol.consumer_groups import (
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
-from ottla.protocol.queues import OpenQueueRequest
+from ottla.protocol.jobs import OpenQueueRequest
 from ottla.protocol.share_groups import AlterShareOffsetsRequest, DeleteShareOffsetsRequest, ShareGroupHeartbeatRequest
 from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest
 from ottla.protocol.topic_patterns import matching

@@ -8,8 +8,8 @@ import aiohttp
 from aiohttp import web
 from aiohttp.test_utils import TestServer, make_mocked_request
 
-from ottla.broker.http.logins.routes import ROUTES
 from ottla.broker.http.memory import within_budget
+from ottla.broker.http.permissions import ROUTES
 from ottla.broker.http.records import RecordHandlers
 from ottla.client.client import connect
 from ottla.connect.workers.rest.problems import problems

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.broker.http import events, records
-from ottla.broker.http.event_ids import BadEventId, EventPosition, id_of_partition, id_of_positions, positions_of
+from ottla.broker.http.read_options import BadEventId, EventPosition, id_of_partition, id_of_positions, positions_of
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 

@@ -4,14 +4,13 @@ import asyncio
 
 import pytest
 
-from ottla.broker.http.follower_stream import FollowerStream
-from ottla.broker.observability.metrics import Metrics
-from ottla.broker.replication.replica_session import ReplicaSession
+from ottla.broker.metrics.node_metrics import Metrics
+from ottla.broker.replication.replica_session import FollowerStream, ReplicaSession
 from ottla.log.model import LeaderEpoch
+from ottla.protocol.compact_fetch import decode_answer, encode_question
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
 from ottla.protocol.frames import decode_response, encode_frame
 from ottla.protocol.nodes import DescribeNodeRequest
-from ottla.protocol.short_fetches import decode_answer, encode_question
 from ottla.wire.frames import CloseCode
 from ottla.wire.stream import StreamEnded
 

@@ -12,11 +12,10 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from ottla.broker.group.progress import GroupProgress
-from ottla.broker.http import group_lag, group_metrics
-from ottla.broker.http.group_lag import GroupLagSample, figures_of
-from ottla.broker.http.group_metrics import GroupMetrics
-from ottla.broker.observability.metrics import Metrics
+from ottla.broker.coordinator.group.coordinator import GroupProgress
+from ottla.broker.http import group_metrics
+from ottla.broker.http.group_metrics import GroupLagSample, GroupMetrics, figures_of
+from ottla.broker.metrics.node_metrics import Metrics
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.environment.clock import SystemClock
@@ -159,7 +158,7 @@ async def test_assigned_partitions_without_a_commit_count_with_all_their_records
 
 
 async def test_leaders_are_asked_for_many_partitions_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(group_lag, "BATCH", 100)
+    monkeypatch.setattr(group_metrics, "BATCH", 100)
     leaders = Leaders(2, partitions=300)
     await figures_of([group(f"g{n}", a=[10] * 300) for n in range(50)], leaders.image, leaders.ask)
     assert sorted(leaders.asked) == [(1, "latest", 50), (1, "latest", 100), (2, "latest", 100)]

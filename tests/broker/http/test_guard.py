@@ -8,9 +8,9 @@ import pytest
 import uvloop
 from aiohttp import web
 
-from ottla.broker.http import guard as guard_module
-from ottla.broker.http.guard import ConnectionLimiter, note_speech
-from ottla.raft.peers.proved import has_proved
+from ottla.broker.network import http_listener as guard_module
+from ottla.broker.network.http_listener import ConnectionLimiter, note_speech
+from ottla.raft.peers.session import has_proved
 
 
 class Gate:

@@ -8,7 +8,7 @@ from urllib.error import HTTPError
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from ottla.broker.observability.kafka_names import FAMILIES, MetricsPage
+from ottla.broker.metrics.kafka_names import FAMILIES, MetricsPage
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
@@ -93,7 +93,7 @@ def test_offsets_are_integers_and_text_stays_text() -> None:
 
 
 def test_too_many_lines_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.broker.observability.kafka_names.SERIES_MAX", 3)
+    monkeypatch.setattr("ottla.broker.metrics.kafka_names.SERIES_MAX", 3)
     page = MetricsPage()
     for number in range(5):
         page.add("kafka_topic_partitions", 1, topic=f"t{number}")

@@ -10,9 +10,9 @@ import zlib
 import aiohttp
 import pytest
 
-from ottla.broker.concurrency.memory_budget import MemoryBudget
 from ottla.broker.http import memory
 from ottla.broker.node import Node
+from ottla.broker.resources.memory_budget import MemoryBudget
 from ottla.broker.settings import Settings
 from ottla.client.client import connect
 from ottla.log.batch.batch_builder import BatchBuilder

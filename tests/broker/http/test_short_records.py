@@ -2,8 +2,7 @@
 
 import pytest
 
-from ottla.broker.http.record_json import show_record
-from ottla.broker.http.short_records import shorten
+from ottla.broker.http.record_json import shorten, show_record
 from ottla.client.consumer import ConsumerRecord
 
 

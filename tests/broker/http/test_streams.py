@@ -12,10 +12,10 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
-from ottla.broker.concurrency.memory_budget import MemoryBudget
-from ottla.broker.http.streams import SdkConnection
-from ottla.broker.observability.request_metrics import RequestMetrics
-from ottla.broker.quota.meter import QuotaManager
+from ottla.broker.metrics.request_metrics import RequestMetrics
+from ottla.broker.network.sdk_connection import SdkConnection
+from ottla.broker.resources.memory_budget import MemoryBudget
+from ottla.broker.security.quotas import QuotaManager
 from ottla.broker.settings import Settings
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
@@ -28,7 +28,7 @@ from ottla.protocol.produce import (
     ProduceResponse,
     ProduceResult,
 )
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 from ottla.wire.upgrade import accept_stream
 
 from ..small_quorum import TOPIC

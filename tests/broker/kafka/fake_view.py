@@ -5,13 +5,11 @@ from types import SimpleNamespace
 from typing import Any
 
 from ottla.broker.errors import ApiError
-from ottla.broker.kafka.caller import KafkaClient
-from ottla.broker.kafka.codec.header import RequestHeader
-from ottla.broker.kafka.late_ends import EndTxnFence
+from ottla.broker.kafka.codec.frames import RequestHeader
+from ottla.broker.kafka.request_context import AdvertisedAddress, EndTxnFence, KafkaClient
 from ottla.broker.kafka.router import _handlers
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import AdvertisedAddress
-from ottla.broker.quota.meter import QuotaManager
+from ottla.broker.security.quotas import QuotaManager
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import KAFKA

@@ -5,12 +5,11 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.caller import CloseConnection, KafkaClient
-from ottla.broker.kafka.codec.header import read_header
-from ottla.broker.kafka.requests.cluster import PAGE_PARTITIONS_MAX
+from ottla.broker.kafka.apis.describe_cluster import PAGE_PARTITIONS_MAX
+from ottla.broker.kafka.codec.frames import read_header
+from ottla.broker.kafka.request_context import AdvertisedAddress, CloseConnection, KafkaClient
 from ottla.broker.kafka.router import answer_cold
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import AdvertisedAddress
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 from ottla.protocol.admin import (
     ConfigEntry,

@@ -14,13 +14,12 @@ from kio.index import load_response_schema
 from kio.schema.errors import ErrorCode as KioError
 
 from ottla.broker.errors import ApiError
-from ottla.broker.kafka.api_versions import FEATURES, encode_api_versions
-from ottla.broker.kafka.codec.entities import decode, duration, encode, milliseconds
-from ottla.broker.kafka.codec.fetch import encode_fetch
-from ottla.broker.kafka.codec.fetch_request import decode_fetch
-from ottla.broker.kafka.codec.metadata import AuthorizedOperations, _encode_refusal, encode_metadata
-from ottla.broker.kafka.codec.metadata_request import decode_metadata
-from ottla.broker.kafka.codec.wire import (
+from ottla.broker.kafka.apis.api_versions import FEATURES, encode_api_versions
+from ottla.broker.kafka.apis.fetch import decode_fetch, encode_fetch
+from ottla.broker.kafka.apis.metadata import AuthorizedOperations, _encode_refusal, decode_metadata, encode_metadata
+from ottla.broker.kafka.apis.produce import decode_produce, encode_produce
+from ottla.broker.kafka.codec.messages import decode, duration, encode, milliseconds
+from ottla.broker.kafka.codec.primitives import (
     NO_TAGS,
     Cursor,
     Malformed,
@@ -29,10 +28,9 @@ from ottla.broker.kafka.codec.wire import (
     topic_id_bytes,
     topic_id_of,
 )
-from ottla.broker.kafka.produce import decode_produce, encode_produce
+from ottla.broker.kafka.request_context import AdvertisedAddress
 from ottla.broker.kafka.router import _handlers
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
-from ottla.broker.kafka.view import AdvertisedAddress
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import DivergingEpoch, FetchResponse, FetchResult

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ottla.broker.kafka.codec.sources import BROKER, GROUP, TOPIC
+from ottla.broker.kafka.apis.configs import BROKER, GROUP, TOPIC
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client import sync
 from ottla.client.administration.configs import alter_group_configs

@@ -11,16 +11,20 @@ from typing import Any
 
 import pytest
 
-import ottla.broker.kafka.responses as responses_module
-from ottla.broker.concurrency.memory_budget import MemoryBudget
-from ottla.broker.concurrency.watchdog import PROGRESS_MIN
-from ottla.broker.kafka.caller import CloseConnection, KafkaClient, Postponed, ResponseBuffers
-from ottla.broker.kafka.codec.header import RequestHeader, response_header
-from ottla.broker.kafka.connection import KafkaConnection
-from ottla.broker.kafka.limits import ConnectionLimits
-from ottla.broker.kafka.responses import JOINED_BYTES_MAX
+import ottla.broker.kafka.connection as responses_module
+from ottla.broker.kafka.codec.frames import RequestHeader, response_header
+from ottla.broker.kafka.connection import JOINED_BYTES_MAX, KafkaConnection
+from ottla.broker.kafka.request_context import (
+    CloseConnection,
+    ConnectionLimits,
+    KafkaClient,
+    Postponed,
+    ResponseBuffers,
+)
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.observability.request_metrics import RequestMetrics
+from ottla.broker.metrics.request_metrics import RequestMetrics
+from ottla.broker.resources.idle_timer import PROGRESS_MIN
+from ottla.broker.resources.memory_budget import MemoryBudget
 
 from .kio_bytes import on_the_wire
 

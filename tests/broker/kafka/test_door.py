@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka import door as door_module
-from ottla.broker.kafka.caller import KafkaClient
-from ottla.broker.kafka.codec.header import CLIENT_ID_MAX, read_header
-from ottla.broker.kafka.door import KafkaComponents, KafkaServer
+from ottla.broker.kafka import server as door_module
+from ottla.broker.kafka.codec.frames import CLIENT_ID_MAX, read_header
+from ottla.broker.kafka.request_context import KafkaClient
+from ottla.broker.kafka.server import KafkaComponents, KafkaServer
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.observability.metrics import Metrics
-from ottla.broker.quota.meter import QuotaManager
+from ottla.broker.metrics.node_metrics import Metrics
+from ottla.broker.security.quotas import QuotaManager
 from tests.budgets import budgets
 
 from .kio_bytes import frame_of, request_class

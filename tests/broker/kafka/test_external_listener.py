@@ -11,9 +11,9 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka.listener import KafkaPortTaken, open_kafka
+from ottla.broker.kafka.server import KafkaPortTaken, open_kafka
+from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.node import Node
-from ottla.broker.observability.metrics import Metrics
 from ottla.client.testing import cluster
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL
 from tests.budgets import budgets

@@ -7,11 +7,10 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, RequestFrameReader
-from ottla.broker.kafka.codec.header import read_header
+from ottla.broker.kafka.apis.produce import decode_produce
+from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, RequestFrameReader, read_header
 from ottla.broker.kafka.codec.oversized_produce import omitted_size
-from ottla.broker.kafka.codec.wire import Malformed
-from ottla.broker.kafka.produce import decode_produce
+from ottla.broker.kafka.codec.primitives import Malformed
 from ottla.broker.kafka.versions import ApiKey
 
 from .kio_bytes import frame_of, inner, on_the_wire, request_class

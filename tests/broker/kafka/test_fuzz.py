@@ -12,12 +12,11 @@ import time
 
 import pytest
 
-from ottla.broker.kafka.codec.entities import decode
-from ottla.broker.kafka.codec.fetch_request import decode_fetch
-from ottla.broker.kafka.codec.frames import RequestFrameReader
-from ottla.broker.kafka.codec.header import read_header
-from ottla.broker.kafka.codec.wire import Malformed
-from ottla.broker.kafka.produce import decode_produce
+from ottla.broker.kafka.apis.fetch import decode_fetch
+from ottla.broker.kafka.apis.produce import decode_produce
+from ottla.broker.kafka.codec.frames import RequestFrameReader, read_header
+from ottla.broker.kafka.codec.messages import decode
+from ottla.broker.kafka.codec.primitives import Malformed
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import cluster
 

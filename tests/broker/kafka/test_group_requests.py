@@ -5,9 +5,9 @@ from uuid import UUID
 
 import pytest
 
-from ottla.broker.kafka.codec.entities import uuid_of
+from ottla.broker.kafka.codec.messages import uuid_of
+from ottla.broker.kafka.request_context import AdvertisedAddress
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import AdvertisedAddress
 from ottla.protocol.classic_groups import JoinGroupResponse, LeaveGroupResponse, LeftMember, SyncGroupResponse
 from ottla.protocol.committed_offsets import (
     CommittedPartition,

@@ -13,9 +13,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka.listener import KafkaListener, KafkaPortTaken, open_kafka
+from ottla.broker.kafka.server import KafkaListener, KafkaPortTaken, open_kafka
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.observability.metrics import Metrics
+from ottla.broker.metrics.node_metrics import Metrics
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.batch.batch_builder import BatchBuilder

@@ -4,11 +4,10 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.caller import KafkaClient
-from ottla.broker.kafka.codec import metadata
-from ottla.broker.kafka.codec.metadata import MetadataHandler
+from ottla.broker.kafka.apis import metadata
+from ottla.broker.kafka.apis.metadata import MetadataHandler
+from ottla.broker.kafka.request_context import AdvertisedAddress, KafkaClient
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import AdvertisedAddress
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataResponse, TopicMetadata

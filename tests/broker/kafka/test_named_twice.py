@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.codec.entities import uuid_of
+from ottla.broker.kafka.codec.messages import uuid_of
 from ottla.broker.kafka.versions import ApiKey
 from ottla.protocol.admin import ConfigsAltered, TopicChanged
 

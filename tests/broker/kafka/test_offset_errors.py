@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.kafka.codec.header import RequestHeader
-from ottla.broker.kafka.requests.offsets import _error
+from ottla.broker.kafka.apis.list_offsets import _error
+from ottla.broker.kafka.codec.frames import RequestHeader
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode

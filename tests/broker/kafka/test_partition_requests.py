@@ -5,13 +5,12 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.caller import KafkaClient
-from ottla.broker.kafka.codec.header import read_header
-from ottla.broker.kafka.codec.leaders import node_endpoints
-from ottla.broker.kafka.listener import open_kafka
-from ottla.broker.kafka.produce import begin_produce, encode_produce
+from ottla.broker.kafka.apis.produce import begin_produce, encode_produce
+from ottla.broker.kafka.codec.errors import node_endpoints
+from ottla.broker.kafka.codec.frames import read_header
+from ottla.broker.kafka.request_context import AdvertisedAddress, BrokerView, KafkaClient
+from ottla.broker.kafka.server import open_kafka
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.kafka.view import AdvertisedAddress, BrokerView
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import DeleteRecordsResponse, DeleteRecordsResult, ListOffsetsResponse, OffsetResult
@@ -133,7 +132,7 @@ def test_who_leads_instead_is_told_with_its_address_where_the_client_can_reach_i
 
 async def test_the_port_that_is_advertised_is_the_one_that_is_registered() -> None:
     from ottla.broker.config import load_settings
-    from ottla.broker.observability.metrics import Metrics
+    from ottla.broker.metrics.node_metrics import Metrics
     from tests.budgets import budgets
 
     settings = load_settings({"insecure": True, "kafka": "127.0.0.1:0", "kafka_advertise": "outside:9999"})

@@ -9,7 +9,7 @@ from uuid import UUID
 
 import pytest
 
-from ottla.broker.kafka.codec.wire import topic_id_bytes
+from ottla.broker.kafka.codec.primitives import topic_id_bytes
 from ottla.broker.kafka.permissions import PERMISSIONS, Filtered, NoPermission
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from ottla.client import sync

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.codec.refusals import encode_error
+from ottla.broker.kafka.codec.errors import encode_error
 from ottla.broker.kafka.versions import ApiKey
 from ottla.protocol.error_codes import ErrorCode
 

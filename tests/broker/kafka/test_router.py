@@ -6,9 +6,9 @@ from typing import Any, TypeVar
 
 import pytest
 
-from ottla.broker.kafka.caller import KafkaClient
-from ottla.broker.kafka.codec.header import read_header
-from ottla.broker.kafka.requests.configs import describe_configs
+from ottla.broker.kafka.apis.configs import describe_configs
+from ottla.broker.kafka.codec.frames import read_header
+from ottla.broker.kafka.request_context import KafkaClient
 from ottla.broker.kafka.router import answer_cold, read_body
 from ottla.broker.kafka.versions import ApiKey
 from ottla.protocol.admin import DescribeConfigsResponse

@@ -11,14 +11,14 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from ottla.broker.kafka import logins as logins_module
-from ottla.broker.kafka.caller import CloseConnection, FinalResponse, KafkaClient
-from ottla.broker.kafka.codec.header import read_header
+from ottla.broker.kafka import authentication as logins_module
+from ottla.broker.kafka.authentication import SaslAuthenticator
+from ottla.broker.kafka.codec.frames import read_header
 from ottla.broker.kafka.connection import BARE_TOKEN
-from ottla.broker.kafka.logins import SaslAuthenticator
+from ottla.broker.kafka.request_context import CloseConnection, FinalResponse, KafkaClient
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
-from ottla.broker.security import failures
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.broker.security import plain
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.raft.metadata.security.state import Security, Token
 from tests.broker.security.accounts import ScramClient, user
 from tests.log.builders import HandClock
@@ -81,7 +81,7 @@ class Door:
 
 @pytest.fixture
 async def door(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Door]:
-    monkeypatch.setattr(failures, "FIRST_DELAY_S", 0.0)
+    monkeypatch.setattr(plain, "FIRST_DELAY_S", 0.0)
     door = Door()
     yield door
     door.logins.access.log.hashing.close()

@@ -13,10 +13,18 @@ from ottla.client.testing import cluster
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.security import acls as told
-from ottla.protocol.security.acls import AclEntry, AclFilter, DeleteAclsResponse, ListAclsResponse
+from ottla.protocol.security import requests as told
+from ottla.protocol.security.requests import (
+    AclEntry,
+    AclFilter,
+    DeleteAclsResponse,
+    ListAclsResponse,
+    ListUsersResponse,
+    UserDescription,
+    UserFailure,
+    UsersAltered,
+)
 from ottla.protocol.security.scram import credential_for
-from ottla.protocol.security.users import ListUsersResponse, UserDescription, UserFailure, UsersAltered
 from ottla.raft.metadata.security import state
 
 from .fake_view import FakeView, handled

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.broker.errors import ApiError
-from ottla.broker.kafka.share_sessions import FIRST, ShareSessions
+from ottla.broker.kafka.request_context import FIRST, ShareSessions
 
 NAME = ("workers", "member")
 

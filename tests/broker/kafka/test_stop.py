@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka.door import KafkaServer
+from ottla.broker.kafka.server import KafkaServer
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.lifecycle.assembly import Components
+from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.node import Node
-from ottla.broker.observability.metrics import Metrics
+from ottla.broker.server.components import Components
 from tests.budgets import budgets
 
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header

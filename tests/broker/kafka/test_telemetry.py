@@ -8,13 +8,12 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.codec import otlp
-from ottla.broker.kafka.codec.otlp import read_metrics
-from ottla.broker.kafka.codec.wire import Malformed, uvarint
-from ottla.broker.kafka.requests import telemetry
+from ottla.broker.kafka.apis import push_telemetry
+from ottla.broker.kafka.apis.push_telemetry import read_metrics
+from ottla.broker.kafka.codec.primitives import Malformed, uvarint
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.observability import client_metrics
-from ottla.broker.observability.client_metrics import ClientTelemetry, DataPoint, Reporter
+from ottla.broker.metrics import clients
+from ottla.broker.metrics.clients import ClientTelemetry, DataPoint, Reporter
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.http.rest.test_api import ask
@@ -65,14 +64,14 @@ def test_whole_numbers_in_attributes_have_a_sign(number: int) -> None:
 
 
 def test_many_small_fields_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(otlp, "FIELDS_MAX", 100)
+    monkeypatch.setattr(push_telemetry, "FIELDS_MAX", 100)
     with pytest.raises(Malformed, match="more than 100 fields"):
         read_metrics(memoryview(b"\x10\x01" * 101), 10)
 
 
 def test_a_node_keeps_few_reports_and_shows_text_as_text(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_metrics, "CLIENTS_MAX", 2)
-    monkeypatch.setattr(client_metrics, "LINES_MAX", 1)
+    monkeypatch.setattr(clients, "CLIENTS_MAX", 2)
+    monkeypatch.setattr(clients, "LINES_MAX", 1)
     now_s = 0.0
     kept = ClientTelemetry(lambda: now_s)
     for name in "abc":
@@ -81,7 +80,7 @@ def test_a_node_keeps_few_reports_and_shows_text_as_text(monkeypatch: pytest.Mon
     lines = kept.page().decode().splitlines()
     assert lines[1].startswith('_0_sent{a_b="\\\\",client_id="b\\"\\n}",client_instance_id="b"')
     assert lines[-1] == "ottla_series_dropped 1"
-    now_s = client_metrics.KEPT_S + 1
+    now_s = clients.KEPT_S + 1
     assert kept.reports("") == ()
 
 
@@ -100,7 +99,7 @@ def test_a_client_of_librdkafka_reports_once_it_is_asked(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     confluent_kafka = pytest.importorskip("confluent_kafka")
-    monkeypatch.setattr(telemetry, "PUSH_MS", 200)
+    monkeypatch.setattr(push_telemetry, "PUSH_MS", 200)
     assert advertised(servers).isdisjoint({71, 72})
     with sync.connect(servers) as client:
         client.admin.create_topic("orders", partitions=2)

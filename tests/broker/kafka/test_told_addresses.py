@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.caller import KafkaClient
-from ottla.broker.kafka.view import AdvertisedAddress, BrokerView, told_controller
+from ottla.broker.kafka.request_context import AdvertisedAddress, BrokerView, KafkaClient, told_controller
 from ottla.log.model import BrokerId
 from ottla.protocol.metadata import MetadataResponse
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Listener

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.coordinator.placement import partition_of
-from ottla.broker.group.internal_topic import INTERNAL_TOPIC
-from ottla.broker.kafka.caller import CloseConnection, KafkaClient
+from ottla.broker.coordinator.group.decision import INTERNAL_TOPIC
+from ottla.broker.coordinator.runtime import partition_of
+from ottla.broker.kafka.request_context import CloseConnection, KafkaClient
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.committed_offsets import (

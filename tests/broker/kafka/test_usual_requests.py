@@ -13,14 +13,14 @@ from uuid import UUID
 
 import pytest
 
-from ottla.broker.concurrency.memory_budget import MemoryBudget
-from ottla.broker.kafka import door, usual_requests
-from ottla.broker.kafka.codec import header as header_module
-from ottla.broker.kafka.codec.header import read_header
-from ottla.broker.kafka.codec.wire import Malformed, topic_id_bytes
-from ottla.broker.kafka.produce import decode_produce
+from ottla.broker.kafka import fast_path, server
+from ottla.broker.kafka.apis.produce import decode_produce
+from ottla.broker.kafka.codec import frames as header_module
+from ottla.broker.kafka.codec.frames import read_header
+from ottla.broker.kafka.codec.primitives import Malformed, topic_id_bytes
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
-from ottla.broker.observability.topic_traffic import TopicStats
+from ottla.broker.metrics.topic_traffic import TopicStats
+from ottla.broker.resources.memory_budget import MemoryBudget
 from ottla.broker.security.audit import Audit
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
@@ -49,7 +49,7 @@ class Paths:
         self.handled = 0
         self.view: Any = None
         for name in ("answer_usual_fetch", "begin_usual_produce"):
-            monkeypatch.setattr(door, name, self._switched(getattr(usual_requests, name)))
+            monkeypatch.setattr(server, name, self._switched(getattr(fast_path, name)))
 
     def _switched(self, short: Any) -> Any:
         def switched(view: Any, *arguments: Any) -> Any:
@@ -284,7 +284,7 @@ def test_the_short_decoder_of_produce_accepts_only_what_the_general_one_reads_al
     for _ in range(5_000):
         asked = produce("t" * chance.choice([1, 126, 127]), a_batch(b"x" * chance.choice([0, 60, 17_000])))
         frame = memoryview(frame_of(asked)[:7] + b"\0\0\4test\0" + spoilt(frame_of(asked)[7:], chance)[8:])
-        if (short := usual_requests._decode_produce(frame, 15)) is not None:
+        if (short := fast_path._decode_produce(frame, 15)) is not None:
             accepted += 1
             timeout_ms, _, name, partition, batch = short
             assert decode_produce(frame, 15, 11) == (None, -1, timeout_ms, [(name, partition, batch)])

@@ -5,11 +5,9 @@ from itertools import product
 
 import pytest
 
-from ottla.broker.quota import meter as meter_module
-from ottla.broker.quota.allowance import BURST_S, Allowance
-from ottla.broker.quota.meter import IDLE_S, QuotaManager
-from ottla.broker.quota.precedence import quota_of
-from ottla.raft.metadata.security.quotas import QuotaEntity
+from ottla.broker.security import quotas as meter_module
+from ottla.broker.security.quotas import BURST_S, IDLE_S, Allowance, QuotaManager, quota_of
+from ottla.raft.metadata.security.state import QuotaEntity
 
 PRODUCE = "producer_byte_rate"
 

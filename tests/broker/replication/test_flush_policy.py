@@ -6,13 +6,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ottla.broker.api.batch_gate import BatchValidator
+from ottla.broker.api.batch_validator import BatchSource, BatchValidator
 from ottla.broker.api.produce import PendingProduce
-from ottla.broker.api.record_sampling import BatchSource
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.model import LeaderEpoch
-from ottla.log.partition.flush_promise import PROMISE_FILE
+from ottla.log.partition.durability import PROMISE_FILE
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
 from ottla.protocol.produce import ProducePartition, ProduceRequest

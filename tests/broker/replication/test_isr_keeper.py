@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ottla.broker.replication.isr_changes import CHECK_INTERVAL_S, CHECKS_IN_LAG, AlterPartitionManager
+from ottla.broker.replication.alter_partition_manager import CHECK_INTERVAL_S, CHECKS_IN_LAG, AlterPartitionManager
 from tests.simulation.loop import SimulatedLoop
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum

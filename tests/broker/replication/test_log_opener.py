@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.concurrency.background_tasks import BackgroundTasks
-from ottla.broker.replication.log_opener import OPENING_MAX, OPENS_PER_CALL, LogOpener
+from ottla.broker.replication.log_tasks import OPENING_MAX, OPENS_PER_CALL, LogOpener
+from ottla.broker.resources.background_tasks import BackgroundTasks
 from ottla.log.errors import StorageFailed
 
 

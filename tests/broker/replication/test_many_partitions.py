@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.replication import log_remover
+from ottla.broker.replication import log_tasks
 from ottla.log.model import Offset, TopicId, TopicIdPartition, TopicPartition
 from ottla.log.partition.checkpoint import OffsetCheckpoint
 from ottla.raft.metadata.commands import DeleteTopic
@@ -76,7 +76,7 @@ async def test_checkpoints_are_written_once_for_all_deleted_partitions():
 
 @pytest.mark.parametrize("topic", ["new", "old"])
 async def test_a_new_partition_does_not_wait_for_a_queue_of_deletions(topic, monkeypatch):
-    monkeypatch.setattr(log_remover, "REMOVALS_PER_CALL", 1)
+    monkeypatch.setattr(log_tasks, "REMOVALS_PER_CALL", 1)
     broker = await broker_with(1, others=60)
     one_thread = asyncio.Lock()
 

@@ -6,15 +6,12 @@ from collections.abc import Callable, Sequence
 import msgspec
 import pytest
 
-from ottla.broker.replication import deletion_writer, replica_fetcher
+from ottla.broker.replication import log_tasks, replica_fetcher
 from ottla.broker.replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
 from ottla.broker.replication.throttle import TokenBucket
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import DivergingEpoch, FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.frames import BadFrame, ResponseFrame
-from ottla.protocol.short_fetches import (
+from ottla.protocol.compact_fetch import (
     CompactPosition,
     CompactResponse,
     PartitionNumbers,
@@ -23,6 +20,9 @@ from ottla.protocol.short_fetches import (
     encode_answer,
     encode_question,
 )
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import DivergingEpoch, FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
+from ottla.protocol.frames import BadFrame, ResponseFrame
 from ottla.raft.metadata.commands import FenceBroker
 
 from ..small_quorum import OTHER, TOPIC, A, B, C, HandClock, OneBroker, SmallQuorum
@@ -357,7 +357,7 @@ async def test_batches_that_come_twice_are_appended_once(world):
 
 
 async def test_a_deletion_that_cannot_be_written_is_tried_again(world, monkeypatch):
-    monkeypatch.setattr(deletion_writer, "RETRY_S", 0.001)
+    monkeypatch.setattr(log_tasks, "RETRY_S", 0.001)
     link = await world.link()
     await link.next()
     batch = leaders_batch(0)

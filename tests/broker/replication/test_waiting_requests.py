@@ -2,7 +2,7 @@
 
 from hypothesis import given, strategies as st
 
-from ottla.broker.replication.waiting_requests import ProducePurgatory
+from ottla.broker.replication.replica import ProducePurgatory
 from ottla.log.model import Offset
 
 

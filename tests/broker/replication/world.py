@@ -22,9 +22,9 @@ from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import batches_in
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
+from ottla.protocol.compact_fetch import decode_answer, decode_question, encode_question
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
-from ottla.protocol.short_fetches import decode_answer, decode_question, encode_question
 from ottla.raft.metadata.commands import (
     AlterPartition,
     Body,

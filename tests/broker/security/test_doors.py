@@ -14,25 +14,25 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
-from ottla.broker.http.logins.routes import ROUTES, RouteProtection
-from ottla.broker.http_port import HttpServer
+from ottla.broker.http.permissions import ROUTES, RouteProtection
+from ottla.broker.http_server import HttpServer
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.observability.metrics import Metrics
+from ottla.broker.metrics.node_metrics import Metrics
+from ottla.broker.security.access import RememberedMode
 from ottla.broker.security.http_logins import HttpLogins
-from ottla.broker.security.remembered_mode import RememberedMode
 from ottla.broker.settings import Settings
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, sync
-from ottla.client.administration.upgrade import _save
+from ottla.client.administration.reassignment import _save
 from ottla.client.testing import LocalCluster, cluster
-from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.protocol.frames import decode_response
-from ottla.protocol.records import ErrorResponse
-from ottla.raft.membership.forming_desk import FORMING_PATH
+from ottla.protocol.requests import ErrorResponse
+from ottla.raft.membership.bootstrap import FORMING_PATH
 from ottla.raft.membership.joining import JoinHandler
-from ottla.raft.membership.survey import RecoveryHandler
+from ottla.raft.membership.unsafe_recovery import RecoveryHandler
 from ottla.raft.metadata.security.state import NO_SECURITY, Security
 from ottla.wire.upgrade import open_stream
 from tests.broker.kafka.kio_bytes import request_class

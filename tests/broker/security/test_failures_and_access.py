@@ -6,10 +6,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from ottla.broker.security import access as access_module, failures as failures_module
+from ottla.broker.security import access as access_module, plain as failures_module
 from ottla.broker.security.access import AccessControl
-from ottla.broker.security.failures import FORGOTTEN_S, FailedLogins
-from ottla.broker.security.plain import TooManyLogins
+from ottla.broker.security.plain import FORGOTTEN_S, FailedLogins, TooManyLogins
 from ottla.raft.metadata.security.state import AclEntry, Mode, Security
 
 from .accounts import user

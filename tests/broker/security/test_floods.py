@@ -8,8 +8,8 @@ from http.client import HTTPResponse
 
 import pytest
 
-from ottla.broker.http import guard
-from ottla.broker.http.logins.entrance import LOGIN_BYTES_MAX
+from ottla.broker.http.authentication import LOGIN_BYTES_MAX
+from ottla.broker.network import http_listener
 from ottla.broker.security import plain
 from ottla.broker.security.plain import Hashing, TooManyLogins
 from ottla.client import sync
@@ -40,7 +40,7 @@ def test_the_body_of_a_login_is_small_and_comes_in_time(servers: LocalCluster) -
 
 
 def test_nodes_reach_each_other_through_a_crowd_of_strangers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(guard, "RESERVED_FOR_NODES", 6)
+    monkeypatch.setattr(http_listener, "RESERVED_FOR_NODES", 6)
     with (
         cluster(3, connections_max=6, handshake_timeout_ms=600_000) as running,
         contextlib.ExitStack() as strangers,

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.http.logins.routes import ROUTES, RouteProtection
-from ottla.broker.security import failures
+from ottla.broker.http.permissions import ROUTES, RouteProtection
+from ottla.broker.security import plain
 from ottla.broker.security.accounts import LoginFailed
 from ottla.broker.security.http_logins import CHALLENGE_MS, HttpLogins
-from ottla.broker.security.session_tokens import LIFE_MS
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.broker.security.tokens import LIFE_MS
+from ottla.log.environment.randomness import SystemRandomSource
 from tests.log.builders import HandClock
 
 from .accounts import Cluster, ScramClient, user
@@ -39,7 +39,7 @@ class Node:
 
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    monkeypatch.setattr(failures, "FIRST_DELAY_S", 0.0)
+    monkeypatch.setattr(plain, "FIRST_DELAY_S", 0.0)
     made = Node()
     yield made
     made.logins.close()

@@ -10,10 +10,10 @@ import pytest
 
 from ottla.broker.config import load_settings
 from ottla.broker.security.accounts import Authentication, LoginFailed
-from ottla.broker.security.bearer import Tokens
 from ottla.broker.security.issuer.keys import FRESH_S, KEPT_S, RETRY_S, UNKNOWN_S
 from ottla.broker.security.issuer.tokens import issued_tokens
 from ottla.broker.security.issuer.verification import ALGORITHMS
+from ottla.broker.security.tokens import Tokens
 from ottla.broker.tls.contexts import CertificateFiles
 from ottla.protocol.errors import ConfigError
 from tests.certificates import node_files

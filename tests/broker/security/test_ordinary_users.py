@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ottla.broker.api.security import checks
-from ottla.broker.security import session_tokens
+from ottla.broker.api.security import authorization
+from ottla.broker.security import tokens as session_tokens
 from ottla.broker.security.accounts import Authentication
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, NotAuthorized, sync
@@ -158,7 +158,7 @@ def test_a_slow_body_does_not_outlive_its_login(ann: User) -> None:
 
 
 def test_below_level_3_no_node_vouches_for_the_old_password(ann: User, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checks, "level_to_use", lambda image: 2)
+    monkeypatch.setattr(authorization, "level_to_use", lambda image: 2)
     assert ann.http(basic(ann.name, OLD), "PATCH", f"/v1/users/{ann.name}", {"password": NEW})[0] == 403
 
 

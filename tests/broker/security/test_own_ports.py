@@ -15,11 +15,11 @@ from aiohttp.test_utils import TestServer
 
 import ottla.client as ottla
 from ottla.client import AuthenticationFailed, ConnectFailed, sync
-from ottla.client.cluster.visitors import HttpAuthenticator
+from ottla.client.cluster.worker_authentication import HttpAuthenticator
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.workers.rest.access import guard
 from ottla.connect.workers.rest.problems import problems
-from ottla.streams.http_port import http_port
+from ottla.streams.runtime.http_server import http_port
 
 SECRET = "0123456789abcdef0123456789abcdef"
 

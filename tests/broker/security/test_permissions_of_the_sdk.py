@@ -9,18 +9,17 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from ottla.broker.api.security.checks import RequestAuthorizer
+from ottla.broker.api.security.authorization import RequestAuthorizer
 from ottla.broker.api.security.permissions import PERMISSIONS, Filtered, NoPermission, PerRequest
-from ottla.broker.security.access import AccessControl
+from ottla.broker.security.access import AccessControl, Caller, own_transactions
 from ottla.broker.security.accounts import Authentication
-from ottla.broker.security.caller import Caller, own_transactions
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse, FetchResult
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
-from ottla.protocol.records import ErrorResponse, Request
+from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.schemas import SchemasRequest
 from ottla.raft.metadata.security.state import AclEntry, Security
 

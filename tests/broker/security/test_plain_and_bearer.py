@@ -10,8 +10,8 @@ import pytest
 
 from ottla.broker.security import plain
 from ottla.broker.security.accounts import LoginFailed
-from ottla.broker.security.bearer import INVALID_TOKEN, BearerExchange, Tokens
 from ottla.broker.security.plain import REMEMBERED_S, Hashing, Password, Passwords, TooManyLogins, read_plain
+from ottla.broker.security.tokens import INVALID_TOKEN, BearerExchange, Tokens
 from ottla.raft.metadata.security.state import Credential, Token
 
 from .accounts import KEY, Cluster, user

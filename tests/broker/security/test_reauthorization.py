@@ -19,32 +19,31 @@ import pytest
 
 import ottla.client as ottla
 from ottla.broker.api import dispatch
-from ottla.broker.api.backup.api import BackupApi
+from ottla.broker.api.backups import BackupApi
+from ottla.broker.api.batch_validator import TransactionVerifier
 from ottla.broker.api.fetch import LongPolls
 from ottla.broker.api.groups import GroupsApi
 from ottla.broker.api.new_partitions import NewPartitionWaiter
-from ottla.broker.api.produce_wait import DelayedProduce
-from ottla.broker.api.transaction_gate import TransactionVerifier
+from ottla.broker.api.produce import DelayedProduce
 from ottla.broker.http.events import EventStream
 from ottla.broker.http.rest.search import _Search
-from ottla.broker.kafka.codec.entities import uuid_of
+from ottla.broker.kafka.codec.messages import uuid_of
 from ottla.broker.kafka.versions import ApiKey
-from ottla.broker.queue.queues import SharePartitionManager
 from ottla.broker.security.reauthorization import Reauthorization
+from ottla.broker.share.share_partition_manager import SharePartitionManager
 from ottla.client import TransactionAborted, sync
-from ottla.client.cluster import visitors
+from ottla.client.cluster import worker_authentication
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.batch.batch_builder import BatchBuilder
-from ottla.protocol.backup.requests import HoldForBackupRequest, ReadLogRequest, ReadMetadataRequest
+from ottla.protocol.backups import HoldForBackupRequest, ReadLogRequest, ReadMetadataRequest
 from ottla.protocol.classic_groups import JoinGroupRequest, JoinProtocol, SyncGroupRequest
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest
-from ottla.protocol.jobs import TakeJobsRequest
-from ottla.protocol.queues import OpenQueueRequest
+from ottla.protocol.jobs import OpenQueueRequest, TakeJobsRequest
 from ottla.streams import App
-from ottla.streams.queries.answers import QueryService
 from ottla.streams.queries.events import _Reader
+from ottla.streams.queries.service import QueryService
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
 from tests.streams.test_queries import working
@@ -455,9 +454,11 @@ async def streams_events(scene: Scene) -> Start:
 
 async def connector_with_a_slow_body(scene: Scene) -> Start:
     await scene.admin.admin.grant("a", "alter", "cluster")
-    scene.patch.setattr(visitors, "REMEMBERED_S", 0.0)
-    url = await scene.opened.enter_async_context(worker(visitors.HttpAuthenticator(scene.admin.cluster), None))
-    check = visitors.HttpAuthenticator.check
+    scene.patch.setattr(worker_authentication, "REMEMBERED_S", 0.0)
+    url = await scene.opened.enter_async_context(
+        worker(worker_authentication.HttpAuthenticator(scene.admin.cluster), None)
+    )
+    check = worker_authentication.HttpAuthenticator.check
 
     async def noted(*arguments: Any, **more: Any) -> Any:
         visit = await check(*arguments, **more)
@@ -469,7 +470,7 @@ async def connector_with_a_slow_body(scene: Scene) -> Start:
         await asyncio.to_thread(scene.released.wait)
         yield b"}"
 
-    scene.patch.setattr(visitors.HttpAuthenticator, "check", noted)
+    scene.patch.setattr(worker_authentication.HttpAuthenticator, "check", noted)
     return lambda: scene.http("PUT", url, data=body())
 
 

@@ -6,16 +6,16 @@ from collections.abc import Iterator
 
 import pytest
 
-from ottla.broker.api.security.trial import list_refusals
+from ottla.broker.api.security.handlers import list_refusals
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security import trial as trial_module
 from ottla.broker.security.authorizer import Authorizer
 from ottla.broker.security.trial import NO_LOGIN, MissingPermission, Trial, TrialClient
 from ottla.client import sync
-from ottla.client.cluster.program import program
+from ottla.client.cluster.connection import program
 from ottla.client.testing import LocalCluster, cluster
 from ottla.client.version import VERSION
-from ottla.protocol.security.trial import Refusal
+from ottla.protocol.security.requests import Refusal
 from ottla.raft.metadata.security.state import AclEntry, Security
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw

@@ -21,18 +21,18 @@ from ottla.broker.http import worker_certificates
 from ottla.broker.http.worker_certificates import NodeNames, WorkerCertificates, canonical, why_refused
 from ottla.broker.tls.authority import authority_of, client_certificate, node_certificate
 from ottla.broker.tls.between_nodes import NodesContext
-from ottla.broker.tls.machine import names_of_this_machine
+from ottla.broker.tls.certificates import names_of_this_machine
 from ottla.client import ConfigError, ConnectFailed, OttlaError, sync
 from ottla.client.cluster import worker_port
-from ottla.client.cluster.visitors import HttpAuthenticator
+from ottla.client.cluster.worker_authentication import HttpAuthenticator
 from ottla.client.cluster.worker_port import TlsOptions, WorkerTls, serving
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.workers.groups import group_of
 from ottla.connect.workers.start import run_worker
 from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.streams import App
-from ottla.streams.queries.others import OtherWorkers
-from ottla.streams.roster.reading import read_roster
+from ottla.streams.queries.service import OtherWorkers
+from ottla.streams.registry.reader import read_roster
 from tests.streams.test_queries import until_roster, working
 
 SECRET = b"0123456789abcdef0123456789abcdef"

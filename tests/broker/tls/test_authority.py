@@ -8,10 +8,9 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.tls.authority import ShortSecret, authority_of, client_certificate, node_certificate
+from ottla.broker.tls.certificates import RENEWED_MS, ConfiguredFiles, OwnCertificate, names_of_this_machine
 from ottla.broker.tls.contexts import BadCertificate, CertificateFiles, client_context, load
 from ottla.broker.tls.issue import CertificateRequest, NotIssued, issue
-from ottla.broker.tls.machine import names_of_this_machine
-from ottla.broker.tls.sources import RENEWED_MS, ConfiguredFiles, OwnCertificate
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 URI = "urn:ottla:cluster:node:1"

@@ -14,7 +14,7 @@ from aiohttp.test_utils import TestServer
 
 from ottla.broker.config import load_settings
 from ottla.broker.security import access
-from ottla.broker.security.remembered_mode import NAME
+from ottla.broker.security.access import NAME
 from ottla.broker.tls.authority import authority_of, client_certificate
 from ottla.broker.tls.between_nodes import nodes_context
 from ottla.broker.tls.contexts import load
@@ -22,8 +22,7 @@ from ottla.client import sync
 from ottla.client.test_cluster.node_thread import NodeThread
 from ottla.client.testing import LocalCluster, _free_ports, cluster
 from ottla.raft.peers import session as module
-from ottla.raft.peers.http_proof import NONCE_HEADER, TLS_HEADER, is_relayed
-from ottla.raft.peers.session import PeerSession
+from ottla.raft.peers.session import NONCE_HEADER, TLS_HEADER, PeerSession, is_relayed
 from ottla.wire.stream import WebSocketStream
 from tests.certificates import SECRET, node_files
 

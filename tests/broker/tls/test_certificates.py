@@ -15,9 +15,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from ottla.broker.tls import certificates as module
-from ottla.broker.tls.certificates import Certificates
+from ottla.broker.tls.certificates import Certificates, ConfiguredFiles
 from ottla.broker.tls.contexts import BadCertificate
-from ottla.broker.tls.sources import ConfiguredFiles
 from tests.certificates import SECRET, node_files, trusting
 
 TIME_S = 60

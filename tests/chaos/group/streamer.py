@@ -6,7 +6,7 @@ import operator
 
 import ottla.client as sdk
 from ottla.streams import App, tumbling
-from ottla.streams.worker import ApplicationWorker
+from ottla.streams.runtime.worker import ApplicationWorker
 
 from .told import Order
 

@@ -9,14 +9,14 @@ import pytest
 from msgspec.structs import replace
 
 import ottla.client as ottla
-from ottla.cli.backup import moment
+from ottla.cli.backup import create
 from ottla.cli.backup.create import BackupSelection, make_backup
+from ottla.cli.backup.locations import DirectoryLocation
 from ottla.cli.backup.nodes import Nodes
-from ottla.cli.backup.places import DirectoryLocation
 from ottla.cli.backup.restored_groups import read_progress
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.backup.requests import DescribedLog
+from ottla.protocol.backups import DescribedLog
 from tests.client.time_limit import limited
 
 from .backed_up import committed, committed_offsets, topic_of
@@ -127,14 +127,14 @@ async def test_a_topic_may_be_deleted_meanwhile(
     async with client.producer() as producer:
         await producer.send("orders", b"tea")
         await producer.send("bills", b"tea")
-    choose = moment.RetentionHold.choose
+    choose = create.RetentionHold.choose
 
-    async def choose_and_delete(*arguments: Any) -> moment.ConsistentCut:
+    async def choose_and_delete(*arguments: Any) -> create.ConsistentCut:
         found = await choose(*arguments)
         await client.admin.delete_topic("orders")
         return found
 
-    monkeypatch.setattr(moment.RetentionHold, "choose", choose_and_delete)
+    monkeypatch.setattr(create.RetentionHold, "choose", choose_and_delete)
     _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
     assert [topic.name for topic in made.topics if not topic.name.startswith("__")] == ["bills"]
     assert "orders was deleted meanwhile" in capsys.readouterr().err
@@ -172,16 +172,16 @@ async def test_a_partition_may_move_meanwhile(
 
     (old,) = await place()
     new = old % 3 + 1
-    choose = moment.RetentionHold.choose
+    choose = create.RetentionHold.choose
 
-    async def choose_and_move(*arguments: Any) -> moment.ConsistentCut:
+    async def choose_and_move(*arguments: Any) -> create.ConsistentCut:
         found = await choose(*arguments)
         await client.admin.move_partitions({("orders", 0): [new]})
         while await place() != (new,):
             await asyncio.sleep(0.05)
         return found
 
-    monkeypatch.setattr(moment.RetentionHold, "choose", choose_and_move)
+    monkeypatch.setattr(create.RetentionHold, "choose", choose_and_move)
     _, made, _ = await make_backup(client, DirectoryLocation(tmp_path), BackupSelection())
     (log,) = topic_of(made, "orders").logs
     assert [record.value for record in await asyncio.to_thread(committed, tmp_path, log)] == [b"tea"]

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 import ottla.client as ottla
+from ottla.cli.backup.contents import image_in
 from ottla.cli.backup.create import BackupSelection, make_backup
-from ottla.cli.backup.metadata import image_in
-from ottla.cli.backup.places import DirectoryLocation
+from ottla.cli.backup.locations import DirectoryLocation
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster, cluster
 from tests.client.time_limit import limited

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
+from ottla.cli.backup.locations import DirectoryLocation
 from ottla.cli.backup.log_copier import LogCopier, ReadThrottle, TopicGone
-from ottla.cli.backup.places import DirectoryLocation
 from ottla.cli.progress import Bar
 from ottla.client.errors import RequestFailed
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import stamp
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.backup.requests import DescribedLog, LogRead, ReadLogRequest
+from ottla.protocol.backups import DescribedLog, LogRead, ReadLogRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import PartitionMetadata
 from tests.log.builders import HandClock

@@ -4,12 +4,12 @@ from dataclasses import dataclass
 
 import pytest
 
-from ottla.cli.backup import log_parts
+from ottla.cli.backup import log_copier
 from ottla.cli.backup.contents import LogManifest, LogPart
-from ottla.cli.backup.log_parts import LogSplitter, parts_to_keep
+from ottla.cli.backup.log_copier import LogSplitter, parts_to_keep
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import RecordBatch, stamp
-from ottla.protocol.backup.requests import DescribedLog
+from ottla.protocol.backups import DescribedLog
 
 
 def batch(offset: int, epoch: int = 0, size: int = 100) -> RecordBatch:
@@ -28,7 +28,7 @@ def cut(start: int, *arrivals: list[RecordBatch]) -> list[tuple[LogPart, bytes]]
 
 def test_equal_logs_have_equal_parts_however_they_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
     batches = [batch(offset, epoch=offset // 4) for offset in range(5, 15)]
-    monkeypatch.setattr(log_parts, "PART_BYTES", 3 * batches[0].size_bytes + 1)
+    monkeypatch.setattr(log_copier, "PART_BYTES", 3 * batches[0].size_bytes + 1)
     at_once, in_pieces = cut(5, batches), cut(5, batches[:1], batches[1:5], batches[5:])
     assert at_once == in_pieces
     assert [(part.start, part.end, part.epoch) for part, _ in at_once] == [
@@ -41,12 +41,12 @@ def test_equal_logs_have_equal_parts_however_they_arrive(monkeypatch: pytest.Mon
 
 
 def test_a_large_batch_is_a_part_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_parts, "PART_BYTES", 200)
+    monkeypatch.setattr(log_copier, "PART_BYTES", 200)
     parts = [part for part, _ in cut(0, [batch(0), batch(1, size=1000), batch(2)])]
     assert [(part.start, part.end) for part in parts] == [(0, 1), (1, 2), (2, 3)]
 
 
-BIG = log_parts.PART_BYTES
+BIG = log_copier.PART_BYTES
 
 
 def part(start: int, end: int, epoch: int = 0, size: int = BIG) -> LogPart:

@@ -3,9 +3,9 @@
 from collections.abc import Collection
 from typing import Any
 
-from ottla.cli.backup.moment import ConsistentCut, RetentionHold
+from ottla.cli.backup.create import ConsistentCut, RetentionHold
 from ottla.log.model import Offset, ProducerId, TopicId, TopicIdPartition
-from ottla.protocol.backup.requests import DescribedLog, HeldForBackup
+from ottla.protocol.backups import DescribedLog, HeldForBackup
 from ottla.protocol.error_codes import ErrorCode
 
 PLACE = TopicIdPartition(TopicId("J" * 21 + "A"), 0)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.backup.contents import BackupDamaged
-from ottla.cli.backup.places import DirectoryLocation
+from ottla.cli.backup.locations import DirectoryLocation
 from ottla.client.errors import OttlaError
 
 

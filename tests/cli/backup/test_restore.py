@@ -11,15 +11,15 @@ import pytest
 
 import ottla.client as ottla
 from ottla.broker.config import load_settings
-from ottla.cli.backup import restored_logs, restored_topics
-from ottla.cli.backup.log_parts import PART_BYTES
+from ottla.cli.backup import restored_topics
+from ottla.cli.backup.log_copier import PART_BYTES
 from ottla.cli.backup.nodes import Nodes
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.test_cluster.node_thread import NodeThread
 from ottla.client.testing import QUICK, LocalCluster, cluster
 from ottla.log.model import TopicIdPartition
-from ottla.protocol.backup.requests import DescribeLogsRequest, DescribeLogsResponse
+from ottla.protocol.backups import DescribeLogsRequest, DescribeLogsResponse
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
 
@@ -144,7 +144,7 @@ def test_an_interrupted_restore_goes_on(
 ) -> None:
     """The restore is stopped after each of its steps, one after the other."""
     directory, old = backup
-    monkeypatch.setattr(restored_logs, "CHUNK_BYTES", 1_000)
+    monkeypatch.setattr(restored_topics, "CHUNK_BYTES", 1_000)
     expected = records(shell, old, "orders")
     steps = 0
     with cluster(1) as new:
@@ -163,7 +163,7 @@ def test_an_interrupted_restore_goes_on(
 
         from ottla.client.admin import Admin
 
-        monkeypatch.setattr(restored_logs.LogRestorer, "_append", stopping(restored_logs.LogRestorer._append))
+        monkeypatch.setattr(restored_topics.LogRestorer, "_append", stopping(restored_topics.LogRestorer._append))
         for name in ("create_topic", "alter_topic_config"):
             monkeypatch.setattr(Admin, name, stopping(getattr(Admin, name)))
         attempts = 0

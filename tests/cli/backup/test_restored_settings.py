@@ -7,9 +7,8 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from ottla.cli.backup.inherited_settings import _keeping_most
-from ottla.cli.backup.metadata import image_in
-from ottla.cli.backup.restored_settings import _inherited_values
+from ottla.cli.backup.contents import image_in
+from ottla.cli.backup.restored_settings import _inherited_values, _keeping_most
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster

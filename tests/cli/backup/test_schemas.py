@@ -9,7 +9,7 @@ from ottla.cli.backup.contents import encode_backup
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from ottla.protocol.schema_framing import prefix_of
+from ottla.protocol.schemas import prefix_of
 from tests.schemas.test_registry import add, ask, schema
 
 from .backed_up import newest

@@ -10,11 +10,19 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.cluster.dev import prepare, wipe
-from ottla.cli.cluster.dev_nodes import DevNodes
-from ottla.cli.cluster.dev_ports import free_ports
-from ottla.cli.cluster.dev_state import DevState, new_state, read_state, require_state, write_state
+from ottla.cli.cluster.dev_nodes import DevNodes, free_ports
+from ottla.cli.cluster.dev_state import (
+    DevState,
+    ProcessIdentity,
+    identify,
+    is_alive,
+    new_state,
+    read_state,
+    require_state,
+    send_signal,
+    write_state,
+)
 from ottla.cli.cluster.port_owner import port_owner
-from ottla.cli.cluster.processes import ProcessIdentity, identify, is_alive, send_signal
 from ottla.cli.problems import NotFound
 from ottla.client.errors import OttlaError
 

@@ -7,8 +7,7 @@ import msgspec
 import pytest
 
 from ottla.cli.cluster import doctor
-from ottla.cli.cluster.certificate_findings import certificate_problems
-from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, DoctorFinding, _overdue, examine
+from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, DoctorFinding, _overdue, certificate_problems, examine
 from ottla.cli.cluster.kafka_probe import probe_kafka
 from ottla.cli.main import run
 from ottla.client.admin import ClusterDescription, NodeDescription

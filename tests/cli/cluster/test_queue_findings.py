@@ -1,6 +1,6 @@
 """`ottla doctor` names queues that need an operator."""
 
-from ottla.cli.cluster.queue_findings import _problems
+from ottla.cli.cluster.doctor import _problems
 from ottla.client.administration.queues import QueueDescription, QueuePartition
 
 HOUR_MS = 3_600_000

@@ -9,8 +9,7 @@ import sys
 
 import pytest
 
-from ottla.cli.cluster.top_figures import GroupCounters, NodeCounters, TopicCounters, TopSample, compare, read_figures
-from ottla.cli.cluster.top_view import paint
+from ottla.cli.cluster.top import GroupCounters, NodeCounters, TopicCounters, TopSample, compare, paint, read_figures
 from ottla.cli.main import run
 from ottla.cli.problems import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE
 from ottla.client import sync

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from ottla.cli.cluster import upgrade_check
 from ottla.cli.cluster.doctor import WARNING, examine
-from ottla.cli.cluster.finalize import check
 from ottla.cli.cluster.upgrade import describe_upgrade
+from ottla.cli.cluster.upgrade_check import check
 from ottla.cli.main import run
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.client.errors import OttlaError

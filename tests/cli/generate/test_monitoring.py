@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ottla.broker.observability.kafka_names import FAMILIES
-from ottla.cli.generate.grafana import dashboard
-from ottla.cli.generate.prometheus import RULES, files
+from ottla.broker.metrics.kafka_names import FAMILIES
+from ottla.cli.generate.monitoring import RULES, dashboard, files
 from ottla.cli.main import run
 
 PAGE = (Path(__file__).parents[3] / "docs" / "alerts.md").read_text()

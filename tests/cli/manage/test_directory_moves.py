@@ -12,7 +12,7 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.cli.main import run
 from ottla.cli.manage import directory_moves
 from ottla.client import ConfigError, NotAuthorized, RequestFailed, sync
-from ottla.client.administration import log_directories
+from ottla.client.administration import reassignment
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.directory.log_move import LogMove
 from tests.broker.kafka.kio_bytes import request_class
@@ -175,7 +175,7 @@ def test_kafka_clients_move_a_replica_and_see_its_copy(
 
 
 def test_the_sdk_sends_no_move_to_a_cluster_of_the_first_level(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(log_directories, "AlterReplicaLogDirsRequest")
+    monkeypatch.delattr(reassignment, "AlterReplicaLogDirsRequest")
     with founding_at_the_first_level(), cluster() as old, sync.connect(old) as client:
         with pytest.raises(RequestFailed, match="ottla upgrade finalize"):
             client.admin.move_to_directories(1, {("t", 0): Path("/two")})

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.cli.main import run
-from ottla.cli.manage.quorum_recovery import advice, best_of, newest_generation, survivor_rows
+from ottla.cli.manage.quorum import advice, best_of, newest_generation, survivor_rows
 from ottla.client import sync
 from ottla.client.testing import cluster
-from ottla.raft.peers.generation import Generation
+from ottla.raft.peers.identity import Generation
 from tests.raft.membership.test_survey import node
 
 A, B, C, D = "a:1", "b:1", "c:1", "d:1"

@@ -1,6 +1,6 @@
 """`ottla node drain` warns while another node is not back in service."""
 
-from ottla.cli.manage.second_node import second_node_warning
+from ottla.cli.manage.nodes import second_node_warning
 
 from ..cluster.test_doctor import node, three, topic
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.records import bench_read
-from ottla.cli.records.bench_read import EndToEndOptions, measure_consume, measure_end_to_end, next_within
+from ottla.cli.records import bench as bench_read
+from ottla.cli.records.bench import EndToEndOptions, measure_consume, measure_end_to_end, next_within
 from ottla.client import sync
 from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError, RecordTooLarge

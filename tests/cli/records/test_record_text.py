@@ -4,8 +4,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.cli.problems import UsageProblem
-from ottla.cli.records.input_records import LineSplitter
-from ottla.cli.records.json_records import parse_json_record
+from ottla.cli.records.input_records import LineSplitter, parse_json_record
 from ottla.cli.records.record_text import (
     BadInputRecord,
     TextRecord,

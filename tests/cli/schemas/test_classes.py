@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.schemas.as_python import as_python
+from ottla.cli.schemas.schema_files import as_python
 from ottla.client.testing import cluster
 
 MODELS = """

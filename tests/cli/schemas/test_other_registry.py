@@ -5,7 +5,7 @@ import base64
 import pytest
 from aiohttp import web
 
-from ottla.cli.schemas.other_registry import read
+from ottla.cli.schemas.copy import read
 from ottla.client.administration.schemas import SchemaRefused
 
 ANSWERS = {

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.schemas import copying
+from ottla.cli.schemas import copy
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.testing import cluster
@@ -109,7 +109,7 @@ def test_another_registry_is_taken_over(
         assert "Would copy 3 of 3 versions, and delete 1" in ottla(new, "copy", url, "--dry-run")
         assert ask(new, "GET", "/subjects?deleted=true") == []
         with monkeypatch.context() as patch:
-            patch.setattr(copying, "ask_registry", dying_after(1))
+            patch.setattr(copy, "ask_registry", dying_after(1))
             with pytest.raises(Killed):
                 ottla(new, "copy", url)
         assert ask(new, "GET", "/mode") == {"mode": "IMPORT"}

@@ -12,8 +12,8 @@ import ottla.client as ottla
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
-from ottla.streams.roster.overview import application
-from ottla.streams.worker import ApplicationWorker
+from ottla.streams.registry.reader import application
+from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 

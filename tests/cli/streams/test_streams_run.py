@@ -13,8 +13,7 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.streams.program import load_app
-from ottla.cli.streams.run import http_of
+from ottla.cli.streams.run import http_of, load_app
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 

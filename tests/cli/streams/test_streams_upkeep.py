@@ -12,7 +12,7 @@ from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
-from ottla.streams.worker import ApplicationWorker
+from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
 
 PROGRAM = """

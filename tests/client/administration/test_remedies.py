@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.client.administration.remedies import UnauthorizedClient, lacks_text, remedy
-from ottla.protocol.security.trial import LOG_IN, Refusal
+from ottla.client.administration.security_modes import UnauthorizedClient, lacks_text, remedy
+from ottla.protocol.security.requests import LOG_IN, Refusal
 
 
 def refusals(client: UnauthorizedClient, *lacks: str) -> list[Refusal]:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ottla.client.client import Client, connect
-from ottla.client.cluster.callbacks import CallbackFailed
+from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.errors import OttlaError
 from ottla.client.sync import connect as connect_sync
 from ottla.client.testing import cluster as real_cluster

@@ -4,9 +4,8 @@ import random
 
 import pytest
 
-from ottla.client.cluster import known_topics
-from ottla.client.cluster.known_topics import TopicCache
-from ottla.client.cluster.metadata import Cluster
+from ottla.client.cluster import metadata
+from ottla.client.cluster.metadata import Cluster, TopicCache
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
@@ -45,7 +44,7 @@ def test_an_answer_older_than_a_change_that_was_heard_of_still_tells_of_new_topi
 
 @pytest.mark.parametrize("seed", range(50))
 def test_the_order_of_answers_does_not_matter(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(known_topics, "TOPICS_MAX", 4)  # more would be dropped
+    monkeypatch.setattr(metadata, "TOPICS_MAX", 4)  # more would be dropped
     rng = random.Random(seed)
     known = TopicCache()
     newest: dict[str, tuple[int, TopicMetadata]] = {}
@@ -62,7 +61,7 @@ def test_the_order_of_answers_does_not_matter(seed: int, monkeypatch: pytest.Mon
 
 
 def test_a_name_that_was_dropped_does_not_go_back_either(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(known_topics, "TOPICS_MAX", 2)
+    monkeypatch.setattr(metadata, "TOPICS_MAX", 2)
     known = TopicCache()
     known.learn(missing("gone"), 50)
     for number in range(5):

@@ -11,14 +11,14 @@ import ottla.client
 import ottla.client.cluster.metadata as cluster_module
 from ottla.cli.sdk import advise
 from ottla.client.client import connect
-from ottla.client.cluster.servers import parse_servers
+from ottla.client.cluster.connect_options import parse_servers
 from ottla.client.errors import ConfigError, ConnectFailed, RequestFailed, TopicExists, TopicNotFound
 from ottla.client.testing import cluster as cluster_of_nodes
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
-from ottla.protocol.records import ErrorResponse
+from ottla.protocol.requests import ErrorResponse
 from tests.client.fake_broker import FakeCluster
 
 from ...nobody import NOBODY

@@ -16,8 +16,8 @@ from ottla.cli.main import run
 from ottla.cli.security.certificates import fingerprints
 from ottla.cli.security.login import _trusted
 from ottla.client import ConfigError, ConnectFailed, NotAuthorized, OttlaError, connect, sync
-from ottla.client.cluster.program import program
-from ottla.client.cluster.saved_logins import SavedLogin, read_logins, save_login
+from ottla.client.cluster.connection import program
+from ottla.client.cluster.login import SavedLogin, read_logins, save_login
 from ottla.client.testing import LocalCluster, cluster
 from tests.certificates import SECRET, node_files
 

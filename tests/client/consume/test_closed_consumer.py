@@ -11,7 +11,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.client import connect
-from ottla.client.cluster.callbacks import CallbackFailed
+from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.errors import OttlaError
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import fill

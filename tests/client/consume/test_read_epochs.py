@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.client.client import connect
-from ottla.client.consume.options import LogTruncated, PartitionState
-from ottla.client.consume.read_epochs import RUNS_MAX, ReadEpochs
+from ottla.client.consume.options import RUNS_MAX, LogTruncated, PartitionState, ReadEpochs
 from ottla.client.testing import cluster as real_cluster
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.fetch import FetchRequest

@@ -10,7 +10,7 @@ from contextlib import closing
 
 import pytest
 
-from ottla.broker.api.batch_gate import BatchValidator
+from ottla.broker.api.batch_validator import BatchValidator
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client import CorruptBatchError, sync
 from ottla.client.testing import cluster

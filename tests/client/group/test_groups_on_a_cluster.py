@@ -10,7 +10,7 @@ import pytest
 
 from ottla.client.client import Client, connect
 from ottla.client.errors import ConfigError, TopicNotFound
-from ottla.client.group import classic_membership, without_group as alone
+from ottla.client.group import classic_membership, membership as alone
 from ottla.client.group_consumer import GroupConsumer
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicPartition
@@ -123,7 +123,7 @@ async def test_a_group_changes_over_to_the_consumer_protocol_and_back_while_it_r
 async def test_topics_by_pattern_those_too_that_come_later(
     options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ottla.client.group.without_group.METADATA_AGE_S", 0.1)
+    monkeypatch.setattr("ottla.client.group.membership.METADATA_AGE_S", 0.1)
     monkeypatch.setattr("ottla.client.group.classic_membership.METADATA_AGE_S", 0.1)
     settings = {"group_min_session_timeout_ms": 1000, "group_consumer_heartbeat_interval_ms": 200}
     group = {"group": "g", **options} if options else {}

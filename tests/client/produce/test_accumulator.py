@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.client.errors import BufferFull
-from ottla.client.produce.accumulator import Accumulator
-from ottla.client.produce.batch import BatchLimits, PendingBatch
+from ottla.client.produce.accumulator import Accumulator, BatchLimits, PendingBatch
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError, OutOfOrderSequence, UnknownProducerId
 from ottla.log.model import Offset, ProducerEpoch, ProducerId, ProducerIdAndEpoch, TopicId, TopicIdPartition

@@ -7,8 +7,7 @@ import pytest
 
 from ottla.client.client import connect
 from ottla.client.errors import TopicNotFound
-from ottla.client.produce.accumulator import Accumulator
-from ottla.client.produce.batch import PendingBatch
+from ottla.client.produce.accumulator import Accumulator, PendingBatch
 from ottla.log.model import TopicId, TopicIdPartition
 from tests.client.fake_broker import FakeCluster
 

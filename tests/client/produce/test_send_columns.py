@@ -9,11 +9,10 @@ import pytest
 from ottla.client import sync
 from ottla.client.client import connect
 from ottla.client.errors import BufferFull, ConfigError, OttlaError, RecordTooLarge, RequestFailed, TopicNotFound
-from ottla.client.produce import recent_keys
-from ottla.client.produce.batch import RECORD_OVERHEAD_BYTES
+from ottla.client.produce import partitioner as recent_keys
+from ottla.client.produce.accumulator import RECORD_OVERHEAD_BYTES
 from ottla.client.produce.encoding import OutgoingRecord
-from ottla.client.produce.partitioner import partition_for_key
-from ottla.client.produce.recent_keys import RecentKeys
+from ottla.client.produce.partitioner import RecentKeys, partition_for_key
 from ottla.client.serializers import UnencodableRecord
 from ottla.log.batch.batch_format import Record
 from ottla.protocol.error_codes import ErrorCode

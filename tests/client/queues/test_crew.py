@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.client.queue.crew import QueueCallbacks, SharedFetchers
-from ottla.client.queue.topic import QueueTopic
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.client.queue.job import QueueTopic
+from ottla.client.queue.shared_fetcher import QueueCallbacks, SharedFetchers
 from ottla.log.environment.clock import SystemClock
+from ottla.log.environment.randomness import SystemRandomSource
 
 TOPICS = (QueueTopic("jobs", "AAAAAAAAAAEAAAAAAAAAAg"),)
 

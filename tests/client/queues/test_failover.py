@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 import ottla.client as ottla
-from ottla.broker.control.queue_messages import SharePartitionKey
-from ottla.broker.queue.states import place
+from ottla.broker.coordinator.share.persister import place
+from ottla.broker.peers.share_messages import SharePartitionKey
 from ottla.client.testing import cluster
 
 SECONDS_MAX = 60

@@ -15,9 +15,9 @@ import psycopg
 
 from ottla.client import ConfigError
 from ottla.connect.configuration import check_connector
-from ottla.connect.connectors.postgres import pieces, stream
+from ottla.connect.connectors.postgres import snapshot, stream
 from ottla.connect.run import make_task
-from ottla.connect.tasks.ledger import ClusterOffsetStore
+from ottla.connect.tasks.offset_store import ClusterOffsetStore
 
 from .histories import PRELUDE, History, literal, quoted
 
@@ -274,7 +274,7 @@ def _is_outage(error):
 def small_steps():
     """Let small tables take many pieces and messages, and let the source read the catalog often."""
     with (
-        patch.object(pieces, "ROWS", 7),
+        patch.object(snapshot, "ROWS", 7),
         patch.object(stream, "RECORDS", 9),
         patch.object(stream, "CHECK_S", 0.15),
     ):

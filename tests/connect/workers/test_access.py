@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ottla.client import ConfigError, OttlaError
-from ottla.client.cluster.visitors import is_loopback
+from ottla.client.cluster.worker_authentication import is_loopback
 from ottla.connect.workers.rest.access import check_allowed, read_secret
 
 FILES = {"connector.class": "files-source", "topic": "t", "files": "data/*.log"}

@@ -3,19 +3,19 @@
 import asyncio
 
 from ottla.client.client import connect
-from ottla.connect.workers import follower
+from ottla.connect.workers import topic_reader
 from tests.client.fake_broker import FakeCluster
 from tests.client.test_consumer import SECONDS_MAX, fill
 
 
 async def test_a_truncated_topic_is_read_again_from_its_beginning(monkeypatch) -> None:
     seen = asyncio.Queue()
-    monkeypatch.setattr(follower, "PAUSE_S", 0.01)
-    monkeypatch.setattr(follower, "replay", lambda _, record: seen.put_nowait(record.offset))
+    monkeypatch.setattr(topic_reader, "PAUSE_S", 0.01)
+    monkeypatch.setattr(topic_reader, "replay", lambda _, record: seen.put_nowait(record.offset))
     async with asyncio.timeout(SECONDS_MAX), FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 10)
-        running = asyncio.create_task(follower.TopicReader(client, "t", None, lambda: None).run())
+        running = asyncio.create_task(topic_reader.TopicReader(client, "t", None, lambda: None).run())
         try:
             assert [await seen.get() for _ in range(10)] == list(range(10))
             del topic.partitions[0].batches[1:]

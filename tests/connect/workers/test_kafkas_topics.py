@@ -10,8 +10,8 @@ from ottla.client import sync
 from ottla.client.testing import cluster
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.supervisor import ConnectorStatus
-from ottla.connect.workers.changes import encoded
 from ottla.connect.workers.configs import Configs, TargetState, created, removed, restarted, targeted
+from ottla.connect.workers.overview import encoded
 from ottla.connect.workers.statuses import Status, Statuses, status_record, topic_record
 from tests.connect.kafka_connect.story import ANSWERS, LINES
 from tests.connect.workers.running import until, workers

@@ -5,8 +5,7 @@ from collections import Counter
 from hypothesis import given, strategies as st
 
 from ottla.client.group.assignors import ASSIGNORS, TopicPartition
-from ottla.connect.workers.groups import SLOTS
-from ottla.connect.workers.placement import ConnectorTaskId, place
+from ottla.connect.workers.groups import SLOTS, ConnectorTaskId, place
 from ottla.protocol.subscriptions import MemberSubscription
 
 

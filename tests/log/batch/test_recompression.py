@@ -5,7 +5,7 @@ import pytest
 from ottla.log.batch.batch_format import CRC_START, HEADER_SIZE, PREFIX_SIZE
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.compression import Compression, compress
-from ottla.log.batch.recompression import recompressed
+from ottla.log.batch.rebuilding import recompressed
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import InvalidBatch
 

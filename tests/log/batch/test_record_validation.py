@@ -7,8 +7,8 @@ from hypothesis import given, strategies as st
 
 from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES
 from ottla.log.batch.compression import Compression, compress, decompressed_size_bound
-from ottla.log.batch.record_validation import RECORD_ERRORS_MAX, InvalidRecords, needs_validation, validate_records
 from ottla.log.batch.records import RecordBatch
+from ottla.log.batch.validation import RECORD_ERRORS_MAX, InvalidRecords, needs_validation, validate_records
 from ottla.log.config import LogConfig
 from ottla.log.errors import DecompressionLimitExceeded, InvalidBatch
 

@@ -6,14 +6,13 @@ from itertools import pairwise
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from ottla.log.batch import record_decoder, record_encoder
-from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch import batch_builder, record_decoder
+from ottla.log.batch.batch_builder import BatchBuilder, decode_varint, encode_varint
 from ottla.log.batch.batch_format import HEADER_SIZE, Record
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.record_spans import record_spans
+from ottla.log.batch.rebuilding import record_spans
 from ottla.log.batch.records import RecordBatch, batches_in, stamp, whole_batches_in
-from ottla.log.batch.varints import decode_varint, encode_varint
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import batch
@@ -240,7 +239,7 @@ def built(content: list[tuple]) -> bytes:
 def test_columns_are_written_and_read_as_single_records_are(content: list[tuple]) -> None:
     data = built(content)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(record_encoder, "_of_one_size", lambda *_: None)
+        patch.setattr(batch_builder, "_of_one_size", lambda *_: None)
         assert built(content) == data
     assert list(RecordBatch.parse(data).records()) == [
         Record(7 + number, timestamp, key, value, headers)
@@ -283,7 +282,7 @@ def test_records_that_are_alike(count: int, step: int, key: bytes | None) -> Non
     content = [(key, b"value", (), 1_000_000 + step * number) for number in range(count)]
     data = built(content)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(record_encoder, "_of_one_size", lambda *_: None)
+        patch.setattr(batch_builder, "_of_one_size", lambda *_: None)
         assert built(content) == data
     assert list(RecordBatch.parse(data).records()) == [
         Record(7 + number, timestamp, key, b"value", ()) for number, (_, _, _, timestamp) in enumerate(content)

@@ -5,8 +5,8 @@ import pytest
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.batch.markers import Marker, build_marker
+from ottla.log.batch.rebuilding import in_epoch, restored
 from ottla.log.batch.records import RecordBatch, batches_in, stamp
-from ottla.log.batch.restored import in_epoch, restored
 from ottla.log.errors import CorruptBatch
 
 

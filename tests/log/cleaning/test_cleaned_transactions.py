@@ -11,9 +11,14 @@ from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.markers import build_marker, read_marker
 from ottla.log.batch.records import RecordBatch, batches_in, stamp
-from ottla.log.cleaning.compaction import CleaningStats, CompactionRules, cleaned, note_keys
-from ottla.log.cleaning.key_map import KeyMap
-from ottla.log.cleaning.transactions import CleanedTransactions
+from ottla.log.cleaning.compaction import (
+    CleanedTransactions,
+    CleaningStats,
+    CompactionRules,
+    KeyMap,
+    cleaned,
+    note_keys,
+)
 from ottla.log.config import LogConfig
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog

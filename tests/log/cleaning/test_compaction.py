@@ -8,11 +8,17 @@ from hypothesis import given, strategies as st
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import DELETE_HORIZON_BIT, HEADER_SIZE, Record
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.record_spans import record_spans
+from ottla.log.batch.rebuilding import record_spans
 from ottla.log.batch.records import RecordBatch
-from ottla.log.cleaning.compaction import CleaningStats, CompactionRules, cleaned, note_keys
-from ottla.log.cleaning.key_map import BYTES_PER_KEY, KeyMap
-from ottla.log.cleaning.transactions import CleanedTransactions
+from ottla.log.cleaning.compaction import (
+    BYTES_PER_KEY,
+    CleanedTransactions,
+    CleaningStats,
+    CompactionRules,
+    KeyMap,
+    cleaned,
+    note_keys,
+)
 from ottla.log.errors import CorruptBatch
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import NOW_MS

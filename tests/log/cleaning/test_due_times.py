@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.coordinator.backup_hold import BackupHold
+from ottla.broker.coordinator.runtime import BackupHold
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.partition_log import PartitionLog

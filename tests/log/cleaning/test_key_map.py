@@ -2,7 +2,7 @@
 
 import tracemalloc
 
-from ottla.log.cleaning.key_map import BYTES_PER_KEY, KeyMap
+from ottla.log.cleaning.compaction import BYTES_PER_KEY, KeyMap
 from ottla.log.model import Offset
 
 

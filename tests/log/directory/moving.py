@@ -13,8 +13,7 @@ from msgspec.structs import replace
 from ottla.log.batch.markers import Marker
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.config import LogConfig
-from ottla.log.directory.directories import LogDirectories
-from ottla.log.directory.directory_identity import DirectoryOwner
+from ottla.log.directory.directories import DirectoryOwner, LogDirectories
 from ottla.log.directory.log_move import LogMove
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog

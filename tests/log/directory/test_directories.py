@@ -7,9 +7,8 @@ from pathlib import Path
 import pytest
 
 from ottla.log.config import LogConfig
-from ottla.log.directory.ballast import restore_ballast
-from ottla.log.directory.directories import PROBATION_MS, LogDirectories, parse_paths
-from ottla.log.directory.directory_identity import DirectoryOwner, ForeignDirectory
+from ottla.log.directory.directories import PROBATION_MS, DirectoryOwner, ForeignDirectory, LogDirectories, parse_paths
+from ottla.log.directory.manager import restore_ballast
 from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.data_directory import DataDirectory

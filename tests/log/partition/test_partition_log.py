@@ -26,7 +26,7 @@ from ottla.log.errors import (
 )
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.partition_log import PartitionLog
-from ottla.log.segment.segment_reader import TAIL_BYTES_MAX
+from ottla.log.segment.segment import TAIL_BYTES_MAX
 from tests.log.builders import (
     DIRECTORY,
     NOW_MS,
@@ -192,7 +192,7 @@ def test_what_a_follower_refuses(storage: CrashingStorage, data: bytes, error: t
 
 @pytest.mark.parametrize("way", ["read", "pass_on"])
 def test_reads(storage: CrashingStorage, monkeypatch: pytest.MonkeyPatch, way: str) -> None:
-    monkeypatch.setattr("ottla.log.segment.segment_reader.PIECE_BYTES_MIN", 1)
+    monkeypatch.setattr("ottla.log.segment.segment.PIECE_BYTES_MIN", 1)
     log = open_log(storage, segment_bytes=2000)
     ends = [log.append_as_leader(batch(3, value=bytes(number % 50)), E0).last_offset + 1 for number in range(60)]
     log = open_log(storage.kill(), segment_bytes=2000)

@@ -8,9 +8,8 @@ from hypothesis import given, settings, strategies as st
 from ottla.log.batch.records import batches_in
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.partition_log import PartitionLog
-from ottla.log.segment.index import OffsetIndex
+from ottla.log.segment.index import OffsetIndex, TimedOffset, TimeIndex
 from ottla.log.segment.segment import Segment
-from ottla.log.segment.time_index import TimedOffset, TimeIndex
 from tests.log.builders import DATA, DIRECTORY, NOW_MS, batch, open_log, whole
 from tests.simulation.crashing_storage import CrashingStorage
 

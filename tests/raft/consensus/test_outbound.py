@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from ottla.raft.consensus.codec import AppendEntries, RaftMessage, ResponseVote, decode
-from ottla.raft.consensus.outbound import SEQUENCE, Outbound
+from ottla.raft.consensus.transport import SEQUENCE, Outbound
 from ottla.wire.stream import StreamEnded
 
 BULK = AppendEntries(1, 1, 1, 0, ((b"x", 2, 1),))

@@ -11,17 +11,17 @@ import pytest
 from aiohttp import ClientSession, web
 from msgspec.structs import replace
 
-from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus import snapshot_transfer
 from ottla.raft.consensus.compaction import CompactionSettings, SnapshotOffer
 from ottla.raft.consensus.snapshot import SnapshotDamaged, SnapshotId, SnapshotMeta, SnapshotStore, encode_snapshot
-from ottla.raft.consensus.snapshot_keeper import Captured, SnapshotManager, StateHooks
+from ottla.raft.consensus.snapshot_manager import Captured, SnapshotManager, StateHooks
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH, SnapshotFetcher, SnapshotHandler, TransferFailed
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
 from ottla.raft.membership.quorum import ProposalStatus
-from ottla.raft.peers.proved import when_proved
+from ottla.raft.peers.session import when_proved
 
 from ..cluster import CrashingStorage
 from ..membership.test_quorum import FAST, WAIT_S, Node, active, cluster, endpoints, until

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.log.environment.storage import SystemStorage
-from ottla.raft.consensus.group_commit import GroupCommit
+from ottla.raft.consensus.barrier import GroupCommit
 from ottla.raft.consensus.wal import WalFull, WriteAheadLog
 from ottla.raft.consensus.wal_format import (
     FILE_HEADER,

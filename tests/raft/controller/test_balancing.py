@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId
-from ottla.raft.controller import balancing
-from ottla.raft.controller.balancing import ELECTIONS_AT_ONCE, ROUND_S, SETTLE_S, Balancer, imbalance
+from ottla.raft.controller import maintenance
+from ottla.raft.controller.maintenance import ELECTIONS_AT_ONCE, ROUND_S, SETTLE_S, Balancer, imbalance
 from ottla.raft.metadata.commands import CreateTopic, SetDrained
 from ottla.raft.metadata.image import MetadataImage
 
@@ -75,19 +75,19 @@ def test_long_after_anybody_came_looks_are_rare() -> None:
     cluster, balancer = unbalanced(), Balancer(300.0)
     balanced = replace(cluster.image, topics={})
     looks: list[float] = []
-    real = balancing.imbalance
+    real = maintenance.imbalance
 
     def counted(*arguments: object) -> object:
         looks.append(now_s)
         return real(*arguments)  # type: ignore[arg-type]
 
-    balancing.imbalance = counted  # type: ignore[assignment]
+    maintenance.imbalance = counted  # type: ignore[assignment]
     try:
         for tenth in range(20_000):
             now_s = tenth / 10
             balancer.round(balanced, now_s)
     finally:
-        balancing.imbalance = real
+        maintenance.imbalance = real
     assert 25 <= sum(look < 310 for look in looks) <= 35
     assert sum(look > 310 for look in looks) <= 6
 

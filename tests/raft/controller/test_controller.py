@@ -25,7 +25,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.digests import ImageDigest
 from ottla.raft.metadata.results import ProducerIdBlock, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-from ottla.raft.peers.levels import KNOWN, SupportedLevels
+from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 
 SETTINGS = ControllerSettings()
 STEP_S = 0.2

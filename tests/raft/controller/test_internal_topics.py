@@ -1,7 +1,7 @@
 """Internal topics get more replicas when there are more nodes."""
 
 from ottla.log.model import BrokerId
-from ottla.raft.controller.internal_topics import AT_ONCE, next_replicas
+from ottla.raft.controller.maintenance import AT_ONCE, next_replicas
 from ottla.raft.metadata.commands import CreateTopic, SetDrained, SetLevel
 from tests.raft.metadata_cluster import Cluster, topic_id
 

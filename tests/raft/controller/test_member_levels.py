@@ -8,7 +8,7 @@ from ottla.raft.controller.member_levels import MemberLevels
 from ottla.raft.controller.sessions import Heartbeat
 from ottla.raft.metadata.commands import Body, OpenLevel, RetireNode, SetLevel
 from ottla.raft.metadata.image import Broker, MetadataImage, empty_image
-from ottla.raft.peers.levels import SupportedLevels
+from ottla.raft.peers.feature_levels import SupportedLevels
 
 NEW, OLD = SupportedLevels(1, 2), SupportedLevels()
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
-from ottla.raft.controller.quorum_keeper import (
+from ottla.raft.controller.voter_planner import (
     LEARNING_S,
     QuorumMember,
     SlowLearners,

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 
-from ottla.raft.controller.quorum_keeper import VoterPolicy, VoterStep
-from ottla.raft.controller.quorum_seats import CALM_AFTER_S, CALM_LOOK_S, VoterManager
+from ottla.raft.controller.voter_manager import CALM_AFTER_S, CALM_LOOK_S, VoterManager
+from ottla.raft.controller.voter_planner import VoterPolicy, VoterStep
 from ottla.raft.metadata.image import empty_image
 
 PASS_S = 0.25

@@ -13,13 +13,12 @@ from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
 from ottla.broker.kafka.connection import WRONG_DOOR
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
-from ottla.raft.membership import forming
-from ottla.raft.membership.forming import BootstrapRefused, BootstrapResult, form
-from ottla.raft.membership.forming_desk import PROOF_HEADER, BootstrapHandler
-from ottla.raft.membership.forming_rules import (
+from ottla.raft.membership import bootstrap
+from ottla.raft.membership.bootstrap import PROOF_HEADER, BootstrapHandler, BootstrapRefused, BootstrapResult, form
+from ottla.raft.membership.bootstrap_rules import (
     AdoptVoters,
     BootstrapDecision,
     BootstrapResponse,
@@ -40,7 +39,7 @@ from ottla.raft.membership.identity import (
     open_directory,
 )
 from ottla.raft.membership.joining import JOIN_PATH, JoinDelayed, JoinHandler, JoinRefused
-from ottla.raft.peers.levels import KNOWN, SupportedLevels
+from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 
 from ..cluster import CrashingStorage, PowerCut, SeededChance
 
@@ -324,7 +323,7 @@ async def test_three_nodes_form_one_cluster_and_remember_it(tmp_path: Path, monk
         observer = await wiped.form(join, session)
         assert (observer.node_id, observer.voter, observer.voters) == (7, None, formed[0].voters)
         assert await wiped.form(join[:1], session) == observer, "it is remembered"
-        monkeypatch.setattr(forming, "MOVED_TRIES", 1)
+        monkeypatch.setattr(bootstrap, "MOVED_TRIES", 1)
         with pytest.raises(BootstrapRefused, match="OTTLA-JOIN-MISMATCH"):
             await wiped.form(["elsewhere:1"], session)
         await wiped.close()

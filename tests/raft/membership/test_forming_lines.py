@@ -4,10 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.log.environment.chance import SystemRandomSource
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
-from ottla.raft.membership.forming import _absence
-from ottla.raft.membership.forming_desk import BootstrapHandler
+from ottla.raft.membership.bootstrap import BootstrapHandler, _absence
 from ottla.raft.membership.identity import open_directory
 
 

@@ -9,12 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
-from ottla.raft.membership.forming_rules import AdoptVoters, BootstrapResponse, Observe, Refuse, decide_forming
+from ottla.raft.membership.bootstrap_rules import AdoptVoters, BootstrapResponse, Observe, Refuse, decide_forming
 from ottla.raft.membership.generations import GenerationWatch, KnownQuorum, RecoveredQuorum, follow
-from ottla.raft.membership.identity import LockedDirectory, open_directory
-from ottla.raft.membership.known_voters import read_known_voters
-from ottla.raft.peers.generation import FIRST_GENERATION, Generation, why_strangers
+from ottla.raft.membership.identity import LockedDirectory, open_directory, read_known_voters
 from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerIdentity, ServerHandshake
+from ottla.raft.peers.identity import FIRST_GENERATION, Generation, why_strangers
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
 
 from .test_forming import JOIN, VOTERS, A, B, local, says_formed

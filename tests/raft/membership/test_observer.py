@@ -11,15 +11,16 @@ from aiohttp import ClientSession
 from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
-from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.raft.consensus.compaction import CompactionSettings
 from ottla.raft.consensus.pysyncobj_core import APPLYING_S
 from ottla.raft.consensus.snapshot import SnapshotId
-from ottla.raft.consensus.snapshot_keeper import Captured, StateHooks
+from ottla.raft.consensus.snapshot_manager import Captured, StateHooks
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId, WriteAheadLog
-from ottla.raft.membership.committed_tail import (
+from ottla.raft.membership.observer import BEHIND_S, FIRST_ENTRY, MetadataObserver, _Patience
+from ottla.raft.membership.observer_fetch import (
     TAIL_BYTES,
     TAIL_PATH,
     Diverged,
@@ -27,10 +28,9 @@ from ottla.raft.membership.committed_tail import (
     TailResponse,
     answer_tail,
 )
-from ottla.raft.membership.observer import BEHIND_S, FIRST_ENTRY, MetadataObserver, _Patience
 from ottla.raft.membership.quorum import ProposalStatus, QuorumUnavailable
 from ottla.raft.peers.handshake import PeerIdentity
-from ottla.raft.peers.http_proof import NONCE_HEADER, PROOF_HEADER, prove
+from ottla.raft.peers.session import NONCE_HEADER, PROOF_HEADER, prove
 
 from ..cluster import CrashingStorage
 from ..consensus.test_snapshot_transfer import propose, snapshot_taken

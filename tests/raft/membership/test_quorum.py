@@ -13,12 +13,12 @@ import msgspec
 import pytest
 from aiohttp import ClientSession, WSMsgType, web
 
-from ottla.log.environment.chance import SystemRandomSource
 from ottla.log.environment.clock import SystemClock
+from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus.codec import ResponseVote, encode
 from ottla.raft.consensus.compaction import CompactionSettings
-from ottla.raft.consensus.snapshot_keeper import Captured, StateHooks
+from ottla.raft.consensus.snapshot_manager import Captured, StateHooks
 from ottla.raft.consensus.transport import RaftTransport, VoterEndpoint
 from ottla.raft.consensus.wal_format import MAX_COMMAND_BYTES
 from ottla.raft.membership.quorum import MetadataQuorum, ProposalStatus, QuorumSettings, QuorumUnavailable

@@ -7,9 +7,9 @@ import pytest
 from ottla.raft.consensus.snapshot import SnapshotId
 from ottla.raft.consensus.voter_set import VOTERS, VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId
-from ottla.raft.membership.committed_tail import LeaderAndTerm, TailResponse
+from ottla.raft.membership.observer_fetch import LeaderAndTerm, TailResponse
 from ottla.raft.membership.place import LogPosition
-from ottla.raft.membership.removal import find_removal
+from ottla.raft.membership.quorum_role import find_removal
 
 THREE = VoterSet({number: VoterEndpoint("h", number) for number in (1, 2, 3)})
 HERE = LogPosition(EntryId(5, 1), VoterRecord(0, THREE))

@@ -8,16 +8,15 @@ from msgspec.structs import replace
 
 from ottla.raft.consensus.recovery import note_seat, open_log, takes_part
 from ottla.raft.consensus.snapshot import SnapshotDamaged, SnapshotStore, encode_snapshot, snapshot_meta
-from ottla.raft.consensus.snapshot_keeper import Captured
+from ottla.raft.consensus.snapshot_manager import Captured
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId, WriteAheadLog
 from ottla.raft.consensus.wal_format import WalDamaged
-from ottla.raft.membership import rescue
-from ottla.raft.membership.copies import FILE
-from ottla.raft.membership.identity import LockedDirectory, open_directory
-from ottla.raft.membership.known_voters import read_known_voters
-from ottla.raft.membership.rescue import INDEX_LEAP, TERM_LEAP, GenerationSuperseded
-from ottla.raft.peers.generation import FIRST_GENERATION, Generation
+from ottla.raft.membership import unsafe_recovery
+from ottla.raft.membership.identity import LockedDirectory, open_directory, read_known_voters
+from ottla.raft.membership.observer_snapshots import FILE
+from ottla.raft.membership.unsafe_recovery import INDEX_LEAP, TERM_LEAP, GenerationSuperseded
+from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
 from tests.simulation.planted.recovery import RECOVERY
 
@@ -106,7 +105,7 @@ def test_a_recovery_is_done_or_not_done_wherever_the_power_is_cut(fill: Callable
         state = node(storage, fill)
         storage.cut_power_at(change)
         try:
-            rescue.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "aa")
+            unsafe_recovery.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "aa")
             interrupted = False
         except PowerCut:
             interrupted = True
@@ -115,7 +114,7 @@ def test_a_recovery_is_done_or_not_done_wherever_the_power_is_cut(fill: Callable
         if generation == FIRST_GENERATION:
             assert interrupted
             assert read_known_voters(PATH, storage, generation) is None
-            rescue.begin_generation(
+            unsafe_recovery.begin_generation(
                 opened(storage), FIRST_GENERATION, HERE, Applied(), "bb"
             )  # the old log is as it was
             generation = opened(storage).identity.generation
@@ -131,10 +130,10 @@ def test_a_recovery_is_done_or_not_done_wherever_the_power_is_cut(fill: Callable
 def test_a_second_recovery_continues_from_the_first() -> None:
     storage = CrashingStorage()
     node(storage, voter)
-    rescue.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "aa")
+    unsafe_recovery.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "aa")
     with pytest.raises(GenerationSuperseded):
-        rescue.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "bb")
-    second = rescue.begin_generation(opened(storage), Generation(1, "aa"), HERE, Applied(), "bb")
+        unsafe_recovery.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "bb")
+    second = unsafe_recovery.begin_generation(opened(storage), Generation(1, "aa"), HERE, Applied(), "bb")
     assert second.generation == Generation(2, "bb")
     assert second.voters.index == 7 + 2 * INDEX_LEAP
 
@@ -143,7 +142,7 @@ def test_a_node_without_metadata_begins_nothing() -> None:
     storage = CrashingStorage()
     node(storage, lambda directory: b"")
     with pytest.raises(SnapshotDamaged, match="neither a log nor a copy"):
-        rescue.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "aa")
+        unsafe_recovery.begin_generation(opened(storage), FIRST_GENERATION, HERE, Applied(), "aa")
     assert opened(storage).identity.generation == FIRST_GENERATION
 
 

@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from ottla.raft.membership.identity import open_directory
-from ottla.raft.membership.seal import DowngradeGuard
+from ottla.raft.membership.identity import DowngradeGuard, open_directory
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
 
 PATH = Path("/data")

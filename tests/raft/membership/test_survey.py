@@ -4,7 +4,7 @@ import pytest
 from aiohttp import ClientSession, web
 from msgspec.structs import replace
 
-from ottla.raft.membership.survey import (
+from ottla.raft.membership.unsafe_recovery import (
     RECOVERY_PATH,
     BeginRecovery,
     RecoveryHandler,
@@ -14,7 +14,7 @@ from ottla.raft.membership.survey import (
     ask_survivor,
     why_not_lost,
 )
-from ottla.raft.peers.generation import FIRST_GENERATION, Generation
+from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from tests.simulation.crashing_storage import SeededChance
 
 

@@ -11,8 +11,8 @@ from ottla.raft.metadata.commands import (
     CreateTopic4,
     LongConfigChange,
 )
+from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.config_tables import tables_at
-from ottla.raft.metadata.config_values import canonical
 from ottla.raft.metadata.results import Done, Refused
 from tests.broker.small_quorum import TOPIC, A, SmallQuorum
 from tests.released.decisions import VALUES

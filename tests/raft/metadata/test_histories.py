@@ -35,9 +35,9 @@ from ottla.raft.metadata.commands import (
     encode_command,
 )
 from ottla.raft.metadata.events import PartitionChanged
+from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.image import KAFKA, Listener, MetadataImage, Partition, Rules, Topic, empty_image
 from ottla.raft.metadata.image_codec import TOPICS_PER_PIECE, UnreadableImage, decode_image, encode_image, image_pieces
-from ottla.raft.metadata.levels import NEWEST
 from ottla.raft.metadata.replay import replay, replay_all
 from ottla.raft.metadata.results import (
     CommandResult,

@@ -24,8 +24,7 @@ from ottla.raft.metadata.results import (
     decode_result,
     encode_result,
 )
-from ottla.raft.metadata.security import quota_decisions
-from ottla.raft.metadata.security.acl_decisions import ACLS_MAX
+from ottla.raft.metadata.security import decisions
 from ottla.raft.metadata.security.commands import (
     AT_ONCE,
     FILTERS_AT_ONCE,
@@ -38,20 +37,22 @@ from ottla.raft.metadata.security.commands import (
     RemoveUser,
     UserChange,
 )
-from ottla.raft.metadata.security.filters import AclFilter, applies_to, selected
-from ottla.raft.metadata.security.quotas import QuotaChange, QuotaEntity
+from ottla.raft.metadata.security.decisions import ACLS_MAX, TOKENS_MAX, USERS_MAX
 from ottla.raft.metadata.security.state import (
     HOST_MAX,
     PRINCIPAL_MAX,
     RESOURCE_MAX,
     AclEntry,
+    AclFilter,
     Credential,
+    QuotaChange,
+    QuotaEntity,
     Security,
     Token,
     User,
+    applies_to,
+    selected,
 )
-from ottla.raft.metadata.security.token_decisions import TOKENS_MAX
-from ottla.raft.metadata.security.user_decisions import USERS_MAX
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.tools.wal_dump import dump_wal
 
@@ -298,7 +299,7 @@ def test_quotas_are_those_of_a_plain_dictionary_and_survive_a_snapshot(seed: int
 
 
 def test_the_number_of_quotas_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quota_decisions, "QUOTAS_MAX", 2)
+    monkeypatch.setattr(decisions, "QUOTAS_MAX", 2)
     machine = Machine()
     changes = tuple(QuotaChange((("user", name),), {"producer_byte_rate": 1.0}) for name in "abc")
     result = machine(AlterQuotas(changes))

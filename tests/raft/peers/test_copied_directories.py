@@ -1,6 +1,6 @@
 """Two processes that run as one node are told from one that has restarted."""
 
-from ottla.raft.peers.copied_directories import TWIN_SILENT_S, DuplicateNodeDetector
+from ottla.raft.peers.identity import TWIN_SILENT_S, DuplicateNodeDetector
 
 
 def refusals(*handshakes: tuple[str, float, float]) -> list[bool]:

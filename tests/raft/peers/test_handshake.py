@@ -7,6 +7,7 @@ from aiohttp.test_utils import TestServer
 from hypothesis import given, strategies as st
 
 from ottla.raft.peers import handshake
+from ottla.raft.peers.feature_levels import SupportedLevels
 from ottla.raft.peers.handshake import (
     ClientHandshake,
     HandshakeRefused,
@@ -18,10 +19,8 @@ from ottla.raft.peers.handshake import (
     introduce,
     refusal,
 )
-from ottla.raft.peers.http_proof import prove, proves
-from ottla.raft.peers.levels import SupportedLevels
-from ottla.raft.peers.proved import when_proved
-from ottla.raft.peers.secrets import ClusterSecret
+from ottla.raft.peers.identity import ClusterSecret
+from ottla.raft.peers.session import prove, proves, when_proved
 
 from ..cluster import SeededChance
 

@@ -5,11 +5,11 @@ from typing import Any
 from unittest import mock
 
 from ottla.broker.replication.damaged_replicas import DamagedReplicas
-from ottla.cli.backup.moment import RetentionHold
+from ottla.cli.backup.create import RetentionHold
 from ottla.log.model import TopicPartition
-from ottla.raft.consensus.snapshot_keeper import SnapshotManager
+from ottla.raft.consensus.snapshot_manager import SnapshotManager
 from ottla.raft.consensus.transport import RaftTransport
-from ottla.raft.membership import rescue
+from ottla.raft.membership import unsafe_recovery
 from ottla.raft.metadata import broker_decisions, recovered_image, state_machine, topic_decisions
 from ottla.raft.metadata.decision import refuse
 from tests.simulation.planted.base import put, put_at
@@ -92,7 +92,7 @@ CARE = {
         put(SnapshotManager, "leave", _leave_and_tidy), "A removed voter that returns has its old term and vote"
     ),
     "indexes_reused": _recovery(RECOVERY["indexes_reused"].plant, _ONCE.format("index or broker epoch")),
-    "terms_reused": _recovery(put(rescue, "TERM_LEAP", 0), _ONCE.format("term")),
+    "terms_reused": _recovery(put(unsafe_recovery, "TERM_LEAP", 0), _ONCE.format("term")),
     "leader_epochs_reused": _recovery(RECOVERY["leader_epochs_reused"].plant, _ONCE.format("epoch of a partition")),
     "added_partition_begins_at_zero": _recovery(
         put(topic_decisions, "first_epoch", lambda image: 0), _ONCE.format("epoch of an added partition")

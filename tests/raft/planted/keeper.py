@@ -5,14 +5,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ottla.raft.controller import quorum_keeper, quorum_seats
+from ottla.raft.controller import voter_manager, voter_planner
 from ottla.raft.controller.member_levels import MemberLevels
-from ottla.raft.controller.quorum_keeper import VoterPolicy, VoterStep
-from ottla.raft.controller.quorum_seats import VoterManager
-from ottla.raft.membership.seal import DowngradeGuard
+from ottla.raft.controller.voter_manager import VoterManager
+from ottla.raft.controller.voter_planner import VoterPolicy, VoterStep
+from ottla.raft.membership.identity import DowngradeGuard
 from ottla.raft.metadata import broker_decisions, state_machine
 from ottla.raft.metadata.commands import SetLevel
-from ottla.raft.peers.levels import KNOWN
+from ottla.raft.peers.feature_levels import KNOWN
 from tests.simulation.planted.base import put
 
 from ..kept_voters import live_through_upgrade, live_with_keepers
@@ -23,8 +23,8 @@ def _dead_are_removed(
     voters: Any, leader: int, members: Any, gone: Any, wish: VoterPolicy, ready_behind: int
 ) -> VoterStep:
     """Take a dead voter out, whether a node can replace it or not."""
-    step = quorum_keeper.next_step(voters, leader, members, gone, wish, ready_behind)
-    dead = [node for node in voters if quorum_keeper._is_dead(members.get(node), members, wish)]
+    step = voter_planner.next_step(voters, leader, members, gone, wish, ready_behind)
+    dead = [node for node in voters if voter_planner._is_dead(members.get(node), members, wish)]
     return (
         VoterStep(step.learners, voters.without(dead[0])) if dead and step.voters is None and len(voters) > 2 else step
     )
@@ -34,8 +34,8 @@ def _all_dead_leave_first(
     voters: Any, leader: int, members: Any, gone: Any, wish: VoterPolicy, ready_behind: int
 ) -> VoterStep:
     """Take each dead voter out before a learner is promoted, even if there is only one learner."""
-    step = quorum_keeper.next_step(voters, leader, members, gone, wish, ready_behind)
-    dead = [node for node in voters if quorum_keeper._is_dead(members.get(node), members, wish)]
+    step = voter_planner.next_step(voters, leader, members, gone, wish, ready_behind)
+    dead = [node for node in voters if voter_planner._is_dead(members.get(node), members, wish)]
     promotes = step.voters is not None and len(step.voters) > len(voters) > 2
     return VoterStep(step.learners, voters.without(dead[0])) if dead and promotes else step
 
@@ -94,13 +94,13 @@ _keeping, _upgrading = partial(Bug, live_with_keepers), partial(Bug, live_throug
 
 KEEPER = {
     "dead_voters_removed": _keeping(
-        put(quorum_seats, "next_step", _dead_are_removed), "A dead voter stays if no node can replace it"
+        put(voter_manager, "next_step", _dead_are_removed), "A dead voter stays if no node can replace it"
     ),
     "two_leave_for_one": _keeping(
-        put(quorum_seats, "next_step", _all_dead_leave_first), "Only an operator lowers the number of voters"
+        put(voter_manager, "next_step", _all_dead_leave_first), "Only an operator lowers the number of voters"
     ),
     "restart_costs_the_vote": _keeping(
-        put(quorum_keeper, "_is_dead", _dead_without_session), "A restart of all nodes costs no node its vote"
+        put(voter_planner, "_is_dead", _dead_without_session), "A restart of all nodes costs no node its vote"
     ),
     "removed_node_returns": _keeping(
         put(state_machine, "register", _retired_registers),

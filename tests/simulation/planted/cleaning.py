@@ -2,14 +2,13 @@
 
 from typing import Any
 
-from ottla.broker.storage import housekeeping
-from ottla.broker.storage.removed_replicas import RemovedReplicas
-from ottla.broker.storage.scrubber import Scrubber
+from ottla.broker.replication import log_cleaner
+from ottla.broker.replication.removed_replicas import RemovedReplicas
+from ottla.broker.replication.scrubber import Scrubber
 from ottla.log.batch.records import RecordBatch
-from ottla.log.cleaning.key_map import KeyMap, digest_of
+from ottla.log.cleaning.compaction import KeyMap, digest_of
 from ottla.log.model import Offset
-from ottla.log.partition.log_writer import LogWriter
-from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.partition.partition_log import LogWriter, PartitionLog
 from ottla.log.segment.segment import Segment
 from ottla.log.segment.segment_names import SWAP
 
@@ -22,15 +21,15 @@ def _newest_goes_too(keys: KeyMap, key: bytes, offset: int) -> bool:
     return offset > keys._offsets.get(digest_of(key), -1)
 
 
-def _clean_anything(*arguments: Any, plan: Any = housekeeping.plan_cleaning, **named: Any) -> Any:
+def _clean_anything(*arguments: Any, plan: Any = log_cleaner.plan_cleaning, **named: Any) -> Any:
     return plan(*arguments, **{**named, "high_watermark": EVERYTHING})
 
 
-def _expire_anything(*arguments: Any, count: Any = housekeeping.expired_count, **named: Any) -> Any:
+def _expire_anything(*arguments: Any, count: Any = log_cleaner.expired_count, **named: Any) -> Any:
     return count(*arguments, **{**named, "high_watermark": EVERYTHING})
 
 
-def _expire_one_more(segments: Any, *arguments: Any, count: Any = housekeeping.expired_count, **named: Any) -> Any:
+def _expire_one_more(segments: Any, *arguments: Any, count: Any = log_cleaner.expired_count, **named: Any) -> Any:
     found = count(segments, *arguments, **named)
     return min(found + 3, len(segments) - 1) if found else found
 
@@ -73,7 +72,7 @@ CLEANING = {
         put(KeyMap, "is_newest", _newest_goes_too), "The newest record of each key stays", "Kafka LogCleaner"
     ),
     "cleans_above_high_watermark": Bug(
-        put_at("ottla.broker.storage.housekeeping.plan_cleaning", _clean_anything),
+        put_at("ottla.broker.replication.log_cleaner.plan_cleaning", _clean_anything),
         "An uncommitted or unsynced record replaces no older record of its key",
         "Kafka LogCleaner",
     ),
@@ -93,12 +92,12 @@ CLEANING = {
         "Kafka LogCleanerManager",
     ),
     "retention_above_high_watermark": Bug(
-        put_at("ottla.broker.storage.housekeeping.expired_count", _expire_anything),
+        put_at("ottla.broker.replication.log_cleaner.expired_count", _expire_anything),
         "Retention deletes nothing at or above the high watermark",
         "Kafka UnifiedLog",
     ),
     "retention_takes_too_much": Bug(
-        put_at("ottla.broker.storage.housekeeping.expired_count", _expire_one_more),
+        put_at("ottla.broker.replication.log_cleaner.expired_count", _expire_one_more),
         "Retention keeps retention.bytes",
         "Kafka UnifiedLog",
     ),

@@ -5,11 +5,11 @@ from collections.abc import Iterable
 from typing import Any
 
 from ottla.broker.api.groups import GroupsApi
-from ottla.broker.coordinator.hosted import DeferredResponses, _tell
-from ottla.broker.group import consumer_group, reconcile
-from ottla.broker.group.classic import ClassicProtocol
-from ottla.broker.group.hosted import GroupCoordinatorContext
-from ottla.broker.group.shard import GroupCoordinatorShard
+from ottla.broker.coordinator.group import consumer
+from ottla.broker.coordinator.group.classic import ClassicProtocol
+from ottla.broker.coordinator.group.coordinator import GroupCoordinatorContext
+from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
+from ottla.broker.coordinator.runtime import DeferredResponses, _tell
 from ottla.client.consume.unfinished_records import UnfinishedRecords
 from ottla.client.group.commits import Commits, OffsetAndMetadata
 from ottla.client.group.consumer_member import MemberStateMachine
@@ -39,18 +39,16 @@ async def _takes_itself_for_the_coordinator(api: GroupsApi) -> None:
 
 
 def _gives_what_others_hold(
-    owners: Any, member_id: str, *rest: Any, given: Any = reconcile._given
-) -> reconcile.CurrentValue:
+    owners: Any, member_id: str, *rest: Any, given: Any = consumer._given
+) -> consumer.CurrentValue:
     return given({}, member_id, *rest)
 
 
-def _silence_lets_go(group: Any, member_id: str, owned: Any, *, step: Any = consumer_group.reconcile) -> Any:
+def _silence_lets_go(group: Any, member_id: str, owned: Any, *, step: Any = consumer.reconcile) -> Any:
     return step(group, member_id, frozenset() if owned is None else owned)
 
 
-def _admits_the_fenced(
-    decision: Any, request: Any, *rest: Any, admit: Any = consumer_group._admit
-) -> tuple[str, ...] | None:
+def _admits_the_fenced(decision: Any, request: Any, *rest: Any, admit: Any = consumer._admit) -> tuple[str, ...] | None:
     known = decision.group.members.get(request.member_id)
     if request.member_epoch > 0 and (known is None or known.current.epoch != request.member_epoch):
         return None if known is None else known.said.topics
@@ -173,17 +171,17 @@ GROUPS = {
         "Kafka GroupMetadataManager",
     ),
     "given_before_let_go": Bug(
-        put_at("ottla.broker.group.reconcile._given", _gives_what_others_hold),
+        put_at("ottla.broker.coordinator.group.consumer._given", _gives_what_others_hold),
         "A partition gets a new owner after the old one has released it",
         "KIP-848",
     ),
     "silence_lets_go": Bug(
-        put_at("ottla.broker.group.consumer_group.reconcile", _silence_lets_go),
+        put_at("ottla.broker.coordinator.group.consumer.reconcile", _silence_lets_go),
         "A member that does not report its partitions keeps them",
         "KIP-848",
     ),
     "fenced_heartbeat_accepted": Bug(
-        put_at("ottla.broker.group.consumer_group._admit", _admits_the_fenced),
+        put_at("ottla.broker.coordinator.group.consumer._admit", _admits_the_fenced),
         "A removed member, or one with an old epoch, joins again and owns nothing",
         "KIP-848",
     ),

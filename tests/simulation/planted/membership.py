@@ -94,7 +94,7 @@ MEMBERSHIP = {
         "KIP-966",
     ),
     "boot_id_ignored": Bug(
-        put_at("ottla.broker.lifecycle.run_registration.was_unclean", lambda record, clean_epoch, boot_id: False),
+        put_at("ottla.broker.server.registration.was_unclean", lambda record, clean_epoch, boot_id: False),
         "A node reports a power loss when it registers",
         "KIP-966",
     ),

@@ -4,13 +4,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ottla.broker.lifecycle.assembly import Components
+from ottla.broker.server.components import Components
 from ottla.raft.consensus.barrier import BarrierTransport
 from ottla.raft.consensus.engine import SafeSyncObj
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.consensus.wal_format import HardState
 from ottla.raft.consensus.wal_segments import Segments
-from ottla.raft.membership import committed_tail as tail
+from ottla.raft.membership import observer_fetch as tail
 from ottla.raft.membership.quorum import MetadataQuorum
 from ottla.raft.metadata import state_machine
 from ottla.raft.metadata.decision import Decision

@@ -5,12 +5,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ottla.broker.control.queue_messages import StateBatch, StoredState
+from ottla.broker.coordinator.share import shard
+from ottla.broker.coordinator.share.coordinator import ShareCoordinatorContext
 from ottla.broker.http.dead_letters import DeadLetterWriter
-from ottla.broker.queue import keeper_shard, queues
-from ottla.broker.queue.job import AcknowledgeType, InFlightRecord, RecordState
-from ottla.broker.queue.jobs import InFlightRecords
-from ottla.broker.queue.keeper import ShareCoordinatorContext
+from ottla.broker.peers.share_messages import StateBatch, StoredState
+from ottla.broker.share import share_partition_manager
+from ottla.broker.share.in_flight_state import InFlightRecords
+from ottla.broker.share.record_states import AcknowledgeType, InFlightRecord, RecordState
 
 from .base import Bug, put, put_at, together
 
@@ -23,11 +24,11 @@ async def _settles_without_waiting(self: Any, said: Any) -> Any:
     return tuple((await self._decide(said))[0])
 
 
-def _writes_of_anybody(asked: Any, state: Any, now_ms: int, *, write: Any = keeper_shard._write) -> Any:
+def _writes_of_anybody(asked: Any, state: Any, now_ms: int, *, write: Any = shard._write) -> Any:
     return write(replace(asked, leader_epoch=state.leader_epoch), state, now_ms)
 
 
-def _writes_of_any_time(asked: Any, state: Any, now_ms: int, *, write: Any = keeper_shard._write) -> Any:
+def _writes_of_any_time(asked: Any, state: Any, now_ms: int, *, write: Any = shard._write) -> Any:
     return write(replace(asked, number=max(asked.number, state.number + 1)), state, now_ms)
 
 
@@ -113,7 +114,9 @@ def _deletes_too_much(hosted: ShareCoordinatorContext) -> None:
 
 QUEUES: dict[str, Bug] = {
     "taken_before_committed": Bug(
-        put(queues, "committed", _is_committed_at_once), "A job leaves only when its taking is committed", "NATS #6566"
+        put(share_partition_manager, "committed", _is_committed_at_once),
+        "A job leaves only when its taking is committed",
+        "NATS #6566",
     ),
     "locks_end_with_leader": Bug(
         put(InFlightRecords, "_restore_one", _restores(lambda stored: replace(stored, held=False))),
@@ -126,10 +129,10 @@ QUEUES: dict[str, Bug] = {
         "NATS #5346",
     ),
     "old_leader_writes_on": Bug(
-        put(keeper_shard, "_write", _writes_of_anybody), "A deposed leader hands out nothing", "KIP-932"
+        put(shard, "_write", _writes_of_anybody), "A deposed leader hands out nothing", "KIP-932"
     ),
     "late_write_counts": Bug(
-        put(keeper_shard, "_write", _writes_of_any_time),
+        put(shard, "_write", _writes_of_any_time),
         "A write that comes again after its successor changes nothing",
         "queues",
     ),
@@ -137,7 +140,7 @@ QUEUES: dict[str, Bug] = {
         put(InFlightRecords, "settle", _asks_no_number), "An older taking cannot settle a job", "KIP-932"
     ),
     "ack_answered_early": Bug(
-        put(queues.SharePartitionManager, "settle", _settles_without_waiting),
+        put(share_partition_manager.SharePartitionManager, "settle", _settles_without_waiting),
         "An acknowledgement is answered when it is committed",
         "NATS #5482",
     ),
@@ -184,7 +187,7 @@ QUEUES: dict[str, Bug] = {
     "update_deleted_too_soon": Bug(
         together(
             put(ShareCoordinatorContext, "sweep", _deletes_too_much),
-            put_at("ottla.broker.lifecycle.queue_parts.SHARE_SWEEP_S", 2),
+            put_at("ottla.broker.server.coordinators.SHARE_SWEEP_S", 2),
         ),
         "The keeper deletes no record that its state needs",
         "KIP-932",

@@ -4,13 +4,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ottla.raft.membership import generations, rescue
+from ottla.raft.membership import generations, unsafe_recovery
 from ottla.raft.metadata import recovered_image
-from ottla.raft.peers.generation import Generation
+from ottla.raft.peers.identity import Generation
 
 from .base import Bug, put, put_at, together
 
-_BEGIN = rescue.begin_generation
+_BEGIN = unsafe_recovery.begin_generation
 
 
 def _names_itself_first(directory: Any, old: Any, endpoint: Any, heir: Any, tag: str) -> Any:
@@ -38,7 +38,7 @@ RECOVERY = {
         "etcd #20055",
     ),
     "indexes_reused": Bug(
-        put(rescue, "INDEX_LEAP", 0),
+        put(unsafe_recovery, "INDEX_LEAP", 0),
         "After a recovery no index or broker epoch is given out twice",
         "etcd, --bump-revision",
     ),
@@ -49,8 +49,8 @@ RECOVERY = {
     ),
     "named_before_written": Bug(
         together(
-            put(rescue, "begin_generation", _names_itself_first),
-            put_at("ottla.broker.lifecycle.quorum_recovery.begin_generation", _names_itself_first),
+            put(unsafe_recovery, "begin_generation", _names_itself_first),
+            put_at("ottla.broker.server.unsafe_recovery.begin_generation", _names_itself_first),
         ),
         "An interrupted recovery is done or not done",
         "etcd #20055",

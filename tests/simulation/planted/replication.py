@@ -2,9 +2,8 @@
 
 from typing import Any
 
-from ottla.broker.replication.isr import InSyncReplicas
 from ottla.broker.replication.partition_follower import PartitionFollower
-from ottla.broker.replication.partition_leader import PartitionLeader
+from ottla.broker.replication.partition_leader import InSyncReplicas, PartitionLeader
 from ottla.broker.replication.partition_reads import read_checked
 from ottla.broker.replication.replica import Replica
 from ottla.broker.replication.replica_manager import ReplicaManager

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from ottla.broker.schemas.registrar import SchemaCoordinator
-from ottla.broker.schemas.table import SchemaTable
+from ottla.broker.coordinator.schemas.coordinator import SchemaCoordinator
+from ottla.broker.coordinator.schemas.table import SchemaTable
 
 from .base import Bug, put
 

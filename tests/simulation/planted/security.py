@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ottla.broker.http.logins.client_streams import SdkAcceptor
+from ottla.broker.network.sdk_handshake import SdkAcceptor
 from ottla.broker.security.access import AccessControl
 from ottla.broker.security.accounts import Accounts
 

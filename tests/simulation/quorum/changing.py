@@ -2,7 +2,7 @@
 
 Of six hosts, one or three vote at the beginning. The others are observers. A controller on the leader wants another
 number of voters every few seconds, and replaces those that are silent. It takes its steps as the product does
-(quorum_keeper.py), and all hosts have real seats.
+(voter_planner.py), and all hosts have real seats.
 
 Sometimes all hosts get other addresses at once, perhaps those of each other. Then the nodes are started with the new
 ones as ``--join``, and find each other as in the product. A host that loses its disk becomes a new node.
@@ -18,27 +18,24 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ottla.raft.consensus.applied_index import AppliedIndex
-from ottla.raft.consensus.proposals import QuorumUnavailable
+from ottla.raft.consensus.proposals import AppliedIndex, QuorumUnavailable
 from ottla.raft.consensus.recovery import has_gone_back, takes_part
-from ottla.raft.consensus.snapshot_keeper import StateHooks
+from ottla.raft.consensus.snapshot_manager import StateHooks
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
 from ottla.raft.consensus.transport import RAFT_PATH
 from ottla.raft.consensus.voter_changes import BEHIND_MAX
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord
-from ottla.raft.controller.quorum_keeper import QuorumMember, SlowLearners, VoterPolicy, next_step
-from ottla.raft.membership.committed_tail import TAIL_PATH
-from ottla.raft.membership.forming import BootstrapResult
-from ottla.raft.membership.forming_desk import BootstrapHandler
+from ottla.raft.controller.voter_planner import QuorumMember, SlowLearners, VoterPolicy, next_step
+from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapResult
 from ottla.raft.membership.generations import GenerationWatch
 from ottla.raft.membership.identity import DirectoryIdentity, LockedDirectory, Voter as Founder
 from ottla.raft.membership.observer import MetadataObserver
+from ottla.raft.membership.observer_fetch import TAIL_PATH
+from ottla.raft.membership.observer_transport import TailClient
 from ottla.raft.membership.place import LogPosition
-from ottla.raft.membership.removal import find_removal
-from ottla.raft.membership.seat import QuorumRole
-from ottla.raft.membership.tail_client import TailClient
-from ottla.raft.peers.generation import FIRST_GENERATION, Generation
+from ottla.raft.membership.quorum_role import QuorumRole, find_removal
 from ottla.raft.peers.handshake import PeerIdentity
+from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from ottla.raft.peers.session import PeerSession
 
 from ..crashing_storage import CrashingStorage, SeededChance

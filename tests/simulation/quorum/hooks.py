@@ -12,7 +12,7 @@ from unittest import mock
 from ottla.raft.consensus import (
     engine as engine_module,
     snapshot as snapshot_module,
-    snapshot_keeper as keeper_module,
+    snapshot_manager as keeper_module,
     transport as transport_module,
 )
 from ottla.raft.consensus.barrier import BarrierTransport

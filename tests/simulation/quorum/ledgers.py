@@ -9,7 +9,7 @@ from typing import Any
 from ottla.raft.consensus.voter_set import VoterRecord, VoterSet
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.consensus.wal_format import WalRecord
-from ottla.raft.peers.generation import FIRST_GENERATION, Generation
+from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 
 from ..loop import PROCESS
 from .ledger import Ledger

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from ottla.raft.consensus.snapshot_keeper import Captured
+from ottla.raft.consensus.snapshot_manager import Captured
 
 Kind = Literal["write", "swap", "poison"]
 Request = tuple[int, int]

@@ -16,19 +16,19 @@ from ottla.raft.consensus import engine, proposals, transport
 from ottla.raft.consensus.barrier import BarrierTransport
 from ottla.raft.consensus.compaction import Compaction
 from ottla.raft.consensus.engine import SafeSyncObj
-from ottla.raft.consensus.outbound import SEQUENCE
 from ottla.raft.consensus.pysyncobj_core import Applied, PySyncObjCore, _tell
 from ottla.raft.consensus.replication import AcceptEntries, decide_append, majority_index
 from ottla.raft.consensus.snapshot import SnapshotStore
+from ottla.raft.consensus.transport import SEQUENCE
 from ottla.raft.consensus.voting import Elections
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.consensus.wal_format import FILE_HEADER, HardState, Truncate, decode_file
 from ottla.raft.consensus.wal_segments import Segments
-from ottla.raft.membership.forming import BootstrapResult
+from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.identity import founders_of
 from ottla.raft.membership.quorum import MetadataQuorum
 from ottla.raft.peers import handshake
-from ottla.raft.peers.generation import Generation
+from ottla.raft.peers.identity import Generation
 
 
 def _truncate_matching(log: Any, prev_index: int, prev_term: int, entries: Any) -> Any:
@@ -237,7 +237,7 @@ BUGS: dict[str, Bug] = {
     "frame_out_of_turn": Bug(lambda: _patched(transport, "_decode_frame", _frame_out_of_turn), 0),
     "count_after_telling": Bug(lambda: _patched(PySyncObjCore, "_apply_committed", _count_after_telling), 6),
     "anybody_is_told": Bug(lambda: _patched(PySyncObjCore, "_apply_committed", _anybody_is_told), 0),
-    "lost_is_failed": Bug(lambda: mock.patch("ottla.raft.consensus.open_proposals.proposal_of", _lost_is_failed), None),
+    "lost_is_failed": Bug(lambda: mock.patch("ottla.raft.consensus.proposals.proposal_of", _lost_is_failed), None),
     "gave_up_is_failed": Bug(lambda: _patched(MetadataQuorum, "propose", _gave_up_is_failed), 2),
     "moved_voters_not_found": Bug(lambda: _patched(MetadataQuorum, "found", lambda quorum, voters: None), 4, True),
     "founders_for_ever": Bug(

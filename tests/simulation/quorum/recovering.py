@@ -6,10 +6,10 @@ The lost nodes return later with their disks. Perhaps they still are a majority 
 import asyncio
 import contextlib
 
-from ottla.raft.consensus.snapshot_keeper import Captured
+from ottla.raft.consensus.snapshot_manager import Captured
 from ottla.raft.consensus.wal_format import WalDamaged
-from ottla.raft.controller.quorum_keeper import VoterPolicy
-from ottla.raft.membership import rescue
+from ottla.raft.controller.voter_planner import VoterPolicy
+from ottla.raft.membership import unsafe_recovery
 from ottla.raft.membership.identity import LockedDirectory
 
 from ..world import Violation
@@ -24,7 +24,7 @@ THREE_VOTERS_S = 20.0
 
 
 class Heir:
-    """The registers, as a recovery uses them (rescue.py)."""
+    """The registers, as a recovery uses them (unsafe_recovery.py)."""
 
     def __init__(self, world: ChangingWorld, tag: str) -> None:
         self._world, self._tag = world, tag
@@ -106,7 +106,7 @@ async def _begin(world: ChangingWorld, voter: Voter, tag: str) -> None:
         world.ledgers.is_recovering = True
         try:
             directory = LockedDirectory(IDENTITY.parent, storage, identity)
-            rescue.begin_generation(directory, identity.generation, endpoint, Heir(world, tag), tag)
+            unsafe_recovery.begin_generation(directory, identity.generation, endpoint, Heir(world, tag), tag)
         finally:
             world.ledgers.is_recovering = False
 

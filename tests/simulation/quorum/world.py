@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from ottla.raft.consensus.applied_index import AppliedIndex
 from ottla.raft.consensus.compaction import CompactionSettings
-from ottla.raft.consensus.snapshot_keeper import StateHooks
+from ottla.raft.consensus.proposals import AppliedIndex
+from ottla.raft.consensus.snapshot_manager import StateHooks
 from ottla.raft.consensus.voter_set import VOTERS_MAX, VoterEndpoint, VoterSet
 from ottla.raft.consensus.wal import WalFull
 from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings

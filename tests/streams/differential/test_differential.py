@@ -5,10 +5,10 @@ import importlib
 import msgspec
 import pytest
 
-from ottla.streams.event_time import NEVER, PartitionWatermark
 from ottla.streams.rows import InputBatch
+from ottla.streams.runtime.input_merge import LAST, InputMerger
+from ottla.streams.runtime.watermarks import NEVER, PartitionWatermark
 from ottla.streams.state.codecs import ExactCodec
-from ottla.streams.state.merge import LAST, InputMerger
 from ottla.streams.state.store import Store
 from ottla.streams.steps.source import SourceStep
 from ottla.streams.steps.step import TaskContext

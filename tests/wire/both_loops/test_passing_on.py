@@ -14,7 +14,7 @@ import pytest
 from ottla.broker.tls.contexts import load
 from ottla.log.environment.file_piece import FileRegion
 from ottla.log.environment.storage import SystemFile, SystemStorage
-from ottla.wire.passing_on import PROBE_BYTES, MessagePart, PartWriter
+from ottla.wire.zero_copy import PROBE_BYTES, MessagePart, PartWriter
 from tests.certificates import node_files
 
 TIME_S = 30

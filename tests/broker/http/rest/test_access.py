@@ -10,7 +10,7 @@ from urllib.error import HTTPError
 
 import pytest
 
-from ottla.cli.cluster.dev_security import write_secret
+from ottla.cli.cluster.dev_nodes import write_secret
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.errors import AuthenticationFailed
@@ -117,7 +117,7 @@ def test_quotas_are_set_and_removed(ask: Rest) -> None:
 
 
 def test_a_password_does_not_cross_the_network_in_plain_text(ask: Rest, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.broker.http.rest.users.is_private", lambda host, *, has_tls: has_tls)
+    monkeypatch.setattr("ottla.broker.http.rest.security.is_private", lambda host, *, has_tls: has_tls)
     for method, path, body in (
         ("POST", "/v1/users", {"user": "far", "password": "x"}),
         ("PATCH", "/v1/users/far", {"password": "x"}),

@@ -9,8 +9,8 @@ from urllib.error import HTTPError
 
 import pytest
 
-from ottla.broker.http.logins.routes import REST
-from ottla.broker.http.rest.table import BY_ROUTE, document
+from ottla.broker.http.permissions import REST
+from ottla.broker.http.rest.routes import BY_ROUTE, document
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ottla.broker.observability import topic_traffic
+from ottla.broker.metrics import topic_traffic
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.connect.workers.running import until

@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from ottla.broker.http.rest import search
-from ottla.broker.http.rest.record_terms import read_terms
+from ottla.broker.http.rest.search import read_terms
 from ottla.client import sync
 from ottla.client.consumer import ConsumerRecord
 from ottla.client.testing import LocalCluster, cluster

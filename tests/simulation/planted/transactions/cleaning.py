@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from ottla.broker.storage import housekeeping
+from ottla.broker.replication import log_cleaner
 from ottla.log.batch.markers import read_marker
 from ottla.log.cleaning import cleaner, compaction
-from ottla.log.cleaning.transactions import CleanedTransactions
-from ottla.log.partition.log_view import LogView
+from ottla.log.cleaning.compaction import CleanedTransactions
+from ottla.log.partition.partition_log import LogView
 
 from ..base import Bug, put
 
@@ -22,7 +22,7 @@ def _counts_aborted_keys(batch: Any, keys: Any, transactions: Any, *, note: Any 
     return note(batch, keys, CleanedTransactions())
 
 
-def _cleans_open_ones(housekeeper: Any, log: Any, *, plan: Any = housekeeping.LogCleaner._plan) -> Any:
+def _cleans_open_ones(housekeeper: Any, log: Any, *, plan: Any = log_cleaner.LogCleaner._plan) -> Any:
     with put(LogView, "last_stable_offset", lambda view, high_watermark: high_watermark)():
         return plan(housekeeper, log)
 
@@ -39,7 +39,7 @@ TXN_CLEANING: dict[str, Bug] = {
         "Kafka LogCleaner",
     ),
     "cleans_open_transactions": Bug(
-        put(housekeeping.LogCleaner, "_plan", _cleans_open_ones),
+        put(log_cleaner.LogCleaner, "_plan", _cleans_open_ones),
         "A record of an open transaction replaces no older record of its key",
         "Kafka LogCleaner",
     ),

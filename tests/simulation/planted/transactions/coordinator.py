@@ -2,15 +2,14 @@
 
 from typing import Any
 
-from ottla.broker.api import transaction_gate
-from ottla.broker.api.transaction_gate import TransactionVerifier
-from ottla.broker.coordinator.hosted import CoordinatorContext, DeferredResponses
+from ottla.broker.api import batch_validator
+from ottla.broker.api.batch_validator import TransactionVerifier
+from ottla.broker.coordinator.runtime import CoordinatorContext, DeferredResponses
+from ottla.broker.coordinator.transaction import add_partitions, coordinator as hosted, shard as table
+from ottla.broker.coordinator.transaction.coordinator import TransactionCoordinator, TransactionCoordinatorContext
+from ottla.broker.coordinator.transaction.records import NO_PRODUCER, TransactionMetadata, TransactionState
 from ottla.broker.errors import ApiError
-from ottla.broker.kafka.late_ends import EndTxnFence
-from ottla.broker.txn import hosted, joining, table
-from ottla.broker.txn.coordinator import TransactionCoordinator
-from ottla.broker.txn.hosted import TransactionCoordinatorContext
-from ottla.broker.txn.records import NO_PRODUCER, TransactionMetadata, TransactionState
+from ottla.broker.kafka.request_context import EndTxnFence
 from ottla.protocol.error_codes import ErrorCode
 
 from ..base import Bug, put, put_at, together
@@ -76,7 +75,7 @@ def _lets_all_pass(gate: TransactionVerifier, request: Any, replica: Any, batch:
 
 
 async def _asks_only_once(
-    join: Any, replica: Any, transaction: Any, *, retry: Any, wait: Any = joining.join_transaction
+    join: Any, replica: Any, transaction: Any, *, retry: Any, wait: Any = add_partitions.join_transaction
 ) -> None:
     asked = []
 
@@ -92,8 +91,10 @@ async def _asks_only_once(
 TXN_COORDINATOR: dict[str, Bug] = {
     "living_transaction_hangs": Bug(
         together(
-            put_at("ottla.broker.txn.known_transactions._known", lambda name, transaction, asked: None),
-            put_at("ottla.broker.txn.hanging_watch.LOOK_S", 0.02),  # few transactions last until the next look
+            put_at("ottla.broker.coordinator.transaction.coordinator._known", lambda name, transaction, asked: None),
+            put_at(
+                "ottla.broker.coordinator.transaction.hanging.LOOK_S", 0.02
+            ),  # few transactions last until the next look
         ),
         "A leader aborts no transaction that a coordinator knows",
         "KIP-664",
@@ -119,7 +120,7 @@ TXN_COORDINATOR: dict[str, Bug] = {
         "KIP-98",
     ),
     "fence_without_epoch": Bug(
-        put_at("ottla.broker.txn.table._with_next_epoch", _keeps_the_epoch),
+        put_at("ottla.broker.coordinator.transaction.shard._with_next_epoch", _keeps_the_epoch),
         "A new producer gets a higher epoch than the one before it",
         "KIP-98",
     ),
@@ -155,8 +156,8 @@ TXN_COORDINATOR: dict[str, Bug] = {
     ),
     "marker_tears_all_tickets": Bug(
         together(
-            put(joining, "join_transaction", _asks_only_once),
-            put(transaction_gate, "join_transaction", _asks_only_once),
+            put(add_partitions, "join_transaction", _asks_only_once),
+            put(batch_validator, "join_transaction", _asks_only_once),
         ),
         "A transaction's first batch may wait for the end of the one before",
         "KIP-890",

@@ -4,10 +4,9 @@ from typing import Any
 
 import msgspec
 
-from ottla.broker.group.group_table import GroupTable
-from ottla.broker.group.offsets import OffsetMetadataManager
-from ottla.broker.group.pending_offsets import PendingOffsets
-from ottla.broker.group.shard import GroupCoordinatorShard
+from ottla.broker.coordinator.group.group_table import GroupTable
+from ottla.broker.coordinator.group.offsets import OffsetMetadataManager, PendingOffsets
+from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
 
 from ..base import Bug, put
 

@@ -3,9 +3,8 @@
 from typing import Any
 
 from ottla.log.model import Offset
-from ottla.log.partition.log_view import LogView
-from ottla.log.partition.producer_state import ProducerStateManager
-from ottla.log.partition.transactions import OpenTransactions
+from ottla.log.partition.partition_log import LogView
+from ottla.log.partition.producer_state import OpenTransactions, ProducerStateManager
 from ottla.log.segment.txn_index import TxnIndex
 
 from ..base import Bug, put

@@ -3,12 +3,11 @@
 from collections.abc import Iterable
 from typing import Any
 
-from ottla.broker.txn.marker_sender import MarkerSender
-from ottla.broker.txn.records import TransactionMetadata
+from ottla.broker.coordinator.transaction.markers import MarkerSender
+from ottla.broker.coordinator.transaction.records import TransactionMetadata
 from ottla.log.errors import InvalidProducerEpoch
 from ottla.log.model import Offset, TopicPartition
-from ottla.log.partition.log_view import LogView
-from ottla.log.partition.log_writer import LogWriter
+from ottla.log.partition.partition_log import LogView, LogWriter
 from ottla.log.partition.producer_state import ProducerStateManager
 from ottla.protocol.error_codes import ErrorCode
 

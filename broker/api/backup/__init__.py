@@ -1,1 +1,0 @@
-"""Answers the requests of backups."""

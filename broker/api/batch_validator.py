@@ -1,0 +1,404 @@
+"""Validates the records of produced batches, and encodes them as their topic demands, before they are appended.
+
+Every batch is validated if it must be compressed anew, or if its topic has a rule for records: compaction needs keys,
+and some topics a schema or recent timestamps. batch_validator.py chooses among the other batches.
+
+A large batch would block the event loop, so it is handled in an executor, one at a time for each partition. Later
+batches of the partition wait behind it, because a partition's batches are appended in the order in which they arrive.
+"""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+import structlog
+
+from ottla.log.batch.batch_format import CODEC_MASK, MAX_DECOMPRESSED_BYTES, TRANSACTIONAL_BIT
+from ottla.log.batch.compression import Compression
+from ottla.log.batch.rebuilding import recompressed
+from ottla.log.batch.records import RecordBatch
+from ottla.log.batch.validation import InvalidRecords, needs_validation, validate_records, validated_header
+from ottla.log.config import LogConfig
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
+from ottla.log.model import ProducerEpoch, ProducerId
+from ottla.protocol.committed_offsets import TransactionOf
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.frames import MAX_FRAME_BYTES
+from ottla.protocol.produce import ACKS_ALL, ProduceRequest
+from ottla.raft.metadata.security.state import Operation, ResourceType
+
+from ..coordinator.transaction.add_partitions import AddPartitions, AddPartitionsManager, join_transaction
+from ..errors import ApiError
+from ..replication.replica import Replica
+from ..resources.memory_budget import MemoryBudget
+from .schema_validator import SchemaIdentifier, SchemaValidator, named_in
+
+log = structlog.get_logger(__name__)
+
+
+# --- record sampling --------------------------------------------------------------------------------------------------
+# Chooses the produced batches whose records the leader validates. No I/O.
+#
+# Kafka validates every record. In Python that costs too much under heavy load (docs/performance.md), so by default a
+# node validates:
+#
+# * every batch while that takes less than about 1 % of a core, which covers moderate traffic,
+# * the first batches of each connection, and a sample of its later ones,
+# * every batch of a client that has sent a wrong one, on all of its connections.
+#
+# A client is a host with a client id. ``produce.validation=all`` validates every batch.
+
+FIRST_BATCHES = 2
+SAMPLE_INTERVAL = 61
+"""One in so many batches is validated. It is a prime, so that the sample does not always hit the same partition."""
+BUDGET_NS_PER_S = 10_000_000
+"""Estimated CPU time for the validation of further batches. Up to a second's worth is saved for bursts."""
+BUDGET_NS_MAX = BUDGET_NS_PER_S
+BATCH_NS, RECORD_NS, BYTE_NS, COMPRESSED_BYTE_NS = 10_000, 700, 2, 20
+"""The estimate. It is not measured at run time, so that a simulation makes the same choices in every run."""
+FAULTY_CLIENTS_MAX = 10_000
+
+
+class BatchSource:
+    """A connection that sends batches. ``permits`` decides about its permissions; None allows everything."""
+
+    __slots__ = ("_permits", "batches", "client_id", "has_dropped", "host")
+
+    def __init__(
+        self,
+        host: str = "",
+        client_id: str = "",
+        permits: Callable[[Operation, ResourceType, str], bool] | None = None,
+    ) -> None:
+        self._permits = permits
+        self.host = host
+        self.client_id = client_id
+        self.batches = 0  # the number that the sampler has seen
+        self.has_dropped = False  # a batch with acks=0 was refused
+
+    def is_permitted(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
+        """Return whether the client may do this now."""
+        return self._permits is None or self._permits(operation, resource_type, name)
+
+
+class RecordSampler:
+    """The choice of one node. ``now_s`` is a monotonic clock."""
+
+    def __init__(self, now_s: Callable[[], float], *, validates_all: bool = False) -> None:
+        self._now_s = now_s
+        self._validates_all = validates_all
+        self._budget_ns: float = BUDGET_NS_MAX
+        self._refilled_s = now_s()
+        self._faulty: dict[tuple[str, str], None] = {}  # the client that was wrong most recently is the last
+
+    def selects(self, source: BatchSource, batch: RecordBatch) -> bool:
+        """Count a batch, and return whether its records must be validated."""
+        source.batches = number = source.batches + 1
+        if self._validates_all or number <= FIRST_BATCHES or not number % SAMPLE_INTERVAL:
+            return True
+        if self._faulty and (source.host, source.client_id) in self._faulty:
+            return True
+        byte_ns = COMPRESSED_BYTE_NS if batch.attributes & CODEC_MASK else BYTE_NS
+        cost_ns = BATCH_NS + RECORD_NS * max(batch.record_count, 0) + byte_ns * batch.size_bytes
+        if cost_ns > self._budget_ns:
+            now_s = self._now_s()
+            self._budget_ns = min(BUDGET_NS_MAX, self._budget_ns + (now_s - self._refilled_s) * BUDGET_NS_PER_S)
+            self._refilled_s = now_s
+            if cost_ns > self._budget_ns:
+                return False
+        self._budget_ns -= cost_ns
+        return True
+
+    def note_faulty(self, source: BatchSource, partition: str, problem: str) -> None:
+        """Validate all further batches of this client. Its first wrong batch is logged."""
+        client = source.host, source.client_id
+        if self._faulty.pop(client, True):
+            log.warning(
+                "produce.invalid_batch", host=source.host, client=source.client_id, partition=partition, problem=problem
+            )
+        self._faulty[client] = None
+        if len(self._faulty) > FAULTY_CLIENTS_MAX:
+            del self._faulty[next(iter(self._faulty))]
+
+
+# --- batch gate -------------------------------------------------------------------------------------------------------
+
+ON_LOOP_BYTES_MAX = 32 << 10
+"""Records of this size, after decompression, are validated and compressed in about a millisecond."""
+UNRESERVED_BYTES_MAX = 4 << 20
+WAITING_MAX = 10_000
+"""Limit of a partition's waiting batches. Above it, producers get a retriable error."""
+
+OnValidated = Callable[[memoryview | ApiError], None]
+
+_CODECS: Mapping[str, Compression | None] = {
+    "producer": None,
+    "uncompressed": Compression.NONE,
+    "gzip": Compression.GZIP,
+    "snappy": Compression.SNAPPY,
+    "lz4": Compression.LZ4,
+    "zstd": Compression.ZSTD,
+}
+
+
+class _Prepared(NamedTuple):
+    """A batch that is ready to be appended, or the reason why it is refused.
+
+    ``schemas`` lists the schemas that must be found in the registry first. ``is_faulty`` means that validation has
+    found what the log would not have noticed: invalid records, or a wrong timestamp in the header.
+    """
+
+    outcome: memoryview | ApiError
+    schemas: list[SchemaIdentifier] | None = None
+    is_faulty: bool = False
+
+
+class _QueuedBatch(NamedTuple):
+    batch: memoryview
+    source: BatchSource
+    is_selected: bool  # False: the sampler has not seen it yet
+    then: OnValidated
+
+
+class BatchValidator:
+    """The validation of one node. ``counts`` has the number of batches by result, for the metrics.
+
+    No stored batch has more than ``batch_bytes_max``, because followers could not fetch it.
+    """
+
+    def __init__(
+        self,
+        run_blocking: RunBlocking,
+        schemas: SchemaValidator,
+        clock: Clock,
+        *,
+        validates_all: bool = False,
+        batch_bytes_max: int = MAX_FRAME_BYTES,
+        memory: MemoryBudget | None = None,
+    ) -> None:
+        self._memory = memory
+        self._run_blocking = run_blocking
+        self._schemas = schemas
+        self._clock = clock
+        self._batch_bytes_max = batch_bytes_max
+        self._sampler = RecordSampler(clock.monotonic, validates_all=validates_all)
+        self._waiting: WeakKeyDictionary[Replica, deque[_QueuedBatch]] = WeakKeyDictionary()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.counts = Counter({"valid": 0, "corrected": 0, "refused": 0, "skipped": 0})
+
+    def admit(self, replica: Replica, batch: memoryview, source: BatchSource) -> memoryview | ApiError | None:
+        """Return the batch to append, or the reason why it is refused. None means that the caller must ``defer`` it."""
+        if self._tasks and replica in self._waiting:
+            return None
+        if not self._is_selected(replica, batch, source):
+            return batch
+        prepared = self._prepare_on_loop(batch, replica.log.config)
+        if prepared is None or not (prepared.schemas is None or self._schemas.knows(replica, prepared.schemas)):
+            return None
+        return self._count(prepared, replica, source)
+
+    def defer(self, replica: Replica, batch: memoryview, source: BatchSource, then: OnValidated) -> None:
+        """Call ``then`` with the outcome of a batch that ``admit`` has just returned None for."""
+        queue = self._waiting.get(replica)
+        if queue is None:
+            queue = self._waiting[replica] = deque([_QueuedBatch(batch, source, True, then)])
+            task = asyncio.create_task(self._drain(replica, queue), name=f"batches-{replica.name}")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        elif len(queue) >= WAITING_MAX:
+            message = f"{replica.name} has {WAITING_MAX} batches that must be checked first; try again"
+            then(ApiError(ErrorCode.REQUEST_TIMED_OUT, message))
+        else:
+            queue.append(_QueuedBatch(batch, source, False, then))
+
+    def _is_selected(self, replica: Replica, data: memoryview, source: BatchSource) -> bool:
+        try:
+            batch = RecordBatch.parse(data)
+        except CorruptBatch:
+            return True
+        config = replica.log.config
+        if not replica.log.stores_as_sent and (
+            config.has_record_rules or _CODECS[config.compression_type] != batch.attributes & CODEC_MASK
+        ):
+            return True
+        if self._sampler.selects(source, batch) or needs_validation(batch, config, self._clock.now_ms()):
+            return True
+        self.counts["skipped"] += 1
+        return False
+
+    async def _drain(self, replica: Replica, queue: deque[_QueuedBatch]) -> None:
+        try:
+            while queue:
+                outcome = await self._outcome(replica, queue[0])
+                queue.popleft().then(outcome)
+        finally:  # when the node stops too, every waiting producer gets a response
+            del self._waiting[replica]
+            for waiting in queue:
+                message = f"{replica.name} is no longer served by this broker"
+                waiting.then(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, message))
+
+    async def _outcome(self, replica: Replica, waiting: _QueuedBatch) -> memoryview | ApiError:
+        batch, source, is_selected, _ = waiting
+        config = replica.log.config  # the topic's configs may have changed since the batch came
+        if not is_selected and not self._is_selected(replica, batch, source):
+            return batch
+        prepared = self._prepare_on_loop(batch, config)
+        if prepared is None:
+            prepared = await self._prepare_in_executor(batch, config)
+        if prepared.schemas is not None and (refused := await self._schemas.check(replica, prepared.schemas)):
+            return refused
+        return self._count(prepared, replica, source)
+
+    async def _prepare_in_executor(self, batch: memoryview, config: LogConfig) -> _Prepared:
+        """Each thread may decompress a few megabytes. More than that needs a reservation."""
+        now_ms = self._clock.now_ms()
+        if self._memory is None:
+            return await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
+        with suppress(DecompressionLimitExceeded):
+            unreserved = max(len(batch), UNRESERVED_BYTES_MAX)
+            return await self._run_blocking(lambda: self._prepare(batch, config, now_ms, unreserved))
+        with self._memory.reservation("decompression") as reservation:
+            await reservation.acquire(2 * max(RecordBatch.parse(batch).decompressed_bytes_max(), unreserved))
+            return await self._run_blocking(lambda: self._prepare_large(batch, config, now_ms))
+
+    def _count(self, prepared: _Prepared, replica: Replica, source: BatchSource) -> memoryview | ApiError:
+        outcome = prepared.outcome
+        is_refused = isinstance(outcome, ApiError)
+        self.counts["refused" if is_refused else "corrected" if prepared.is_faulty else "valid"] += 1
+        if prepared.is_faulty:
+            problem = f"refused: {outcome}" if is_refused else "stored, with a corrected timestamp in its header"
+            self._sampler.note_faulty(source, str(replica.name), problem)
+        return outcome
+
+    def _prepare_on_loop(self, batch: memoryview, config: LogConfig) -> _Prepared | None:
+        """Return None if the batch is too large for the event loop."""
+        if len(batch) > ON_LOOP_BYTES_MAX:
+            return None
+        try:
+            return self._prepare(batch, config, self._clock.now_ms(), ON_LOOP_BYTES_MAX)
+        except DecompressionLimitExceeded:
+            return None
+
+    def _prepare_large(self, batch: memoryview, config: LogConfig, now_ms: int) -> _Prepared:
+        try:
+            return self._prepare(batch, config, now_ms, MAX_DECOMPRESSED_BYTES)
+        except DecompressionLimitExceeded:
+            message = f"the records have more than {MAX_DECOMPRESSED_BYTES} bytes uncompressed; send smaller batches"
+            return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message), is_faulty=True)
+
+    def _prepare(self, data: memoryview, config: LogConfig, now_ms: int, max_bytes: int) -> _Prepared:
+        """Validate and encode a batch. Changes no state, so any thread may call it."""
+        codec = _CODECS[config.compression_type]
+        try:
+            batch = validated_header(data, config.max_message_bytes)
+        except LogError as error:
+            return _Prepared(ApiError(ErrorCode.named(error.code), str(error)))
+        try:
+            stored = memoryview(checked := validate_records(batch, config, now_ms, max_bytes))
+            schemas = named_in(stored, config) if config.checks_schemas else None
+            if codec is not None:
+                stored = memoryview(recompressed(stored, codec, config.compression_level))
+        except DecompressionLimitExceeded:
+            raise
+        except LogError as error:
+            record_errors = error.record_errors if isinstance(error, InvalidRecords) else ()
+            return _Prepared(ApiError(ErrorCode.named(error.code), str(error), record_errors), is_faulty=True)
+        if len(stored) > self._batch_bytes_max:
+            message = f"the batch has {len(stored)} bytes in the topic's codec, which is more than frame.bytes.max"
+            return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message))
+        return _Prepared(stored, schemas, checked is not batch.buffer)
+
+
+# --- transaction gate -------------------------------------------------------------------------------------------------
+# Lets batches of transactions pass once the coordinator has their partition in the transaction.
+#
+# The coordinator is asked at most once for each partition of a transaction. Later batches of the producer wait behind
+# the first one, and those of other producers do not.
+
+_LOW_ATTRIBUTES = 22  # position of the byte with the flags of a batch
+
+OnVerified = Callable[[ApiError | None], None]
+
+
+class _PendingVerification(NamedTuple):
+    request: ProduceRequest
+    epoch: ProducerEpoch
+    then: OnVerified
+
+
+class TransactionVerifier:
+    """Admits the batches of a broker's partitions."""
+
+    def __init__(self, join: AddPartitions) -> None:
+        self._join = join
+        self._shared = AddPartitionsManager(join)
+        self._queues: dict[tuple[Replica, ProducerId], deque[_PendingVerification]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    @staticmethod
+    def concerns(batch: memoryview) -> bool:
+        """Return whether a batch belongs to a transaction."""
+        return len(batch) > _LOW_ATTRIBUTES and batch[_LOW_ATTRIBUTES] & TRANSACTIONAL_BIT != 0
+
+    def admit(self, request: ProduceRequest, replica: Replica, batch: memoryview, then: OnVerified) -> None:
+        """Call ``then`` when the batch can be appended, perhaps at once, or with the reason why it never can."""
+        producer, epoch = _producer_of(batch)
+        if producer is None or epoch is None:
+            then(None)  # the log refuses it with a better reason
+            return
+        if request.acks != ACKS_ALL:
+            # Otherwise a commit could include a record that only one replica had.
+            then(ApiError(ErrorCode.INVALID_REQUIRED_ACKS, "records of a transaction need acks=all"))
+            return
+        queue = self._queues.get((replica, producer))
+        if queue is None and self._is_joined(request, replica, producer, epoch):
+            then(None)
+            return
+        if queue is None:
+            queue = self._queues[replica, producer] = deque()
+            task = asyncio.create_task(self._drain(replica, producer, queue), name=f"join-{replica.name}")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        queue.append(_PendingVerification(request, epoch, then))
+
+    def _is_joined(self, request: ProduceRequest, replica: Replica, producer: ProducerId, epoch: ProducerEpoch) -> bool:
+        if replica.log.is_in_transaction(producer, epoch):
+            return True
+        return request.begins and self._shared.use(replica, producer, epoch)
+
+    async def _drain(self, replica: Replica, producer: ProducerId, queue: deque[_PendingVerification]) -> None:
+        try:
+            while queue:
+                refused = await self._admit(replica, producer, queue[0])
+                queue.popleft().then(refused)
+        finally:  # when the node stops too, every waiting producer gets an answer
+            del self._queues[replica, producer]
+            for waiting in queue:
+                waiting.then(
+                    ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is no longer served by this broker")
+                )
+
+    async def _admit(self, replica: Replica, producer: ProducerId, waiting: _PendingVerification) -> ApiError | None:
+        """Return None in the step in which the batch may be appended, or why it may not."""
+        request = waiting.request
+        transaction = TransactionOf(request.transactional_id, producer, waiting.epoch, begins=request.begins)
+        join = partial(self._shared.join, replica) if request.begins else self._join
+        try:
+            await join_transaction(join, replica, transaction, retry=ErrorCode.NOT_ENOUGH_REPLICAS)
+        except ApiError as refused:
+            return refused
+        return None
+
+
+def _producer_of(batch: memoryview) -> tuple[ProducerId | None, ProducerEpoch | None]:
+    try:
+        header = RecordBatch.parse_header(batch)
+    except LogError:
+        return None, None
+    return header.producer_id, header.producer_epoch

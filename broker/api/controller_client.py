@@ -1,0 +1,118 @@
+"""Sends metadata changes of request handlers to the quorum, and waits until this node has applied them."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.commands import MAX_COMMAND_BYTES, Body, Command, decode_command, encode_command
+from ottla.raft.metadata.feature_levels import level_to_use, why_too_early
+from ottla.raft.metadata.image import MetadataImage, Topic
+from ottla.raft.metadata.results import CommandResult, Refused as QuorumRefused
+from ottla.raft.metadata.state_machine import UNKNOWN_COMMAND, decide
+
+from ..errors import ApiError
+from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
+from ..replication.replica_manager import ReplicaManager
+
+_REQUESTER_BYTES = 300
+"""The bytes that the broker and the client's change id add to a command."""
+
+
+class ControllerClient:
+    """Executes metadata commands for request handlers.
+
+    ``wait_applied`` raises TimeoutError. ``changed`` is told of each command that was executed, with its result and the
+    metadata from before.
+    """
+
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        channel: ControllerChannel,
+        wait_applied: Callable[[int, float], Awaitable[None]],
+        timeout_s: float,
+        changed: Callable[[Body, CommandResult, MetadataImage], None] = lambda body, result, before: None,
+    ) -> None:
+        self._changed = changed
+        self._manager = manager
+        self._channel = channel
+        self._wait_applied = wait_applied
+        self._timeout_s = timeout_s
+
+    @property
+    def level(self) -> int:
+        """The level whose commands this node may propose."""
+        return level_to_use(self._manager.image)
+
+    async def decide(self, body: Body, change_id: str, *, validate_only: bool = False) -> tuple[CommandResult, int]:
+        """Have the quorum execute a command, or with ``validate_only`` find out what it would decide.
+
+        Returns its result and index, once this node has applied it. Raises ApiError.
+        """
+        if (why := why_too_early(body, self.level)) is not None:
+            raise ApiError(ErrorCode.UNSUPPORTED_VERSION, why)  # an older controller would end the stream
+        _refuse_unreadable(body)
+        if validate_only:
+            return await self._validate(body)
+        before = self._manager.image
+        try:
+            result, index = await self._channel.submit(body, self._timeout_s, change_id=change_id or None)
+            if isinstance(result, QuorumRefused):
+                raise ApiError(ErrorCode.named(result.code), result.message)
+            self._changed(body, result, before)
+            await self._wait_applied(index, self._timeout_s)
+        except (ControllerUnavailable, TimeoutError):
+            raise ApiError(
+                ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum did not decide in time; the change may still happen"
+            ) from None
+        return result, index
+
+    async def _validate(self, body: Body) -> tuple[CommandResult, int]:
+        """Run the state machine's decision on up-to-date metadata, and discard its events. Raises ApiError."""
+        await self.catch_up()
+        image = self._manager.image
+        result = decide(image, image.index + 1, Command(self._manager.clock.now_ms(), None, body)).result
+        if isinstance(result, QuorumRefused):
+            raise ApiError(ErrorCode.named(result.code), result.message)
+        return result, image.index
+
+    async def topic(self, name: str) -> Topic:
+        """Return a topic from up-to-date metadata. Raises ApiError.
+
+        This node first applies everything that was committed before the call. An older image could lack a new topic, or
+        have the id of a deleted topic whose name is in use again.
+        """
+        await self.catch_up()
+        topic = self._manager.image.topics.get(name)
+        if topic is None:
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+        return topic
+
+    async def catch_up(self) -> None:
+        """Apply everything that was committed before the call. Raises ApiError."""
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                await self._wait_applied(await self._channel.commit_index(), self._timeout_s)
+        except TimeoutError:
+            raise ApiError(
+                ErrorCode.REQUEST_TIMED_OUT,
+                "the metadata quorum does not answer, so this node's list of topics may be out of date",
+            ) from None
+
+
+def _refuse_unreadable(body: Body) -> None:
+    """Refuse a command with a field out of its limits, as the quorum would.
+
+    Another node's controller cannot read it and ends the control stream. The command would be sent again on the next
+    one, and without heartbeats this broker would be fenced.
+    """
+    data = encode_command(Command(0, None, body))
+    if len(data) > MAX_COMMAND_BYTES - _REQUESTER_BYTES:
+        raise ApiError(ErrorCode.INVALID_REQUEST, "the change is too large for the metadata: divide it")
+    try:
+        decode_command(data)
+    except msgspec.MsgspecError:
+        raise ApiError(ErrorCode.INVALID_REQUEST, UNKNOWN_COMMAND) from None

@@ -1,1 +1,0 @@
-"""Requests for jobs, and for the creation of queues."""

@@ -1,0 +1,151 @@
+"""Finds records without a registered schema, in topics that refuse them (``confluent.value.schema.validation``).
+
+Only the id is checked, not the data behind it. An id that was found counts for a minute, so a schema that was just
+deleted may pass for so long. An unknown id is looked up each time.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import Any, Literal, NamedTuple
+from uuid import UUID
+
+import msgspec
+
+from ottla.log.batch.records import RecordBatch
+from ottla.log.config import LogConfig
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.schemas import PREFIX_SIZE, SchemasRequest, SchemasResponse, id_in
+from ottla.raft.metadata.config_tables import BY_BOTH, BY_RECORD
+
+from ..errors import ApiError
+from ..replication.replica import Replica
+
+VALID_S = 60.0
+VALID_MAX = 10_000
+GUID_MAGIC, GUID_SIZE = 1, 17
+HEADERS = {"key": "__key_schema_id", "value": "__value_schema_id"}
+"""Some serializers write a byte 1 and the schema's GUID into a header, and nothing in front of the data."""
+
+RecordPart = Literal["key", "value"]
+SendSchemasRequest = Callable[[SchemasRequest], Awaitable[SchemasResponse]]
+
+
+class SchemaIdentifier(NamedTuple):
+    """The schema that a record names, by number or GUID. None: it names none."""
+
+    what: RecordPart
+    schema: int | UUID | None
+    offset: int  # of the first such record in its batch
+
+
+def named_in(batch: memoryview, config: LogConfig) -> list[SchemaIdentifier]:
+    """Return the different schemas in a batch. Missing keys and values need none. Raises CorruptBatch."""
+    columns = RecordBatch.parse(batch).columns()
+    found: dict[tuple[RecordPart, int | UUID | None], SchemaIdentifier] = {}
+    with_headers = any(columns.headers)
+    for what, contents in (("key", columns.keys), ("value", columns.values)):
+        if not config.checks_schema_of(what):
+            continue
+        if not with_headers:
+            found.update(((each.what, each.schema), each) for each in _named_in_data(what, contents))  # type: ignore[arg-type]
+            continue
+        for number, (data, headers) in enumerate(zip(contents, columns.headers, strict=True)):
+            if data is not None:
+                schema = _named(data, headers, HEADERS[what])
+                found.setdefault((what, schema), SchemaIdentifier(what, schema, number))  # type: ignore[arg-type]
+    return list(found.values())
+
+
+def _named_in_data(what: RecordPart, contents: list[bytes | None]) -> Iterator[SchemaIdentifier]:
+    """Yield the schemas that records without headers name, without a step in Python for each record."""
+    prefixes = [None if data is None else data[:PREFIX_SIZE] for data in contents]
+    first = dict(zip(reversed(prefixes), range(len(prefixes) - 1, -1, -1), strict=True))
+    for prefix, number in first.items():
+        if prefix is not None:
+            yield SchemaIdentifier(what, _named(prefix, (), ""), number)
+
+
+def _named(data: bytes, headers: tuple[tuple[str, bytes | None], ...], header: str) -> int | UUID | None:
+    if headers:
+        given = next((value for name, value in reversed(headers) if name == header), None)
+        if given is not None and len(given) == GUID_SIZE and given[0] == GUID_MAGIC:
+            return UUID(bytes=given[1:])
+    return id_in(data)
+
+
+class SchemaValidator:
+    """``ask`` sends a request to the registry, and ``now_s`` is the time of a clock that never goes back."""
+
+    def __init__(self, ask: SendSchemasRequest, now_s: Callable[[], float]) -> None:
+        self._ask = ask
+        self._now_s = now_s
+        self._valid: dict[tuple[str, RecordPart, int | UUID], float] = {}
+
+    def knows(self, replica: Replica, named: list[SchemaIdentifier]) -> bool:
+        """Return whether all these schemas were found for the topic a moment ago."""
+        now_s = self._now_s()
+        return all(
+            each.schema is not None and self._valid.get((replica.topic_id, each.what, each.schema), 0.0) > now_s
+            for each in named
+        )
+
+    async def check(self, replica: Replica, named: list[SchemaIdentifier]) -> ApiError | None:
+        """Return why a batch with these schemas is refused, or None."""
+        for each in named:
+            where = f"the {each.what} of record {each.offset} in the batch"
+            if each.schema is None:
+                return _refused(replica, each, f"{where} has no schema id")
+            if self.knows(replica, [each]):
+                continue
+            subjects = await self._subjects(each.schema)
+            if subjects is None:
+                return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name}: the schema registry does not answer")
+            strategy = getattr(replica.log.config, f"confluent_{each.what}_subject_name_strategy")
+            if not any(_fits(subject, replica.name.topic, each.what, strategy) for subject in subjects):
+                return _refused(replica, each, f"{where} has the schema {each.schema}, which {_missing(subjects)}")
+            if len(self._valid) >= VALID_MAX:
+                self._valid.clear()
+            self._valid[replica.topic_id, each.what, each.schema] = self._now_s() + VALID_S
+        return None
+
+    async def _subjects(self, schema: int | UUID) -> list[str] | None:
+        """Return the subjects in which a schema is registered, or None if the registry does not answer."""
+        found: list[str] = []
+        async for number in self._numbers(schema):
+            answer = None if number is None else await self._get("schemas", "ids", str(number), "subjects")
+            if answer is None:
+                return None
+            found += answer
+        return found
+
+    async def _numbers(self, schema: int | UUID) -> AsyncIterator[int | None]:
+        if isinstance(schema, int):
+            yield schema
+            return
+        answer = await self._get("schemas", "guids", str(schema), "ids")
+        if answer is None:
+            yield None
+        for each in answer or ():
+            yield each["id"]
+
+    async def _get(self, *path: str) -> list[Any] | None:
+        """Return the document; an empty list if there is no such schema, and None without an answer."""
+        response = await self._ask(SchemasRequest("GET", path, {}, b""))
+        if response.status == 404:
+            return []
+        return msgspec.json.decode(response.body, type=list) if response.status == 200 else None
+
+
+def _fits(subject: str, topic: str, what: RecordPart, strategy: str) -> bool:
+    """Return whether a record of the topic may have a schema of this subject."""
+    if strategy == BY_RECORD:
+        return True  # the subject has the name of the record, whatever that is
+    return subject.startswith(f"{topic}-") if strategy == BY_BOTH else subject == f"{topic}-{what}"
+
+
+def _missing(subjects: list[str]) -> str:
+    return f"belongs to {subjects[0]}" if subjects else "is not in the registry"
+
+
+def _refused(replica: Replica, named: SchemaIdentifier, why: str) -> ApiError:
+    message = f"{replica.name} takes only records with a registered schema: {why}"
+    return ApiError(ErrorCode.INVALID_RECORD, message, [(named.offset, message)])

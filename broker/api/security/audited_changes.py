@@ -1,0 +1,104 @@
+"""Describes the changes of the metadata that the audit log has: users, permissions, quotas, topics and settings."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ottla.log.model import TopicId
+from ottla.raft.metadata.commands import (
+    AlterConfigs,
+    AlterConfigs2,
+    AlterGroupConfigs,
+    Body,
+    CreatePartitions,
+    CreateTopic,
+    DeleteTopic,
+)
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.results import AclsDeleted, CommandResult, QuotasAltered, TopicCreation, UsersAltered
+from ottla.raft.metadata.security.commands import (
+    AddToken,
+    AlterQuotas,
+    AlterUsers,
+    CreateAcls,
+    DeleteAcls,
+    RemoveTokens,
+    RemoveUser,
+    SetMode,
+    UserChange,
+)
+
+from ...security.audit import entry_text
+
+_MODES = {"on-tls": "mode=on", "on": "mode=on, plain text allowed"}
+
+
+class AuditedChange(NamedTuple):
+    """One change of a resource, as the audit log describes it. It contains no secrets."""
+
+    operation: str
+    resource: str
+    detail: str = ""
+
+
+def changes_of(body: Body, result: CommandResult, before: MetadataImage) -> Iterator[AuditedChange]:
+    """Yield the changes that a command has made. ``before`` is the metadata when it was sent."""
+    match body, result:
+        case CreateTopic(name=name), TopicCreation(created=True, partition_count=count):
+            yield AuditedChange("create", f"topic:{name}", f"partitions={count}")
+        case DeleteTopic(topic_id=topic_id), _:
+            yield AuditedChange("delete", _topic(topic_id, before))
+        case CreatePartitions(topic_id=topic_id, new_count=count), _:
+            yield AuditedChange("alter", _topic(topic_id, before), f"partitions={count}")
+        case AlterConfigs() | AlterConfigs2(), _:
+            place = f"node:{body.broker}" if body.broker else "cluster"
+            yield AuditedChange(
+                "alter-configs", place if body.topic_id is None else _topic(body.topic_id, before), _set(body)
+            )
+        case AlterGroupConfigs(group_id=group_id), _:
+            yield AuditedChange("alter-configs", f"group:{group_id}", _set(body))
+        case _:
+            yield from _of_security(body, result)
+
+
+def _topic(topic_id: TopicId, before: MetadataImage) -> str:
+    topic = before.topic_by_id(topic_id)
+    return f"topic:{topic_id if topic is None else topic.name}"
+
+
+def _set(body: AlterConfigs | AlterConfigs2 | AlterGroupConfigs) -> str:
+    return " ".join(f"{each.key}={each.value}" if each.op != "delete" else f"{each.key}=" for each in body.changes)
+
+
+def _of_security(body: Body, result: CommandResult) -> Iterator[AuditedChange]:
+    match body, result:
+        case AlterUsers(changes=users), UsersAltered(failed=failed):
+            refused = {each.name for each in failed}
+            yield from (
+                AuditedChange("alter", f"user:{each.name}", _user(each)) for each in users if each.name not in refused
+            )
+        case RemoveUser(name=name), _:
+            yield AuditedChange("delete", f"user:{name}")
+        case CreateAcls(entries=entries), _:
+            yield from (AuditedChange("create", "acl", entry_text(entry)) for entry in entries)
+        case DeleteAcls(), AclsDeleted(entries=entries):
+            yield from (AuditedChange("delete", "acl", entry_text(entry)) for entry in entries)
+        case AddToken(user=user, digest=digest), _:
+            yield AuditedChange("create", f"token:{digest.hex()[:12]}", f"user={user}")
+        case RemoveTokens(digests=digests), _:
+            yield from (AuditedChange("delete", f"token:{digest.hex()[:12]}") for digest in digests)
+        case SetMode(mode=mode), _:
+            yield AuditedChange("alter", "cluster", _MODES.get(mode, f"mode={mode}"))
+        case AlterQuotas(changes=quotas), QuotasAltered(failed=problems):
+            numbers = {each.number for each in problems}
+            for number, quota in enumerate(quotas):
+                if number not in numbers:
+                    whom = ",".join(f"{kind}={name or '*'}" for kind, name in quota.entity)
+                    limits = " ".join(
+                        f"{name}={'' if limit is None else limit}" for name, limit in quota.limits.items()
+                    )
+                    yield AuditedChange("alter", f"quota:{whom}", limits)
+
+
+def _user(change: UserChange) -> str:
+    parts = ["password"] if change.credentials or change.without else []
+    return " ".join([*parts, *([] if change.is_super is None else [f"super={str(change.is_super).lower()}"])])

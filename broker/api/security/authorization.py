@@ -1,0 +1,320 @@
+"""Lets a client's requests through as far as it has the permissions, before anything is looked up."""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, get_args
+
+from msgspec.structs import replace
+
+from ottla.log.environment.file_piece import Content
+from ottla.log.model import TopicId
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
+from ottla.protocol.dry_runs import ALL, CheckPermissionRequest
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import OWN_PASSWORD_LEVEL
+from ottla.protocol.fetch import FetchRequest, FetchResponse, FetchResult
+from ottla.protocol.frames import split_batches
+from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
+from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.protocol.requests import ErrorResponse, Request, Response
+from ottla.protocol.schemas import SchemasRequest
+from ottla.protocol.security.refusals import refusal_text
+from ottla.protocol.security.requests import AddTokenRequest, AlterUsersRequest, SecurityRequest
+from ottla.protocol.topic_patterns import BadPattern, matching
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.security.decisions import CLUSTER
+from ottla.raft.metadata.security.state import Operation, ResourceType
+
+from ...errors import ApiError
+from ...security.access import ANONYMOUS, Caller
+from .permissions import PERMISSIONS, Filtered, PerRequest, is_change
+from .schema_access import SchemaAccess
+
+AuthorizedResponse = tuple[Response, Sequence[Content]]
+BeginRequest = Callable[[Request, memoryview], Awaitable[AuthorizedResponse]]
+
+ERRORS: dict[ResourceType, ErrorCode] = {
+    "topic": ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+    "group": ErrorCode.GROUP_AUTHORIZATION_FAILED,
+    "transactional-id": ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+}
+"""The error of a client that lacks a permission for a resource of this type. That for others is the cluster's."""
+NO_TOPIC = ","
+"""No topic can have this name. So only a permission for all topics covers it, and as a pattern it matches none."""
+UNKNOWN_ID = "this node does not know a topic with this id"
+NOTHING = memoryview(b"")
+
+_OF_ADMINISTRATORS = frozenset(get_args(SecurityRequest))
+"""Requests with which somebody secures the cluster. They are no clients that have still to move."""
+
+
+class AuthorizedProduce(NamedTuple):
+    """The part of a produce request that is allowed.
+
+    ``complete`` adds the other results to the response. It is None if the whole request is allowed.
+    """
+
+    request: ProduceRequest
+    batches: list[memoryview]
+    complete: Callable[[ProduceResponse], ProduceResponse] | None
+    why: str  # why the rest is refused, or ""
+
+
+class RequestAuthorizer:
+    """Checks the requests of one client. ``begin`` answers requests that are allowed, and ``image`` is the newest."""
+
+    def __init__(self, caller: Caller, begin: BeginRequest, image: Callable[[], MetadataImage]) -> None:
+        self.caller = caller
+        self._begin = begin
+        self._image = image
+
+    @property
+    def apply(self) -> bool:
+        """Whether the client needs permissions now."""
+        return self.caller.is_checked
+
+    def answers(self, request: Request) -> bool:
+        """Return whether the request must go through ``begin``. For schemas, even a trial needs to ask the registry."""
+        mode = self.caller.mode
+        return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest))
+
+    def try_out(self, request: Request) -> None:
+        """Note what mode ``on`` would refuse of this request, in mode ``trial``. It is answered in full."""
+        if type(request) in _OF_ADMINISTRATORS or (isinstance(request, MetadataRequest) and request.topics == ()):
+            return
+        self.caller.note_login()
+        match request:
+            case ProduceRequest():
+                self._refused("write", (target.topic_id for target in request.partitions))
+                if request.transactional_id:
+                    self.caller.is_permitted("write", "transactional-id", request.transactional_id)
+            case FetchRequest():
+                self._refused("read", (asked.topic_id for asked in request.partitions))
+            case MetadataRequest():
+                for name in request.topics or ():
+                    may = self.caller.is_permitted("describe", "topic", name)
+                    if may and request.allow_auto_create and name not in self._image().topics:
+                        self.caller.is_permitted("create", "topic", name, or_cluster=True)
+            case SchemasRequest():
+                pass  # see ``answers``
+            case _:
+                with suppress(ApiError):  # of an unknown topic id
+                    self._require(request)
+
+    def _refusal(self, operation: Operation, resource: ResourceType, name: str) -> ApiError:
+        error = ERRORS.get(resource, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+        return ApiError(error, refusal_text(self.caller.principal, operation, resource, name))
+
+    # --- requests that are allowed as a whole or not at all ----------------------------------------------------------
+
+    def begin(self, request: Request, body: memoryview) -> Awaitable[AuthorizedResponse]:
+        """Answer any request except Produce. Raises BadFrame if the frame contains batches."""
+        split_batches(body, ())
+        return self._answer(request)
+
+    async def _answer(self, request: Request) -> AuthorizedResponse:
+        try:
+            if isinstance(request, FetchRequest):
+                return await self._fetch(request)
+            if isinstance(request, MetadataRequest):
+                return await self._metadata(request), []
+            if isinstance(request, SchemasRequest):
+                access = SchemaAccess(self.caller, self._ask, self._image)
+                return await access.answer(request, partial(self._require, request)), []
+            self._require(request)
+            if isinstance(request, ConsumerGroupHeartbeatRequest) and request.subscribed_topic_regex:
+                request = self._without_hidden_matches(request, request.subscribed_topic_regex)
+            if is_change(request):
+                response, parts = await self._begin(request, NOTHING)
+            else:
+                with self.caller.while_authorized(partial(self._require, request)):
+                    response, parts = await self._begin(request, NOTHING)
+        except ApiError as refused:
+            return ErrorResponse(refused.error, str(refused)), []
+        return self._visible(request, response), parts
+
+    async def _ask(self, request: Request) -> Response:
+        return (await self._begin(request, NOTHING))[0]
+
+    def _is_own(self, request: AddTokenRequest) -> bool:
+        """Return whether users ask for a token of their own. That needs the password: no token makes another one."""
+        login = self.caller.login
+        return login is not None and login.user == request.user and login.token is None and not login.is_console
+
+    def _is_own_password(self, request: AlterUsersRequest) -> bool:
+        """Return whether users change nothing but their own password. That needs the old one.
+
+        A node that sends the request for an HTTP client has checked the old one, unless it is of an earlier release.
+        """
+        if len(request.changes) != 1 or self.caller.principal != f"User:{(change := request.changes[0]).name}":
+            return False
+        if not change.known or change.is_super is not None or change.without or not change.credentials:
+            return False
+        if self.caller.login is not None:
+            return self.caller.login.by_password
+        return self.caller.principal != ANONYMOUS and level_to_use(self._image()) >= OWN_PASSWORD_LEVEL
+
+    def _require(self, request: Request) -> None:
+        """Raise Refused if the client lacks a permission."""
+        may, image = self.caller.is_permitted, self._image()
+        if isinstance(request, InitProducerIdRequest):
+            if not self.caller.may_with_any("write", "topic") and not may("idempotent-write", "cluster", CLUSTER):
+                raise self._refusal("idempotent-write", "cluster", CLUSTER)
+            return
+        if isinstance(request, AddTokenRequest) and self._is_own(request):
+            return
+        if isinstance(request, CheckPermissionRequest):
+            self._require_named(request)
+            return
+        if isinstance(request, AlterUsersRequest) and self._is_own_password(request):
+            return
+        row = PERMISSIONS.get(type(request))
+        if row is None:  # a bug, which must not open a door
+            raise self._refusal("all", "cluster", CLUSTER)
+        for need in row:
+            if isinstance(need, PerRequest):
+                for name in need.names(request, image):
+                    if name is None:
+                        raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
+                    if not may(need.operation, need.resource, name, or_cluster=need.or_cluster):
+                        raise self._refusal(need.operation, need.resource, name)
+
+    def _require_named(self, request: CheckPermissionRequest) -> None:
+        """Raise Refused if the client lacks the permission that it asks for. The error names no hidden topic."""
+        operation, resource, name = request.operation, request.resource_type, request.name
+        if (resource, name) == ("topic", ALL):
+            lacking = (topic for topic in self._image().topics if not self.caller.may(operation, resource, topic))
+            is_permitted = not any(lacking)
+        else:
+            is_permitted = self.caller.is_permitted(operation, resource, CLUSTER if resource == "cluster" else name)
+        if not is_permitted:
+            raise self._refusal(operation, resource, name)
+
+    def _without_hidden_matches(
+        self, request: ConsumerGroupHeartbeatRequest, pattern: str
+    ) -> ConsumerGroupHeartbeatRequest:
+        """Replace a pattern by the names of the topics that it matches and the client may see.
+
+        The pattern remains for a client that may see all topics.
+        """
+        try:
+            matches = matching(pattern, self._image().topics)
+        except BadPattern:  # the coordinator says what is wrong with it
+            return request
+        seen = [name for name in matches if self.caller.may("describe", "topic", name)]
+        if len(seen) == len(matches) and self.caller.may("describe", "topic", NO_TOPIC):
+            return request
+        named = tuple({*(request.subscribed_topic_names or ()), *seen})
+        return replace(request, subscribed_topic_names=named, subscribed_topic_regex=NO_TOPIC)
+
+    def _visible(self, request: Request, response: Response) -> Response:
+        """Return the response without the elements that the client may not see."""
+        if isinstance(response, ErrorResponse):
+            return response
+        may = self.caller.may
+        for need in PERMISSIONS[type(request)]:
+            if isinstance(need, Filtered) and not (need.or_cluster and may(need.operation, "cluster", CLUSTER)):
+                elements = getattr(response, need.answered)
+                shown = tuple(each for each in elements if may(need.operation, need.resource, getattr(each, need.name)))
+                response = replace(response, **{need.answered: shown})
+        return response
+
+    # --- metadata ----------------------------------------------------------------------------------------------------
+
+    async def _metadata(self, request: MetadataRequest) -> Response:
+        """Describe the topics that the client may see. The answer to others is the same whether they exist or not."""
+        may, named = self.caller.may, request.topics
+        seen = None
+        if named is not None:
+            seen = tuple(name for name in named if self.caller.is_permitted("describe", "topic", name))
+        response, _ = await self._begin(replace(request, topics=seen, allow_auto_create=False), NOTHING)
+        if not isinstance(response, MetadataResponse):
+            return response
+        if named is None:
+            topics = tuple(topic for topic in response.topics if may("describe", "topic", topic.name))
+            return replace(response, topics=topics)
+        found = {topic.name: topic for topic in response.topics if may("describe", "topic", topic.name)}
+        if request.allow_auto_create:
+            response = await self._create_missing(request, response, found)
+        shown = (found.get(name) or self._hidden(name, "describe") for name in named)
+        return replace(response, topics=tuple(shown))
+
+    async def _create_missing(
+        self, request: MetadataRequest, response: MetadataResponse, found: dict[str, TopicMetadata]
+    ) -> MetadataResponse:
+        """Create the missing topics that the client may create. ``found`` gets the outcome."""
+        missing = [name for name, topic in found.items() if topic.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
+        may = self.caller.is_permitted
+        creatable = tuple(name for name in missing if may("create", "topic", name, or_cluster=True))
+        found |= {name: self._hidden(name, "create") for name in missing if name not in creatable}
+        if creatable:
+            created, _ = await self._begin(replace(request, topics=creatable), NOTHING)
+            if isinstance(created, MetadataResponse):
+                found |= {topic.name: topic for topic in created.topics}
+                return created
+        return response
+
+    def _hidden(self, name: str, operation: Operation) -> TopicMetadata:
+        refused = self._refusal(operation, "topic", name)
+        return TopicMetadata(refused.error, name, None, message=str(refused))
+
+    # --- partitions that are allowed one by one ----------------------------------------------------------------------
+
+    def _refused(self, operation: Operation, topic_ids: Iterable[TopicId]) -> dict[TopicId, ApiError]:
+        """Return the topics among these that the client may not use in this way, and why."""
+        image, refused = self._image(), dict[TopicId, ApiError]()
+        for topic_id in set(topic_ids):
+            topic = image.topic_by_id(topic_id)
+            if topic is None:
+                refused[topic_id] = ApiError(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
+            elif not self.caller.is_permitted(operation, "topic", topic.name):
+                refused[topic_id] = self._refusal(operation, "topic", topic.name)
+        return refused
+
+    async def _fetch(self, request: FetchRequest) -> AuthorizedResponse:
+        while True:
+            refused = self._refused("read", (asked.topic_id for asked in request.partitions))
+            allowed = tuple(asked for asked in request.partitions if asked.topic_id not in refused)
+            wait_ms = 0 if refused else request.max_wait_ms
+            response, parts = await self._begin(replace(request, partitions=allowed, max_wait_ms=wait_ms), NOTHING)
+            if not isinstance(response, FetchResponse):
+                return response, parts
+            if self._refused("read", (asked.topic_id for asked in allowed)):
+                continue  # a permission was withdrawn while the request waited
+            results = iter(response.partitions)
+            merged = tuple(
+                next(results)
+                if (why := refused.get(asked.topic_id)) is None
+                else FetchResult(asked.topic_id, asked.partition, why.error, message=str(why))
+                for asked in request.partitions
+            )
+            return FetchResponse(merged), parts
+
+    def permitted(self, request: ProduceRequest, batches: list[memoryview]) -> AuthorizedProduce:
+        """Return the part of a produce request that the client may write."""
+        refused = self._refused("write", (target.topic_id for target in request.partitions))
+        name = request.transactional_id
+        if name and not self.caller.is_permitted("write", "transactional-id", name):
+            why = self._refusal("write", "transactional-id", name)
+            refused = dict.fromkeys((target.topic_id for target in request.partitions), why)
+        if not refused:
+            return AuthorizedProduce(request, batches, None, "")
+        kept = [index for index, target in enumerate(request.partitions) if target.topic_id not in refused]
+        targets = request.partitions
+
+        def complete(response: ProduceResponse) -> ProduceResponse:
+            results = iter(response.partitions)
+            return ProduceResponse(
+                tuple(
+                    next(results)
+                    if (why := refused.get(target.topic_id)) is None
+                    else ProduceResult(target.topic_id, target.partition, why.error, message=str(why))
+                    for target in targets
+                )
+            )
+
+        allowed = replace(request, partitions=tuple(targets[index] for index in kept))
+        reason = next((str(why) for why in refused.values()), "")
+        return AuthorizedProduce(allowed, [batches[index] for index in kept], complete, reason)

@@ -1,0 +1,439 @@
+"""Passes requests about users and permissions to their handlers."""
+
+import asyncio
+import ipaddress
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+
+from ottla.protocol.admin import ConfigsAltered
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.security.requests import (
+    AclEntry as ToldEntry,
+    AclFilter as ToldFilter,
+    AddTokenRequest,
+    AlterQuotasRequest,
+    AlterUsersRequest,
+    CheckAclRequest,
+    CheckAclResponse,
+    CreateAclsRequest,
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+    ListAclsRequest,
+    ListAclsResponse,
+    ListQuotasRequest,
+    ListQuotasResponse,
+    ListRefusalsRequest,
+    ListRefusalsResponse,
+    ListTokensRequest,
+    ListTokensResponse,
+    ListUsersRequest,
+    ListUsersResponse,
+    QuotaChange as AskedChange,
+    QuotaDescription,
+    QuotaFailure,
+    QuotasAltered,
+    Refusal,
+    RemoveTokensRequest,
+    RemoveUserRequest,
+    ScramCredential,
+    SecurityRequest,
+    SecurityResponse,
+    SetModeRequest,
+    TokenDescription,
+    UserDescription,
+    UserFailure,
+    UsersAltered,
+)
+from ottla.raft.metadata.results import (
+    AclsDeleted,
+    QuotasAltered as QuorumQuotasAltered,
+    UsersAltered as QuorumUsersAltered,
+)
+from ottla.raft.metadata.security.commands import (
+    FILTERS_AT_ONCE,
+    AddToken,
+    AlterQuotas,
+    AlterUsers,
+    CreateAcls,
+    DeleteAcls,
+    RemoveTokens,
+    RemoveUser,
+    SetMode,
+    UserChange,
+)
+from ottla.raft.metadata.security.decisions import CLUSTER, why_illegal_entry
+from ottla.raft.metadata.security.state import (
+    NO_SECURITY,
+    AclEntry,
+    AclFilter,
+    Credential,
+    Mode,
+    QuotaChange,
+    Quotas,
+    Security,
+    User,
+    selected,
+    stored_quotas,
+)
+
+from ...errors import ApiError
+from ...replication.replica_manager import ReplicaManager
+from ...security.authorizer import Authorizer
+from ...security.trial import LOG_IN, MissingPermission, Trial, TrialClient
+from ...tls.certificates import Certificates
+from ...tls.contexts import BadCertificate
+from ..controller_client import ControllerClient
+
+# --- acls -------------------------------------------------------------------------------------------------------------
+# Changes ACL entries through the quorum, and lists them.
+
+
+async def create_acls(door: ControllerClient, request: CreateAclsRequest) -> ConfigsAltered:
+    """Add all entries or none. Raises ApiError: INVALID_REQUEST, POLICY_VIOLATION ..."""
+    _, index = await door.decide(CreateAcls(tuple(map(stored_entry, request.entries))), request.change_id)
+    return ConfigsAltered(index)
+
+
+async def delete_acls(door: ControllerClient, request: DeleteAclsRequest) -> DeleteAclsResponse:
+    """Remove the selected entries, a limited number at a time. If this fails, some may be removed. Raises ApiError."""
+    filters = tuple(map(stored_filter, request.filters))
+    removed: set[AclEntry] = set()
+    index = part = 0
+    for start in range(0, len(filters), FILTERS_AT_ONCE):
+        more = True
+        while more:
+            change_id = request.change_id and f"{request.change_id[:50]}-{part}"
+            result, index = await door.decide(DeleteAcls(filters[start : start + FILTERS_AT_ONCE]), change_id)
+            assert isinstance(result, AclsDeleted)
+            removed.update(result.entries)
+            more, part = result.more, part + 1
+    return DeleteAclsResponse(index, tuple(map(told_entry, sorted(removed))))
+
+
+def list_acls(security: Security, request: ListAclsRequest) -> ListAclsResponse:
+    """Return the selected entries."""
+    found = sorted(selected(security.acls, stored_filter(request.selected)))
+    return ListAclsResponse(security.shown_mode, tuple(map(told_entry, found)))
+
+
+def stored_entry(entry: ToldEntry) -> AclEntry:
+    """Return the entry as the quorum stores it. Raises ApiError if the quorum would refuse it."""
+    try:
+        found = msgspec.convert(msgspec.structs.astuple(entry), AclEntry)
+    except msgspec.ValidationError as error:
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"the ACL entry is not valid: {error}") from error
+    if (why := why_illegal_entry(found)) is not None:
+        raise ApiError(ErrorCode.INVALID_REQUEST, why)
+    return found
+
+
+def stored_filter(wanted: ToldFilter) -> AclFilter:
+    """Return the filter as the quorum reads it. Raises ApiError."""
+    try:
+        return msgspec.convert(msgspec.structs.astuple(wanted), AclFilter)
+    except msgspec.ValidationError as error:
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"the filter for ACL entries is not valid: {error}") from error
+
+
+def told_entry(entry: AclEntry) -> ToldEntry:
+    """Return the entry as clients see it."""
+    return ToldEntry(*msgspec.structs.astuple(entry))
+
+
+# --- logins -----------------------------------------------------------------------------------------------------------
+# Changes the cluster's tokens through the quorum, and lists them.
+
+
+async def add_token(door: ControllerClient, request: AddTokenRequest) -> ConfigsAltered:
+    """Add a token. Raises Refused: RESOURCE_NOT_FOUND, INVALID_REQUEST, POLICY_VIOLATION ..."""
+    _, index = await door.decide(AddToken(request.digest, request.user, request.expires_at_ms), request.change_id)
+    return ConfigsAltered(index)
+
+
+async def remove_tokens(door: ControllerClient, request: RemoveTokensRequest) -> ConfigsAltered:
+    """Remove tokens. Raises Refused if the quorum cannot decide."""
+    _, index = await door.decide(RemoveTokens(request.digests), request.change_id)
+    return ConfigsAltered(index)
+
+
+def list_tokens(security: Security) -> ListTokensResponse:
+    """Return all tokens, also expired ones that were not removed yet."""
+    found = (TokenDescription(token.user, token.expires_at_ms, digest) for digest, token in security.tokens.items())
+    return ListTokensResponse(tuple(sorted(found)))
+
+
+# --- modes ------------------------------------------------------------------------------------------------------------
+# Changes the cluster's mode through the quorum.
+
+NO_SECRET = "the nodes of this cluster have no secret, so others could pose as one"
+NO_TLS = "a node cannot answer TLS, which other machines need in mode on"
+NO_SUPER_USER = "there is no super user, who could manage the cluster in mode on"
+READY_S = 45.0
+"""Time limit for the other nodes to answer TLS. On an idle machine they need a second."""
+PAUSE_S = 0.1
+
+
+class SecurityModeHandler:
+    """Sets the mode. ``security`` returns the committed users, and the present mode.
+
+    ``without_tls`` returns a problem for each other node that does not answer TLS.
+    """
+
+    def __init__(
+        self,
+        door: ControllerClient,
+        security: Callable[[], Awaitable[Security]],
+        certificates: Certificates | None,
+        without_tls: Callable[[], Awaitable[list[str]]],
+        *,
+        has_secret: bool,
+    ) -> None:
+        self._door = door
+        self._security = security
+        self._certificates = certificates
+        self._without_tls = without_tls
+        self._has_secret = has_secret
+
+    async def set(self, request: SetModeRequest) -> ConfigsAltered:
+        """Set the mode.
+
+        Raises ApiError: INVALID_REQUEST if there is no super user, if the nodes prove no secret, or if one cannot answer
+        TLS, which mode ``on`` demands from other machines.
+        """
+        if request.mode != "open" and not self._has_secret:
+            raise ApiError(ErrorCode.INVALID_REQUEST, NO_SECRET)
+        mode: Mode = request.mode
+        if mode == "on" and not request.plain_text and self._certificates is not None:
+            security = await self._security()
+            if not any(user.is_super for user in security.users.values()):
+                raise ApiError(ErrorCode.INVALID_REQUEST, NO_SUPER_USER)
+            await self._until_all_answer_tls(self._certificates, security.mode)
+            mode = "on-tls"
+        _, index = await self._door.decide(SetMode(mode), request.change_id)
+        return ConfigsAltered(index)
+
+    async def _until_all_answer_tls(self, certificates: Certificates, present: Mode) -> None:
+        """Wait until all nodes answer TLS. They get certificates in mode ``trial``, which is set first."""
+        try:
+            await certificates.begin()
+        except BadCertificate as error:
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {str(error.args[0]).rstrip('.')}") from error
+        if present == "open":
+            await self._door.decide(SetMode("trial"), "")
+        deadline_s = asyncio.get_running_loop().time() + READY_S
+        while problems := await self._without_tls():
+            if asyncio.get_running_loop().time() >= deadline_s:
+                raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {'; '.join(problems)}")
+            await asyncio.sleep(PAUSE_S)
+
+
+# --- quotas -----------------------------------------------------------------------------------------------------------
+# Changes quotas through the quorum, and lists them.
+
+
+async def alter_quotas(door: ControllerClient, request: AlterQuotasRequest) -> QuotasAltered:
+    """Change quotas. Raises ApiError if the quorum cannot decide."""
+    failed: dict[int, QuotaFailure] = {}
+    valid: list[tuple[int, QuotaChange]] = []
+    for number, asked in enumerate(request.changes):
+        try:
+            valid.append((number, _stored_quota_change(asked)))
+        except ApiError as refused:
+            failed[number] = QuotaFailure(number, refused.error, str(refused))
+    command = AlterQuotas(tuple(change for _, change in valid))
+    result, index = await door.decide(command, request.change_id, validate_only=request.validate_only)
+    assert isinstance(result, QuorumQuotasAltered)
+    for each in result.failed:
+        number = valid[each.number][0]
+        failed[number] = QuotaFailure(number, ErrorCode.named(each.code), each.message)
+    return QuotasAltered(index, tuple(failed[number] for number in sorted(failed)))
+
+
+def _stored_quota_change(asked: AskedChange) -> QuotaChange:
+    """Return the change as the quorum reads it, with addresses in their usual form. Raises ApiError."""
+    types = [kind for kind, _ in asked.entity]
+    if len(set(types)) < len(types):
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a type of entity is named twice")
+    entity = sorted((kind, _address(name) if kind == "ip" and name else name) for kind, name in asked.entity)
+    try:
+        return msgspec.convert({"entity": entity, "limits": asked.limits}, QuotaChange)
+    except msgspec.ValidationError as error:
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"the quota is not valid: {error}") from None
+
+
+def _address(name: str) -> str:
+    try:
+        return str(ipaddress.ip_address(name))
+    except ValueError:
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{name} is not a valid IP address") from None
+
+
+def list_quotas(quotas: Quotas) -> ListQuotasResponse:
+    """Return all quotas."""
+    return ListQuotasResponse(tuple(QuotaDescription(each, dict(limits)) for each, limits in stored_quotas(quotas)))
+
+
+# --- trial ------------------------------------------------------------------------------------------------------------
+# Lists what this node would refuse in mode ``on``.
+
+
+def list_refusals(trial: Trial, authorizer: Authorizer) -> ListRefusalsResponse:
+    """Return the refusals for which the client still lacks the permission."""
+    found = (
+        Refusal(*source, *lack, *times)
+        for source, lack, times in trial
+        if not _is_allowed(authorizer, source, lack, trial.roles_of(source))
+    )
+    return ListRefusalsResponse(tuple(sorted(found)), trial.left_out)
+
+
+def _is_allowed(authorizer: Authorizer, source: TrialClient, lack: MissingPermission, roles: frozenset[str]) -> bool:
+    operation: Any = lack.operation
+    resource_type: Any = lack.resource_type
+    if operation == LOG_IN:
+        return False
+    if authorizer.decide(source.principal, source.host, operation, resource_type, lack.name, roles).allowed:
+        return True
+    return (
+        operation == "create"
+        and authorizer.decide(source.principal, source.host, operation, "cluster", CLUSTER, roles).allowed
+    )
+
+
+# --- users ------------------------------------------------------------------------------------------------------------
+# Changes users through the quorum, and lists them.
+
+
+async def alter_users(door: ControllerClient, request: AlterUsersRequest, password_length_min: int) -> UsersAltered:
+    """Add or change users. Raises ApiError if a password is too short, or the quorum cannot decide."""
+    for change in request.changes:
+        if change.password_length is not None and change.password_length < password_length_min:
+            why = f"a new password needs at least {password_length_min} characters (password.length.min)"
+            raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, why)
+    changes = tuple(
+        UserChange(
+            change.name,
+            change.known,
+            change.is_super,
+            tuple(map(_stored_credential, change.credentials)),
+            change.without,
+        )
+        for change in request.changes
+    )
+    result, index = await door.decide(AlterUsers(changes), request.change_id)
+    assert isinstance(result, QuorumUsersAltered)
+    failed = (UserFailure(each.name, ErrorCode.named(each.code), each.message) for each in result.failed)
+    return UsersAltered(index, tuple(failed))
+
+
+def _stored_credential(credential: ScramCredential) -> Credential:
+    """Return the credential as the quorum stores it. Raises ApiError, without the value that is wrong."""
+    try:
+        return msgspec.convert(msgspec.structs.asdict(credential), Credential)
+    except msgspec.ValidationError as error:
+        raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"the credential is not valid: {error}") from None
+
+
+async def remove_user(door: ControllerClient, request: RemoveUserRequest) -> ConfigsAltered:
+    """Remove a user. Raises ApiError: RESOURCE_NOT_FOUND ..."""
+    _, index = await door.decide(RemoveUser(request.name), request.change_id)
+    return ConfigsAltered(index)
+
+
+def list_users(security: Security, request: ListUsersRequest) -> ListUsersResponse:
+    """Return users without their credentials."""
+    names = security.users.keys() if request.names is None else security.users.keys() & set(request.names)
+    return ListUsersResponse(
+        security.shown_mode,
+        tuple(_summary(name, security.users[name]) for name in sorted(names)),
+    )
+
+
+def _summary(name: str, user: User) -> UserDescription:
+    mechanisms = tuple((credential.mechanism, credential.iterations) for credential in user.credentials)
+    return UserDescription(name, user.is_super, mechanisms)
+
+
+# --- api --------------------------------------------------------------------------------------------------------------
+
+
+async def _nobody() -> list[str]:
+    return []
+
+
+class SecurityApi:
+    """Changes go through the quorum. Lists include everything that was committed before the request.
+
+    ``has_secret`` tells whether nodes prove to each other that they know the cluster's secret.
+    """
+
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        door: ControllerClient,
+        has_secret: bool,
+        trial: Trial,
+        certificates: Certificates | None = None,
+        without_tls: Callable[[], Awaitable[list[str]]] = _nobody,
+        password_length_min: int = 1,
+    ) -> None:
+        self._password_length_min = password_length_min
+        self._trial = trial
+        self._manager = manager
+        self._door = door
+        self._modes = SecurityModeHandler(door, self._current, certificates, without_tls, has_secret=has_secret)
+        self._authorizer = Authorizer(NO_SECURITY)
+        self._indexed = NO_SECURITY
+
+    async def answer(self, request: SecurityRequest) -> SecurityResponse | ConfigsAltered:
+        """Answer a request. Raises Refused."""
+        match request:
+            case AlterUsersRequest():
+                return await alter_users(self._door, request, self._password_length_min)
+            case RemoveUserRequest():
+                return await remove_user(self._door, request)
+            case CreateAclsRequest():
+                return await create_acls(self._door, request)
+            case DeleteAclsRequest():
+                return await delete_acls(self._door, request)
+            case SetModeRequest():
+                return await self._modes.set(request)
+            case AddTokenRequest():
+                return await add_token(self._door, request)
+            case RemoveTokensRequest():
+                return await remove_tokens(self._door, request)
+            case ListTokensRequest():
+                return list_tokens(await self._current())
+            case ListUsersRequest():
+                return list_users(await self._current(), request)
+            case ListAclsRequest():
+                return list_acls(await self._current(), request)
+            case ListRefusalsRequest():
+                if request.forget:
+                    self._trial.forget()
+                return list_refusals(self._trial, self._authorize(await self._current()))
+            case AlterQuotasRequest():
+                return await alter_quotas(self._door, request)
+            case ListQuotasRequest():
+                await self._door.catch_up()
+                return list_quotas(self._manager.image.quotas)
+            case CheckAclRequest():
+                return self._check(await self._current(), request)
+
+    async def _current(self) -> Security:
+        await self._door.catch_up()
+        return self._manager.image.security
+
+    def _authorize(self, security: Security) -> Authorizer:
+        if security is not self._indexed:
+            self._authorizer, self._indexed = Authorizer(security), security
+        return self._authorizer
+
+    def _check(self, security: Security, request: CheckAclRequest) -> CheckAclResponse:
+        allowed, entry = self._authorize(security).decide(
+            request.principal, request.host, request.operation, request.resource_type, request.name
+        )
+        return CheckAclResponse(allowed, None if entry is None else told_entry(entry))

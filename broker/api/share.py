@@ -1,0 +1,198 @@
+"""The requests of workers about the jobs of a queue."""
+
+from ottla.log.model import Offset
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, SHARE_GROUPS_LEVEL
+from ottla.protocol.jobs import (
+    DeadJob,
+    DescribedJobs,
+    DescribeJobsRequest,
+    DescribeJobsResponse,
+    HeldJob,
+    JobRequest,
+    JobResponse,
+    OpenQueueRequest,
+    ReviveJobsRequest,
+    ReviveJobsResponse,
+    SettleJobsRequest,
+    SettleJobsResponse,
+    StopWaitingRequest,
+    TakeJobsRequest,
+    TakeJobsResponse,
+    TakenJobs,
+    TakeResult,
+    WaitingStopped,
+)
+from ottla.protocol.offsets import EARLIEST
+from ottla.raft.metadata.commands import AlterGroupConfigs, AlterGroupConfigs2, ConfigChange
+from ottla.raft.metadata.feature_levels import level_to_use
+
+from ..coordinator.group.coordinator import GroupCoordinator
+from ..errors import ApiError
+from ..peers.share_messages import SharePartitionKey
+from ..replication.replica_manager import ReplicaManager
+from ..share.delayed_share_fetch import AcknowledgementBatch, ShareFetch, ShareFetchResult
+from ..share.record_states import AcknowledgeType
+from ..share.share_partition import SharePartition
+from ..share.share_partition_manager import SharePartitionManager
+from .controller_client import ControllerClient
+
+RESPONSE_BYTES_MAX = 4 << 20
+HELD_SHOWN = 100
+
+
+class ShareApi:
+    """Translates between workers and the queues of this broker."""
+
+    def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
+        self._manager = manager
+        self.queues = queues
+
+    async def answer(self, request: JobRequest, bytes_max: int = RESPONSE_BYTES_MAX) -> tuple[JobResponse, list[bytes]]:
+        """Answer a request. Raises ApiError if the whole request is refused."""
+        if level_to_use(self._manager.image) < SHARE_GROUPS_LEVEL:
+            raise ApiError(
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"queues need a cluster of level {SHARE_GROUPS_LEVEL}: ottla upgrade finalize",
+            )
+        match request:
+            case TakeJobsRequest():
+                return await self._take(request, bytes_max)
+            case SettleJobsRequest():
+                keys = (SharePartitionKey(request.group_id, request.topic_id, n) for n in request.renewed_partitions)
+                await self.queues.renew(keys, request.member_id)
+                errors = await self.queues.settle(_acknowledgements(request))
+                return SettleJobsResponse(errors), []
+            case StopWaitingRequest():
+                self.queues.stop_waiting(request.wait_id)
+                return WaitingStopped(), []
+            case DescribeJobsRequest():
+                described = [await self._describe(request, partition) for partition in request.partitions]
+                return DescribeJobsResponse(tuple(described)), []
+            case ReviveJobsRequest():
+                return ReviveJobsResponse(tuple([await self._revive(request, job) for job in request.jobs])), []
+
+    # --- taking ------------------------------------------------------------------------------------------------------
+
+    async def _take(self, request: TakeJobsRequest, bytes_max: int) -> tuple[TakeJobsResponse, list[bytes]]:
+        order = ShareFetch(
+            tuple(SharePartitionKey(request.group_id, request.topic_id, number) for number in request.partitions),
+            request.member_id,
+            request.count,
+            min(request.max_bytes, bytes_max, RESPONSE_BYTES_MAX),
+            request.max_wait_ms / 1000,
+            request.wait_id,
+        )
+        took = await self.queues.take(order, _acknowledgements(request))
+        results = [self._refusal(request, key.partition, refused) for key, refused in took.refused.items()]
+        results += [TakeResult(key.partition, ErrorCode.NONE) for key in took.available]
+        batches: list[bytes] = []
+        for served, taken, parts in took.handfuls:
+            size = sum(map(len, parts))
+            ranges = tuple(TakenJobs(*each) for each in taken)
+            results.append(TakeResult(served.key.partition, ErrorCode.NONE, size, served.made_ms, ranges))
+            batches += parts
+        return TakeJobsResponse(tuple(results), _lock_ms(took), took.settled), batches
+
+    def _refusal(self, request: TakeJobsRequest, partition: int, refused: ApiError) -> TakeResult:
+        leader, epoch = self._manager.leader_of(request.topic_id, partition)
+        return TakeResult(partition, refused.error, message=str(refused), leader=leader, leader_epoch=epoch)
+
+    # --- administration ----------------------------------------------------------------------------------------------
+
+    async def _describe(self, request: DescribeJobsRequest, partition: int) -> DescribedJobs:
+        try:
+            served = self.queues.served(SharePartitionKey(request.group_id, request.topic_id, partition))
+            await served.loaded()
+            return _described(served)
+        except ApiError as refused:
+            return DescribedJobs(partition, refused.error, str(refused))
+
+    async def _revive(self, request: ReviveJobsRequest, job: DeadJob) -> ErrorCode:
+        try:
+            served = self.queues.served(SharePartitionKey(request.group_id, request.topic_id, job.partition))
+            jobs = await served.loaded()
+            if job.offset < served.replica.log.log_start_offset:
+                return ErrorCode.OFFSET_OUT_OF_RANGE
+            revived = jobs.revive(Offset(job.offset), job.taking, self.queues.clock.now_ms())
+            served.settled()
+            await served.committed()
+        except ApiError as refused:
+            return refused.error
+        return ErrorCode.NONE if revived else ErrorCode.INVALID_RECORD_STATE
+
+
+def _acknowledgements(request: TakeJobsRequest | SettleJobsRequest) -> list[AcknowledgementBatch]:
+    return [
+        AcknowledgementBatch(
+            SharePartitionKey(request.group_id, request.topic_id, item.partition),
+            item.first,
+            item.last,
+            AcknowledgeType(item.how),
+            item.taking,
+            item.made_ms,
+            None,
+            item.delay_ms,
+            item.reason,
+        )
+        for item in request.settled
+    ]
+
+
+def _lock_ms(took: ShareFetchResult) -> int:
+    return min((int(served.limits().lock_s * 1000) for served, _, _ in took.handfuls), default=0)
+
+
+def _described(served: SharePartition) -> DescribedJobs:
+    jobs = served.jobs
+    assert jobs is not None
+    now_s = served.clock.monotonic()
+    held = [
+        HeldJob(offset, job.attempts, max(0, int(((job.until_s or now_s) - now_s) * 1000)), job.member)
+        for offset, job in jobs.in_hand()
+    ]
+    return DescribedJobs(
+        partition=served.key.partition,
+        error=ErrorCode.NONE,
+        start=jobs.start,
+        end=served.replica.high_watermark,
+        waiting=jobs.count_waiting(served.replica.high_watermark),
+        held_count=jobs.held,
+        delayed=jobs.delayed,
+        dying=len(jobs.dying),
+        oldest_ms=served.stored.timestamp_ms(jobs.start),
+        held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
+    )
+
+
+# --- new queues -------------------------------------------------------------------------------------------------------
+# The configs of share groups that are made for workers, not for Kafka's consumers.
+
+DEAD_LETTERS = "dlq."
+TOPIC_NAME_MAX = 249
+
+
+class QueueDefaults:
+    """Sets the configs of new groups, so that no failed job is lost and none is retried without a pause."""
+
+    def __init__(self, manager: ReplicaManager, coordinator: GroupCoordinator, door: ControllerClient) -> None:
+        self._manager = manager
+        self._coordinator = coordinator
+        self._door = door
+
+    async def prepare(self, request: OpenQueueRequest) -> None:
+        """Set the configs of a group that does not exist yet. Those that an operator has set stay. Raises Refused."""
+        group = request.group_id
+        if not request.topics or self._coordinator.coordinates(group):
+            return
+        defaults = {
+            "errors.deadletterqueue.topic.name": (DEAD_LETTERS + request.topics[0])[:TOPIC_NAME_MAX],
+            "share.auto.offset.reset": request.start or EARLIEST,
+            "share.retry.delay.ms": "1000",
+            "share.retry.delay.max.ms": "600000",
+        }
+        known = self._manager.image.group_configs.get(group, {})
+        changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
+        if changes:
+            command = AlterGroupConfigs if self._door.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
+            await self._door.decide(command(group, changes), "")

@@ -1,1 +1,0 @@
-"""The means by which a broker runs its work: background tasks, threads, watchdogs, clock, disk and network."""

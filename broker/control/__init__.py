@@ -1,1 +1,0 @@
-"""The traffic between a broker and the controller: heartbeats, metadata commands and node ids."""

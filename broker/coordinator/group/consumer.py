@@ -1,0 +1,373 @@
+"""Heartbeats of the consumer protocol (KIP-848): decides the next assignment of each member. No I/O.
+
+Decisions return records, and only replaying these changes the group. The coordinator computes a target assignment and
+moves each member there. It first revokes partitions that the member must give up. Another member gets them only when
+the first one has confirmed that it stopped reading them.
+"""
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from ottla.log.model import TopicId, TopicIdPartition
+from ottla.protocol.consumer_groups import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+    TopicPartitions,
+)
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import JOIN_EPOCH, STATIC_LEAVE_EPOCH
+from ottla.protocol.topic_patterns import BadPattern, check_pattern
+
+from ...errors import ApiError
+from .assignors import ASSIGNORS, DEFAULT_ASSIGNOR
+from .consumer_state import NOTHING, UNSAID, ConsumerGroupMember, ConsumerGroupState
+from .decision import DecisionBuilder, FindTopic, GroupLimits, TopicLookup, check_own_epoch
+from .records import (
+    CONSUMER_GROUP,
+    CURRENT,
+    MEMBER,
+    STABLE,
+    TARGET,
+    TARGET_MEMBER,
+    UNRELEASED,
+    UNREVOKED,
+    AssignedPartitions,
+    ConsumerGroupValue,
+    CurrentValue,
+    GroupRecord,
+    MemberValue,
+    TargetMemberValue,
+    TargetValue,
+    by_topic,
+)
+
+# --- consumer target --------------------------------------------------------------------------------------------------
+# Computes the target assignment of a consumer group (KIP-848), and the records for it. No I/O.
+
+
+class ConsumerGroupDecision(DecisionBuilder[ConsumerGroupState]):
+    """The records of a decision about a consumer group."""
+
+    def __init__(self, group: ConsumerGroupState) -> None:
+        super().__init__(group, ConsumerGroupState.copy)
+
+
+def retarget(decision: ConsumerGroupDecision, topics: TopicLookup, *, changed: bool) -> None:
+    """Start a new group epoch if members, subscriptions or topics have changed, and compute its target assignment."""
+    group = decision.group
+    wanted = {member_id: names_read(member, topics) for member_id, member in group.members.items()}
+    names = set().union(*wanted.values())
+    counts, metadata_hash = look_up(names, topics.find)
+    if changed or metadata_hash != group.metadata_hash:
+        decision.write_group(CONSUMER_GROUP, ConsumerGroupValue(group.epoch + 1, metadata_hash))
+    group = decision.group
+    if group.target_epoch >= group.epoch:
+        return
+    ids = {name: found[0] for name in names if (found := topics.find(name)) is not None}
+    subscriptions = {member_id: {ids[name] for name in read if name in ids} for member_id, read in wanted.items()}
+    target = ASSIGNORS[assignor_of(group)](subscriptions, counts, group.target)
+    for member_id, partitions in sorted(target.items()):
+        if group.target.get(member_id) != partitions:
+            decision.write_member(TARGET_MEMBER, member_id, TargetMemberValue(partitions))
+    decision.write_group(TARGET, TargetValue(group.epoch))
+
+
+def assignor_of(group: ConsumerGroupState) -> str:
+    """Return the assignor that most members request."""
+    votes = Counter(member.said.assignor for member in group.members.values() if member.said.assignor)
+    return min(votes, key=lambda name: (-votes[name], name)) if votes else DEFAULT_ASSIGNOR
+
+
+def names_read(member: ConsumerGroupMember, topics: TopicLookup) -> set[str]:
+    """Return the topics to which a member subscribes, by name and by regular expression."""
+    regex = member.said.regex
+    return {*member.said.topics, *(topics.matching(regex) if regex else ())}
+
+
+def look_up(names: set[str], find_topic: FindTopic) -> tuple[dict[TopicId, int], int]:
+    """Return the number of partitions of each topic that exists, and a hash that changes with the topics."""
+    found = [(name, *topic) for name in sorted(names) if (topic := find_topic(name)) is not None]
+    digest = hashlib.blake2b(msgspec.msgpack.encode(found), digest_size=8).digest()
+    return {topic_id: count for _, topic_id, count in found}, int.from_bytes(digest, "big", signed=True)
+
+
+# --- reconcile --------------------------------------------------------------------------------------------------------
+# The next step of a member towards its target assignment (KIP-848; Kafka's CurrentAssignmentBuilder). No I/O.
+#
+# First the member must give up partitions. It keeps its epoch until it confirms that. Then it gets the new epoch and
+# the partitions that are free. Those that others still own follow with a later heartbeat.
+
+
+def reconcile(group: ConsumerGroupState, member_id: str, owned: AssignedPartitions | None) -> CurrentValue:
+    """Return the member's new assignment.
+
+    ``owned`` has the partitions that the member reports as its own, or None if the request does not contain them.
+    """
+    current, target = group.members[member_id].current, group.target.get(member_id, frozenset())
+    if current.state == STABLE and current.epoch == group.target_epoch:
+        return current
+    if current.state == UNREVOKED and (owned is None or owned & current.revoking):
+        return current  # it has not given up the partitions yet
+    kept = current.assigned & target
+    leaving = current.assigned - target
+    if leaving and (owned is None or owned & leaving):
+        return CurrentValue(current.epoch, current.previous_epoch, UNREVOKED, kept, leaving)
+    return _given(group.owners, member_id, current, group.target_epoch, target, kept)
+
+
+def _given(
+    owners: Mapping[TopicIdPartition, str],
+    member_id: str,
+    current: CurrentValue,
+    epoch: int,
+    target: AssignedPartitions,
+    kept: AssignedPartitions,
+) -> CurrentValue:
+    free = frozenset(partition for partition in target - kept if owners.get(partition, member_id) == member_id)
+    state = STABLE if kept | free == target else UNRELEASED
+    previous = current.epoch if current.epoch != epoch else current.previous_epoch
+    return CurrentValue(epoch, previous, state, kept | free)
+
+
+# --- consumer group ---------------------------------------------------------------------------------------------------
+
+
+def heartbeat(
+    group: ConsumerGroupState,
+    request: ConsumerGroupHeartbeatRequest,
+    member_id: str,
+    topics: TopicLookup,
+    limits: GroupLimits,
+    topics_changed: bool = True,
+) -> tuple[list[GroupRecord], ConsumerGroupHeartbeatResponse]:
+    """Decide on the heartbeat of a new or present member. Raises ApiError.
+
+    ``member_id`` is the request's, or a new one. ``topics_changed`` is true if topics may have changed since the last
+    heartbeat.
+    """
+    _check(request)
+    decision = ConsumerGroupDecision(group)
+    owned = None if request.topic_partitions is None else _set_of(request.topic_partitions)
+    before = _admit(decision, request, member_id, owned, limits)
+    _note(decision, request, member_id)
+    changed = subscription_of(decision.group.members[member_id].said) != before
+    if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
+        retarget(decision, topics, changed=changed)
+    current = decision.group.members[member_id].current
+    stepped = reconcile(decision.group, member_id, owned)
+    if stepped != current:
+        decision.write_member(CURRENT, member_id, stepped)
+    known = group.members.get(member_id)
+    full = (
+        known is None
+        or stepped.assigned != known.current.assigned
+        or request.member_epoch != known.current.epoch  # it joins, or a response was lost
+        or (owned is not None and owned != stepped.assigned)
+        or _is_full(request)
+    )
+    return decision.records, ConsumerGroupHeartbeatResponse(
+        error=ErrorCode.NONE,
+        member_id=member_id,
+        member_epoch=stepped.epoch,
+        heartbeat_interval_ms=int(limits.consumer_heartbeat_s * 1000),
+        assignment=as_topics(stepped.assigned) if full else None,
+    )
+
+
+def _is_full(request: ConsumerGroupHeartbeatRequest) -> bool:
+    """Return whether the member repeats its whole state, because it has lost a response."""
+    silent = request.subscribed_topic_names is None and request.subscribed_topic_regex is None
+    return not silent and None not in (request.rebalance_timeout_ms, request.topic_partitions)
+
+
+def leave(group: ConsumerGroupState, request: ConsumerGroupHeartbeatRequest) -> list[GroupRecord]:
+    """Decide on a member's last heartbeat. Epoch -1 means that it leaves, -2 that a static member will return.
+
+    Raises ApiError.
+    """
+    member = group.members.get(request.member_id)
+    owner = None if request.instance_id is None else group.instances.get(request.instance_id)
+    if owner is not None and owner != request.member_id:
+        raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
+    if member is None or member.classic:
+        raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
+    decision = ConsumerGroupDecision(group)
+    if request.member_epoch == STATIC_LEAVE_EPOCH and member.said.instance_id is not None:
+        away = CurrentValue(STATIC_LEAVE_EPOCH, member.current.epoch, member.current.state, member.held)
+        decision.write_member(CURRENT, request.member_id, away)
+        return decision.records
+    return remove(group, [request.member_id])
+
+
+def remove(group: ConsumerGroupState, member_ids: Iterable[str]) -> list[GroupRecord]:
+    """Remove members that have left or whose session has expired. Their partitions are free at once."""
+    decision = ConsumerGroupDecision(group)
+    for member_id in member_ids:
+        for kind in (CURRENT, TARGET_MEMBER, MEMBER):
+            decision.write_member(kind, member_id, None)
+    if decision.records:
+        decision.write_group(CONSUMER_GROUP, ConsumerGroupValue(group.epoch + 1, group.metadata_hash))
+    return decision.records
+
+
+def forget(group: ConsumerGroupState) -> list[GroupRecord]:
+    """Return tombstones for a whole group."""
+    decision = ConsumerGroupDecision(group)
+    for member_id in list(group.members):
+        for kind in (CURRENT, TARGET_MEMBER, MEMBER):
+            decision.write_member(kind, member_id, None)
+    decision.write_group(TARGET, None)
+    decision.write_group(CONSUMER_GROUP, None)
+    return decision.records
+
+
+def check_epoch(group: ConsumerGroupState, member_id: str, epoch: int | None, instance_id: str | None = None) -> None:
+    """Raise ApiError unless a commit or fetch of offsets comes from a member with the present epoch."""
+    if instance_id is not None and group.instances.get(instance_id, member_id) != member_id:
+        raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {instance_id}")
+    member = group.members.get(member_id)
+    if member is None:
+        raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'}")
+    if epoch != member.current.epoch:
+        error = ErrorCode.ILLEGAL_GENERATION if member.classic else ErrorCode.STALE_MEMBER_EPOCH
+        raise ApiError(error, f"member epoch {epoch} is not the present one, {member.current.epoch}")
+
+
+def state_of(group: ConsumerGroupState) -> str:
+    """Return Kafka's name for the state of the group."""
+    if not group.members:
+        return "Empty"
+    if group.epoch > group.target_epoch:
+        return "Assigning"
+    settled = all(m.current.epoch == group.target_epoch and m.current.state == 0 for m in group.members.values())
+    return "Stable" if settled else "Reconciling"
+
+
+def as_topics(partitions: AssignedPartitions) -> tuple[TopicPartitions, ...]:
+    """Return partitions by topic, as responses contain them."""
+    return tuple(TopicPartitions(topic_id, tuple(numbers)) for topic_id, numbers in by_topic(partitions).items())
+
+
+SubscribedTopics = tuple[tuple[str, ...], str | None]
+"""Topic names, and a regular expression or None."""
+
+
+def subscription_of(said: MemberValue) -> SubscribedTopics:
+    """Return the topics to which the member subscribes."""
+    return said.topics, said.regex
+
+
+# --- the steps of a heartbeat ----------------------------------------------------------------------------------------
+
+
+def _check(request: ConsumerGroupHeartbeatRequest) -> None:
+    if request.subscribed_topic_regex:
+        try:
+            check_pattern(request.subscribed_topic_regex)
+        except BadPattern as bad:
+            raise ApiError(ErrorCode.INVALID_REGULAR_EXPRESSION, str(bad)) from bad
+    if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
+        raise ApiError(
+            ErrorCode.UNSUPPORTED_ASSIGNOR,
+            f"there is no assignor {request.server_assignor[:100]!a}; choose from {', '.join(ASSIGNORS)}",
+        )
+    if request.member_epoch != JOIN_EPOCH:
+        return
+    if request.topic_partitions:
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a member that joins cannot own partitions")
+    if request.subscribed_topic_names is None and request.subscribed_topic_regex is None:
+        raise ApiError(ErrorCode.INVALID_REQUEST, "a member that joins must subscribe to topics")
+
+
+def _admit(
+    decision: ConsumerGroupDecision,
+    request: ConsumerGroupHeartbeatRequest,
+    member_id: str,
+    owned: AssignedPartitions | None,
+    limits: GroupLimits,
+) -> SubscribedTopics | None:
+    """Add a new member or check the epoch of a present one. Returns its previous subscription, or None."""
+    group = decision.group
+    joins = request.member_epoch == JOIN_EPOCH
+    other = None if request.instance_id is None else group.instances.get(request.instance_id)
+    if other is not None and other != member_id:
+        if not joins:
+            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
+        if not (group.members[other].away or group.members[other].classic):
+            raise ApiError(
+                ErrorCode.UNRELEASED_INSTANCE_ID, f"another member still uses the instance id {request.instance_id}"
+            )
+        return take_over(decision, other, member_id)
+    member = group.members.get(member_id)
+    if member is None or (member.classic and not joins):
+        if not joins:
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
+        if len(group.members) >= limits.consumer_size_max:
+            raise ApiError(
+                ErrorCode.GROUP_MAX_SIZE_REACHED,
+                f"the group already has {limits.consumer_size_max} members, the limit of group.consumer.max.size",
+            )
+        return None
+    if member.away and joins:
+        _come_back(decision, member_id)
+    elif not joins:
+        is_own = owned is not None and owned <= member.current.assigned
+        check_own_epoch(member.current, request.member_epoch, owns_only_its_own=is_own)
+    return subscription_of(member.said)
+
+
+def take_over(decision: ConsumerGroupDecision, old: str, new: str) -> SubscribedTopics:
+    """Give everything that a static member had to its new process (KIP-345). Returns its subscription."""
+    group = decision.group
+    member, target = group.members[old], group.target.get(old)
+    for kind in (CURRENT, TARGET_MEMBER, MEMBER):
+        decision.write_member(kind, old, None)
+    decision.write_member(MEMBER, new, member.said)
+    if target is not None:
+        decision.write_member(TARGET_MEMBER, new, TargetMemberValue(target))
+    decision.write_member(CURRENT, new, _returned(member))
+    return subscription_of(member.said)
+
+
+def _come_back(decision: ConsumerGroupDecision, member_id: str) -> None:
+    decision.write_member(CURRENT, member_id, _returned(decision.group.members[member_id]))
+
+
+def _returned(away: ConsumerGroupMember) -> CurrentValue:
+    """Return the assignment of a static member that is back. It joins anew, and need not revoke anything."""
+    return CurrentValue(JOIN_EPOCH, JOIN_EPOCH, NOTHING.state, away.held)
+
+
+def _note(decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatRequest, member_id: str) -> None:
+    """Write a record if the member's description or subscription has changed."""
+    member = decision.group.members.get(member_id)
+    said = member.said if member is not None else UNSAID
+    names, regex = request.subscribed_topic_names, request.subscribed_topic_regex
+    if request.member_epoch == JOIN_EPOCH:  # the request is complete: missing fields are empty
+        names, regex = names or (), regex or ""
+    told: dict[str, object] = {
+        "instance_id": request.instance_id,
+        "rack_id": request.rack_id,
+        "client_id": request.client_id or None,
+        "client_host": request.client_host or None,
+        "topics": None if names is None else tuple(sorted(set(names))),
+        "rebalance_timeout_ms": request.rebalance_timeout_ms,
+        "assignor": request.server_assignor,
+    }
+    new: dict[str, Any] = {
+        name: value for name, value in told.items() if value is not None and value != getattr(said, name)
+    }
+    if regex is not None and (regex or None) != said.regex:
+        new["regex"] = regex or None
+    if said.classic is not None:
+        new["classic"] = None
+    if new or member is None:
+        decision.write_member(MEMBER, member_id, msgspec.structs.replace(said, **new))
+
+
+def _set_of(topics: Iterable[TopicPartitions]) -> AssignedPartitions:
+    return frozenset(TopicIdPartition(topic.topic_id, n) for topic in topics for n in topic.partitions)

@@ -1,0 +1,135 @@
+"""The state of a group with the consumer protocol (KIP-848), as its records define it: members, target and owners.
+
+No I/O.
+
+Invariant: a partition has one owner. ``owners`` has the member to which the partition is assigned, or which has not
+confirmed its revocation yet. No record gives the partition to another member before that.
+"""
+
+import msgspec
+
+from ottla.log.model import TopicIdPartition
+from ottla.protocol.message import STATIC_LEAVE_EPOCH
+
+from .records import (
+    CONSUMER_GROUP,
+    CURRENT,
+    MEMBER,
+    STABLE,
+    TARGET,
+    TARGET_MEMBER,
+    AssignedPartitions,
+    ConsumerGroupValue,
+    CurrentValue,
+    GroupKey,
+    GroupRecord,
+    MemberKey,
+    MemberValue,
+    TargetMemberValue,
+    TargetValue,
+)
+
+DEFAULT_REBALANCE_MS = 300_000
+"""The rebalance timeout of a member that does not state one."""
+NOTHING = CurrentValue(epoch=0, previous_epoch=0, state=STABLE, assigned=frozenset())
+"""The assignment of a new member."""
+
+UNSAID = MemberValue(None, None, "", (), DEFAULT_REBALANCE_MS, None)
+"""The description of a member that has not sent one."""
+
+
+class ConsumerGroupMember(msgspec.Struct, frozen=True):
+    """One member: its own description and its assignment."""
+
+    said: MemberValue
+    current: CurrentValue = NOTHING
+
+    @property
+    def away(self) -> bool:
+        """Whether this is a static member that has left and will return."""
+        return self.current.epoch == STATIC_LEAVE_EPOCH
+
+    @property
+    def classic(self) -> bool:
+        """Whether the member uses the classic protocol."""
+        return self.said.classic is not None
+
+    @property
+    def held(self) -> AssignedPartitions:
+        """The partitions that no other member may get."""
+        return self.current.assigned | self.current.revoking
+
+
+class ConsumerGroupState:
+    """A group with the consumer protocol.
+
+    ``epoch`` rises when members, subscriptions or topics change. ``target_epoch`` is the epoch for which the target
+    assignment was computed.
+    """
+
+    def __init__(self, group_id: str) -> None:
+        self.group_id = group_id
+        self.epoch = 0
+        self.metadata_hash = 0
+        self.members: dict[str, ConsumerGroupMember] = {}
+        self.instances: dict[str, str] = {}  # member ids of static members, by instance id
+        self.target_epoch = 0
+        self.target: dict[str, AssignedPartitions] = {}
+        self.owners: dict[TopicIdPartition, str] = {}
+        self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
+
+    def copy(self) -> "ConsumerGroupState":
+        """Return a copy, on which records can be tried.
+
+        Its contents are immutable, so copying the dictionaries is enough.
+        """
+        other = ConsumerGroupState(self.group_id)
+        other.epoch, other.metadata_hash, other.target_epoch = self.epoch, self.metadata_hash, self.target_epoch
+        other.members, other.instances = dict(self.members), dict(self.instances)
+        other.target, other.owners = dict(self.target), dict(self.owners)
+        other.empty_since_ms = self.empty_since_ms
+        return other
+
+    def replay(self, record: GroupRecord) -> None:
+        """Apply a record. Records are replayed in the log's order, whether compacted or not."""
+        key, value = record.key, record.value
+        if isinstance(key, GroupKey):
+            if key.kind == CONSUMER_GROUP and isinstance(value, ConsumerGroupValue):
+                self.epoch, self.metadata_hash = value.epoch, value.metadata_hash
+            elif key.kind == TARGET:
+                self.target_epoch = value.epoch if isinstance(value, TargetValue) else 0
+            return
+        assert isinstance(key, MemberKey)
+        if key.kind == MEMBER:
+            self._said(key.member_id, value if isinstance(value, MemberValue) else None)
+        elif key.kind == TARGET_MEMBER and isinstance(value, TargetMemberValue):
+            self.target[key.member_id] = value.partitions
+        elif key.kind == TARGET_MEMBER:
+            self.target.pop(key.member_id, None)
+        elif key.kind == CURRENT:
+            self._owns(key.member_id, value if isinstance(value, CurrentValue) else NOTHING)
+
+    def _said(self, member_id: str, said: MemberValue | None) -> None:
+        before = self.members.get(member_id)
+        if before is not None and (instance := before.said.instance_id) and self.instances.get(instance) == member_id:
+            del self.instances[instance]
+        if said is None:
+            self._owns(member_id, NOTHING)
+            self.members.pop(member_id, None)
+            return
+        self.members[member_id] = ConsumerGroupMember(said, before.current if before is not None else NOTHING)
+        if said.instance_id is not None:
+            self.instances[said.instance_id] = member_id
+
+    def _owns(self, member_id: str, current: CurrentValue) -> None:
+        member = self.members.get(member_id)
+        if member is None:
+            if current is NOTHING:
+                return  # a tombstone that follows that of its member
+            member = ConsumerGroupMember(UNSAID)  # after compaction, a member's description may follow its assignment
+        for partition in member.held:
+            if self.owners.get(partition) == member_id:
+                del self.owners[partition]
+        self.members[member_id] = member = ConsumerGroupMember(member.said, current)
+        for partition in member.held:
+            self.owners[partition] = member_id

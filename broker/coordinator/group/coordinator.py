@@ -1,0 +1,483 @@
+"""A broker's group coordinator. It coordinates the groups in those partitions of `__consumer_offsets` that it leads."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from heapq import nsmallest
+from itertools import chain
+from typing import Any, NamedTuple
+
+import structlog
+from msgspec.structs import replace
+
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.compression import Compression
+from ottla.log.batch.markers import Marker, read_marker
+from ottla.log.batch.records import RecordBatch, batches_in
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource, new_id
+from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartitionKey
+from ottla.protocol.committed_offsets import OffsetFetchRequest
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.groups import GroupResponse
+from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.message import GROUP_ID_BYTES_MAX
+from ottla.protocol.subscriptions import decode_assignment
+from ottla.raft.metadata.image import MetadataImage
+
+from ...errors import ApiError
+from ...replication.replica import Replica
+from ...replication.replica_manager import ReplicaManager
+from ..record_format import BadCoordinatorRecord
+from ..runtime import CoordinatorContext, CoordinatorRuntime
+from ..share.interface import Persister, SharePartitionKey
+from .classic_state import CONSUMERS, ClassicGroup
+from .consumer_state import ConsumerGroupState
+from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal
+from .group_table import GroupTable, MatchedTopics
+from .offsets import must_wait
+from .records import GroupRecord, decode_record, encode_key, encode_value
+from .shard import GroupCoordinatorShard
+from .share.offsets import StateChanges, StateInitialization
+from .streams.describe import partitions_of
+from .streams.state import StreamsGroupState
+
+log = structlog.get_logger(__name__)
+
+
+# --- hosted -----------------------------------------------------------------------------------------------------------
+# The groups of one partition of `__consumer_offsets` on the broker that leads it.
+
+STABLE_S = 0.5
+"""How long a request for stable offsets waits for transactions to end. Kafka's clients ask again after fixed pauses."""
+
+
+class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRecord, OneGroupRequest, GroupResponse]):
+    """One shard of groups in one leader epoch. ``state`` is valid only after ``loaded``."""
+
+    what = "the group"
+
+    def __init__(self, replica: Replica, state: GroupCoordinatorShard, clock: Clock, commit_timeout_s: float) -> None:
+        super().__init__(replica, state, clock, commit_timeout_s)
+        self._changed = asyncio.Event()  # set by the next append
+
+    @staticmethod
+    def encode(records: list[GroupRecord], now_ms: int) -> bytes:
+        """See CoordinatorContext.encode."""
+        return make_batch(records, now_ms)
+
+    @staticmethod
+    def decode(data: bytes) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
+        """See CoordinatorContext.decode."""
+        return decode_batches(data)
+
+    def refusal(self, request: OneGroupRequest, error: ErrorCode, message: str) -> GroupResponse:
+        """See CoordinatorContext.refusal."""
+        return refusal(request, error, message)
+
+    @staticmethod
+    def append_error(error: ErrorCode) -> ErrorCode:
+        """See CoordinatorContext.append_error."""
+        return coordinator_error(error)
+
+    # --- transactions ------------------------------------------------------------------------------------------------
+
+    def append_marker(self, marker: Marker, *, raises_epoch: bool) -> Offset:
+        """Append and replay the end of a transaction. See Replica.append_marker."""
+        self.end = self.replica.append_marker(marker, raises_epoch=raises_epoch)
+        self.state.replay(marker, self._clock.now_ms())
+        self._note_change()
+        return self.end
+
+    def _append(self, records: list[GroupRecord]) -> None:
+        super()._append(records)
+        self._note_change()
+
+    def _note_change(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def until_stable(self, request: OffsetFetchRequest) -> None:
+        """Wait a moment if the request wants stable offsets, and a transaction may still change one of them."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(STABLE_S):
+                while self.leads and must_wait(self.state.offsets, request):
+                    await self._changed.wait()
+
+    def close(self) -> None:
+        """See CoordinatorContext.close."""
+        super().close()
+        self._note_change()
+
+    def report_loaded(self, records: int, seconds: float) -> None:
+        """See CoordinatorContext.report_loaded."""
+        log.info(
+            "groups.loaded",
+            partition=str(self.replica.name),
+            epoch=self.epoch,
+            records=records,
+            groups=len(self.state.groups),
+            seconds=seconds,
+        )
+
+    def sweep(self) -> None:
+        """Remove expired offsets and groups, until the log refuses a record."""
+        for group_id in self.state.all_ids():
+            if not self.leads or not self.loaded:
+                return
+            records = self.state.sweep(group_id, self._clock.now_ms())
+            if records:
+                try:
+                    self.carry_out(GroupResult(records))
+                except ApiError as refused:
+                    log.warning("groups.not_swept", group=group_id, problem=str(refused))
+                    return
+
+    # --- metrics -----------------------------------------------------------------------------------------------------
+
+    @property
+    def members(self) -> int:
+        """The number of members of all groups."""
+        return sum(len(group.members) for group in self.state.groups.values())
+
+    @property
+    def rebalances(self) -> int:
+        """The number of rebalances since the shard was loaded."""
+        state = self.state
+        return state.rebalances + state.classic.rebalances + state.share.rebalances + state.streams.rebalances
+
+
+def make_batch(records: list[GroupRecord], now_ms: int) -> bytes:
+    """Encode the records of one decision as a record batch. All belong to the same transaction, or to none."""
+    builder = BatchBuilder(Compression.NONE)
+    for record in records:
+        value = None if record.value is None else encode_value(record.value)
+        builder.append(encode_key(record.key), value, timestamp_ms=now_ms)
+    if records[0].producer is None:
+        return builder.build()
+    return builder.build(*records[0].producer, transactional=True)
+
+
+def decode_batches(data: bytes) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
+    """Return the records and markers of whole batches with their timestamps, and the offset of the next batch."""
+    decoded: list[tuple[GroupRecord | Marker, int]] = []
+    offset = Offset(0)
+    for batch in batches_in(data):
+        offset = batch.next_offset
+        if not batch.is_control:
+            decoded += _decode_batch(batch)
+        elif (marker := read_marker(batch)) is not None:
+            decoded.append((marker, batch.max_timestamp))
+    return decoded, offset
+
+
+def _decode_batch(batch: RecordBatch) -> Iterator[tuple[GroupRecord, int]]:
+    """Yield the records of a batch.
+
+    Unreadable records are logged and skipped: a coordinator that did not start because of one would take down all its
+    groups.
+    """
+    producer = None
+    if batch.is_transactional and batch.producer_id is not None and batch.producer_epoch is not None:
+        producer = batch.producer_id, batch.producer_epoch
+    for record in batch.records():
+        try:
+            parsed = decode_record(record.key or b"", record.value)
+        except BadCoordinatorRecord as error:
+            log.error("groups.bad_record", offset=record.offset, problem=str(error))
+            continue
+        if parsed is not None:
+            yield (parsed if producer is None else replace(parsed, producer=producer)), record.timestamp_ms
+
+
+# --- upkeep -----------------------------------------------------------------------------------------------------------
+# Stores and removes the progress of share groups, as the groups' records say.
+
+AT_ONCE = 1_000
+"""The most partitions whose progress is stored or removed at a time."""
+PAUSE_S = 0.5
+"""Pause after a failure."""
+
+
+class ShareStateInitializer:
+    """Does what the records of share groups say, and repeats it until it is done.
+
+    A further coordinator of the group continues after a crash. It begins with records that are committed, so that no
+    group loses progress because of a decision that is lost itself.
+    """
+
+    def __init__(self, states: Persister) -> None:
+        self.states = states
+        self._running: dict[tuple[GroupCoordinatorContext, str], asyncio.Task[None]] = {}
+
+    def begin(self, shard: GroupCoordinatorContext, group_id: str) -> "asyncio.Task[None]":
+        """Work on a group, unless that has begun. The task ends when nothing is left to be done."""
+        key = (shard, group_id)
+        task = self._running.get(key)
+        if task is None:
+            task = self._running[key] = asyncio.create_task(self._work(shard, group_id), name=f"share-group-{group_id}")
+            task.add_done_callback(lambda _: self._running.pop(key, None))
+        return task
+
+    async def wait(self, shard: GroupCoordinatorContext, group_id: str, timeout_s: float) -> bool:
+        """Work on a group, and return whether that has ended in time."""
+        done, _ = await asyncio.wait([self.begin(shard, group_id)], timeout=timeout_s)
+        return bool(done)
+
+    async def stop(self) -> None:
+        """Stop working. Other coordinators continue."""
+        tasks = list(self._running.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _work(self, shard: GroupCoordinatorContext, group_id: str) -> None:
+        done = StateChanges()
+        while True:
+            try:
+                left = await _left(shard, group_id, done)
+                if left == StateChanges():
+                    return
+                some = left.first(AT_ONCE)
+                done = await self._carry_out(group_id, some)
+                if done == some:
+                    continue
+            except ApiError as refused:
+                done = StateChanges()
+                log.warning("groups.progress_not_stored", group=group_id, problem=str(refused))
+            except Exception:  # a bug; the group must still become usable when its cause has gone
+                done = StateChanges()
+                log.exception("groups.progress_failed", group=group_id)
+            await asyncio.sleep(PAUSE_S)
+
+    async def _carry_out(self, group_id: str, work: StateChanges) -> StateChanges:
+        """Return what is done for certain. Raises ApiError if that is nothing."""
+        makings = [self._make(group_id, each) for each in work.make]
+        removals = [
+            self.states.delete(SharePartitionKey(group_id, *partition), epoch) for partition, epoch in work.remove
+        ]
+        results = await asyncio.gather(*makings, *removals, return_exceptions=True)
+        failures = [result for result in results if result is not None]
+        for failure in failures:
+            if not isinstance(failure, ApiError) or len(failures) == len(results):
+                raise failure
+        made, removed = results[: len(makings)], results[len(makings) :]
+        return StateChanges(
+            tuple(each for each, failure in zip(work.make, made, strict=True) if failure is None),
+            tuple(each for each, failure in zip(work.remove, removed, strict=True) if failure is None),
+        )
+
+    async def _make(self, group_id: str, making: StateInitialization) -> None:
+        key = SharePartitionKey(group_id, *making.partition)
+        await self.states.initialize(key, making.state_epoch, making.start)
+
+
+async def _left(shard: GroupCoordinatorContext, group_id: str, done: StateChanges) -> StateChanges:
+    """Note what is done, and return what committed records still demand. Raises ApiError.
+
+    Nothing is left for this broker if it is not the coordinator any more.
+    """
+    left: list[StateChanges] = []
+
+    def decide(waiter: object) -> GroupResult:
+        return shard.state.share.done(group_id, done, waiter, left)
+
+    response = await shard.answer(OpenQueueRequest(group_id, ()), decide)
+    assert isinstance(response, OpenQueueResponse)
+    if response.error in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS):
+        return StateChanges()
+    if response.error is not ErrorCode.NONE:
+        raise ApiError(response.error, response.message)
+    return left[0] if left else StateChanges()
+
+
+# --- coordinator ------------------------------------------------------------------------------------------------------
+
+
+def why_illegal_id(group_id: str, *, may_be_empty: bool = False) -> str | None:
+    """Return why a group cannot have this id, or None.
+
+    Old Kafka clients without a group id commit and fetch offsets under the empty one. No group with members has it.
+    """
+    if not group_id and not may_be_empty:
+        return "the group id is empty"
+    size = len(group_id.encode())
+    return f"the group id has {size} bytes, not up to {GROUP_ID_BYTES_MAX}" if size > GROUP_ID_BYTES_MAX else None
+
+
+class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
+    """Coordinates the groups of this broker.
+
+    ``create_topic`` is explained at ``CoordinatorRuntime``. ``share_states`` stores the progress of share groups.
+    """
+
+    topic_name = INTERNAL_TOPIC
+
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        chance: RandomSource,
+        limits: GroupLimits,
+        create_topic: Callable[[], Coroutine[Any, Any, None]],
+        commit_timeout_s: float,
+        sweep_s: float,
+        share_states: Persister,
+    ) -> None:
+        super().__init__(manager, create_topic, sweep_s)
+        self.upkeep = ShareStateInitializer(share_states)
+        self._chance = chance
+        self._limits = limits
+        self._commit_timeout_s = commit_timeout_s
+        self._seen: MetadataImage | None = None
+        self._matched = MatchedTopics()
+        self._version = 0
+
+    def new_member_id(self, client_id: str = "") -> str:
+        """Return a unique member id."""
+        identity = new_id(self._chance)
+        return f"{client_id[:100]}-{identity}" if client_id else identity
+
+    # --- shards ------------------------------------------------------------------------------------------------------
+
+    def shard_of(self, group_id: str, *, may_be_empty: bool = False) -> GroupCoordinatorContext:
+        """Return the shard of a group that this broker coordinates.
+
+        Raises ApiError: INVALID_GROUP_ID, NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+        """
+        if (reason := why_illegal_id(group_id, may_be_empty=may_be_empty)) is not None:
+            raise ApiError(ErrorCode.INVALID_GROUP_ID, reason)
+        shard = self.hosted(group_id)
+        self._look_at_topics()
+        return shard
+
+    def coordinates(self, group_id: str) -> bool:
+        """Return whether this broker coordinates the group now, and the group exists."""
+        try:
+            return group_id in self.shard_of(group_id).state
+        except ApiError:
+            return False
+
+    def _host(self, replica: Replica) -> GroupCoordinatorContext:
+        state = GroupCoordinatorShard(self._limits, self.find_topic, self.matching)
+        state.topics_version = self._version
+        state.count_all = self._count_all
+        state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
+        return GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
+
+    def look(self) -> None:
+        """See CoordinatorRuntime.look. Also continues what share groups have begun, perhaps with another coordinator."""
+        super().look()
+        for shard in self._shards.values():
+            for group_id in list(shard.state.unsettled) if shard.loaded else ():
+                self.upkeep.begin(shard, group_id)
+
+    async def stop(self) -> None:
+        """See CoordinatorRuntime.stop."""
+        await self.upkeep.stop()
+        await super().stop()
+
+    def _count_all(self) -> tuple[int, int]:
+        """Return the number of groups with members or a generation, and the number of groups with offsets."""
+        states = [shard.state for shard in self._shards.values()]
+        return sum(len(state.groups) for state in states), sum(len(state.offsets) for state in states)
+
+    # --- topics of subscriptions -------------------------------------------------------------------------------------
+
+    def find_topic(self, name: str) -> tuple[TopicId, int] | None:
+        """Return a topic's id and number of partitions in the newest image, or None."""
+        topic = self._manager.image.topics.get(name)
+        return None if topic is None else (topic.topic_id, len(topic.partitions))
+
+    def leader_epoch(self, topic_id: TopicId, partition: int) -> LeaderEpoch | None:
+        """Return the leader epoch of a partition in the newest image, or None if there is no such partition."""
+        return self._manager.leader_of(topic_id, partition)[1]
+
+    def matching(self, pattern: str) -> tuple[str, ...]:
+        """Return the names of all topics in the newest image that match a valid regular expression."""
+        return self._matched.names(pattern, self._manager.image.topics)
+
+    def _look_at_topics(self) -> None:
+        """Inform the shards if topics have changed. Groups check their subscriptions with the next heartbeats."""
+        image = self._manager.image
+        if self._seen is not None and self._seen.topics is image.topics:
+            return
+        self._seen = image
+        self._version += 1
+        for shard in self._shards.values():
+            shard.state.topics_version = self._version
+
+    # --- metrics -----------------------------------------------------------------------------------------------------
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the gauges for `/metrics`."""
+        shards = [shard for shard in self._shards.values() if shard.loaded]
+        yield "ottla_groups", "Groups that this broker coordinates", sum(len(s.state.ids()) for s in shards)
+        yield (
+            "ottla_group_members",
+            "Members of the groups that this broker coordinates",
+            sum(shard.members for shard in shards),
+        )
+        yield (
+            "ottla_group_rebalances",
+            "Rebalances since the groups were loaded here",
+            sum(s.rebalances for s in shards),
+        )
+
+
+# --- progress ---------------------------------------------------------------------------------------------------------
+# The figures of the groups that a broker coordinates, for its metrics. No I/O.
+
+
+class GroupProgress(NamedTuple):
+    """A group with the number of its members, and its committed offsets in topics that exist.
+
+    ``assigned`` has the partitions of its members. The consumer protocol names topics by id: ``assigned_by_id``.
+    """
+
+    group_id: str
+    members: int
+    committed: Mapping[TopicPartitionKey, Offset]
+    assigned: frozenset[TopicPartitionKey] = frozenset()
+    assigned_by_id: frozenset[TopicIdPartition] = frozenset()
+
+
+def progress_of(tables: Sequence[GroupTable], groups_max: int, offsets_max: int) -> list[GroupProgress]:
+    """Return the first groups by name: at most ``groups_max``, with at most ``offsets_max`` partitions in total."""
+    found: list[GroupProgress] = []
+    left = offsets_max
+    for group_id in nsmallest(groups_max, chain.from_iterable(table.ids() for table in tables)):
+        table = next(table for table in tables if group_id in table)
+        group = table.groups.get(group_id)
+        assigned = _assigned(table, group)
+        by_id = frozenset(group.owners if isinstance(group, ConsumerGroupState) else ())
+        left -= max(len(table.offsets.of(group_id)), len(assigned), len(by_id))
+        if left < 0:
+            break
+        members = 0 if group is None else len(group.members)
+        found.append(GroupProgress(group_id, members, _committed(table, group_id), assigned, by_id))
+    return found
+
+
+def _assigned(table: GroupTable, group: object) -> frozenset[TopicPartitionKey]:
+    """Return the partitions of the members of a classic group or a streams group."""
+    found: set[TopicPartitionKey] = set()
+    if isinstance(group, ClassicGroup) and group.protocol_type == CONSUMERS:
+        for member in group.members.values():
+            with suppress(ValueError):  # the group's leader may send any bytes
+                found |= decode_assignment(member.assignment)
+    elif isinstance(group, StreamsGroupState) and group.topology is not None:
+        tasks = [task for member in group.members.values() for task in member.current.assigned.active]
+        for each in partitions_of(tasks, group.topology, table.find_topic):
+            found.update((each.topic, number) for number in each.partitions)
+    return frozenset(found)
+
+
+def _committed(table: GroupTable, group_id: str) -> dict[TopicPartitionKey, Offset]:
+    """Return the offsets, without negative ones and those of a deleted topic, whose name may have a new topic."""
+    found: dict[TopicPartitionKey, Offset] = {}
+    for place, value in table.offsets.of(group_id).items():
+        topic = table.find_topic(place[0])
+        if topic is not None and value.offset >= 0 and value.topic_id in (None, topic[0]):
+            found[place] = value.offset
+    return found

@@ -1,0 +1,307 @@
+"""The result of a decision about a group: records for the log, and answers to send once they are committed. No I/O."""
+
+from collections.abc import Callable, Mapping
+from typing import Generic, NamedTuple, Protocol, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from ottla.log.model import BrokerId, TopicId
+from ottla.protocol.admin import ConfigEntry
+from ottla.protocol.classic_groups import (
+    HeartbeatRequest,
+    HeartbeatResponse,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+from ottla.protocol.committed_offsets import (
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+)
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.groups import GroupResponse
+from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.share_groups import (
+    AlterShareOffsetsRequest,
+    AlterShareOffsetsResponse,
+    DeleteShareOffsetsRequest,
+    DeleteShareOffsetsResponse,
+    DescribeShareOffsetsRequest,
+    DescribeShareOffsetsResponse,
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+)
+from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
+from ottla.raft.metadata.config_rules import canonical
+from ottla.raft.metadata.group_configs import GROUP_CONFIGS, group_configs_at
+from ottla.raft.metadata.image import MetadataImage
+
+from ...errors import ApiError
+from ...settings import Settings
+from ...share.limits import value_for_all_groups
+from .. import state_machine
+from ..state_machine import ResponseHandle
+from .records import GroupKey, GroupRecord, GroupRecordKey, GroupRecordValue, MemberKey
+
+GroupReply = tuple[ResponseHandle, GroupResponse]
+FindTopic = Callable[[str], tuple[TopicId, int] | None]
+"""Returns a topic's id and number of partitions in the newest image, or None."""
+
+
+class TopicLookup(NamedTuple):
+    """Lookups of topics in the newest image. ``matching`` returns the names that match a valid regular expression."""
+
+    find: FindTopic
+    matching: Callable[[str], tuple[str, ...]]
+
+
+GroupResult = state_machine.CoordinatorResult[GroupRecord, GroupResponse]
+"""The result of a decision about a group."""
+
+
+class AssignmentEpochs(Protocol):
+    """The assignment of a member, with the epoch in which it was made and the one before."""
+
+    @property
+    def epoch(self) -> int:
+        """The present epoch of the member."""
+
+    @property
+    def previous_epoch(self) -> int:
+        """Its epoch before."""
+
+
+def check_own_epoch(current: AssignmentEpochs, epoch: int, *, owns_only_its_own: bool) -> None:
+    """Raise ApiError unless a member sends its present epoch, or may continue with the one before.
+
+    It may do so if it has lost the response with its new epoch, and owns nothing that is not assigned to it any more.
+    """
+    has_lost_answer = owns_only_its_own and epoch == current.previous_epoch < current.epoch
+    if epoch != current.epoch and not has_lost_answer:
+        raise ApiError(
+            ErrorCode.FENCED_MEMBER_EPOCH, f"member epoch {epoch} is not the present one, {current.epoch}: join again"
+        )
+
+
+class ReplayedGroup(Protocol):
+    """The state of a group, which only records change."""
+
+    group_id: str
+
+    def replay(self, record: GroupRecord) -> None:
+        """Apply a record."""
+
+
+StateT = TypeVar("StateT", bound=ReplayedGroup)
+
+
+class DecisionBuilder(Generic[StateT]):
+    """The records of a decision, and a copy of the group with these records applied.
+
+    Without records, ``group`` is the original. ``copy`` returns a copy of it.
+    """
+
+    def __init__(self, group: StateT, copy: Callable[[StateT], StateT]) -> None:
+        self.group = group
+        self.records: list[GroupRecord] = []
+        self._copy = copy
+
+    def write(self, key: GroupRecordKey, value: GroupRecordValue | None) -> None:
+        """Add a record, and apply it to the copy."""
+        if not self.records:
+            self.group = self._copy(self.group)
+        record = GroupRecord(key, value)
+        self.records.append(record)
+        self.group.replay(record)
+
+    def write_member(self, kind: int, member_id: str, value: GroupRecordValue | None) -> None:
+        """Add a record for a member."""
+        self.write(MemberKey(kind, self.group.group_id, member_id), value)
+
+    def write_group(self, kind: int, value: GroupRecordValue | None) -> None:
+        """Add a record for the group."""
+        self.write(GroupKey(kind, self.group.group_id), value)
+
+
+class GroupLimits(msgspec.Struct, frozen=True, kw_only=True):
+    """Limits and times of groups, from the node's settings. Times are seconds, except ``retention_ms``.
+
+    ``groups_max`` applies to the groups of one broker: to those with members or a generation, and to those with
+    offsets. ``upgrade`` allows a classic group with members to become a consumer group, and ``downgrade`` the opposite.
+    ``share_start`` is where a share group begins to read a topic; see ``protocol.share_starts``.
+    """
+
+    groups_max: int = 100_000
+    size_max: int = 1_000
+    consumer_size_max: int = 1_000
+    upgrade: bool = True
+    downgrade: bool = True
+    session_min_s: float = 6.0
+    session_max_s: float = 1_800.0
+    initial_delay_s: float = 0.5
+    consumer_session_s: float = 45.0
+    consumer_heartbeat_s: float = 1.0
+    streams_size_max: int = 1_000
+    streams_session_s: float = 45.0
+    streams_heartbeat_s: float = 5.0
+    streams_standbys: int = 0
+    streams_initial_delay_s: float = 3.0
+    share_size_max: int = 200
+    share_session_s: float = 45.0
+    share_heartbeat_s: float = 5.0
+    share_start: str = "latest"
+    metadata_bytes_max: int = 4_096
+    retention_ms: int = 7 * 24 * 3_600_000
+
+
+# --- group configs ----------------------------------------------------------------------------------------------------
+# Configs of single groups: their effect, and their description. No I/O.
+
+_LIMITS = {
+    "consumer.heartbeat.interval.ms": "consumer_heartbeat_s",
+    "consumer.session.timeout.ms": "consumer_session_s",
+    "share.auto.offset.reset": "share_start",
+    "share.heartbeat.interval.ms": "share_heartbeat_s",
+    "share.session.timeout.ms": "share_session_s",
+    "streams.heartbeat.interval.ms": "streams_heartbeat_s",
+    "streams.initial.rebalance.delay.ms": "streams_initial_delay_s",
+    "streams.num.standby.replicas": "streams_standbys",
+    "streams.session.timeout.ms": "streams_session_s",
+}
+"""The configs that concern members. ``queue.limits`` has those of the records that a share group's workers have."""
+
+
+def limits_with(limits: GroupLimits, configs: Mapping[str, str]) -> GroupLimits:
+    """Return the limits of a group that has these configs of its own."""
+    if not configs:
+        return limits
+    return replace(
+        limits, **{_LIMITS[name]: _parsed(name, value) for name, value in configs.items() if name in _LIMITS}
+    )
+
+
+def _parsed(name: str, value: str) -> int | float | str:
+    if GROUP_CONFIGS[name].kind != "int":
+        return value
+    return int(value) / 1000 if name.endswith(".ms") else int(value)
+
+
+def describe_configs(own: Mapping[str, str], settings: Settings, level: int) -> tuple[ConfigEntry, ...]:
+    """Return all configs of a group.
+
+    One that is not set has the value of the node's setting for all groups, or the default if there is no such setting.
+    """
+    return tuple(
+        ConfigEntry(name, canonical(rule, own[name]), "group", rule.kind, rule.says)
+        if name in own
+        else ConfigEntry(name, value_for_all_groups(settings, name), "default", rule.kind, rule.says)
+        for name, rule in sorted(group_configs_at(level).items())
+    )
+
+
+# --- refusals ---------------------------------------------------------------------------------------------------------
+# Creates the error responses of all group requests. No I/O.
+
+DirectRequest = (
+    JoinGroupRequest
+    | SyncGroupRequest
+    | HeartbeatRequest
+    | LeaveGroupRequest
+    | ConsumerGroupHeartbeatRequest
+    | StreamsGroupHeartbeatRequest
+    | OffsetCommitRequest
+    | OffsetFetchRequest
+    | OffsetDeleteRequest
+)
+"""A request that the group's records answer."""
+ShareRequest = (
+    ShareGroupHeartbeatRequest
+    | OpenQueueRequest
+    | DescribeShareOffsetsRequest
+    | AlterShareOffsetsRequest
+    | DeleteShareOffsetsRequest
+)
+"""A request to a share group, which may have to wait for the group's progress."""
+OneGroupRequest = DirectRequest | ShareRequest
+"""A request to one group, which only its coordinator can answer."""
+
+
+def refusal(request: OneGroupRequest, error: ErrorCode, message: str) -> GroupResponse:
+    """Return an error response of the type that belongs to the request."""
+    match request:
+        case JoinGroupRequest():
+            return JoinGroupResponse(error, member_id=request.member_id, message=message)
+        case SyncGroupRequest():
+            return SyncGroupResponse(error, message=message)
+        case HeartbeatRequest():
+            return HeartbeatResponse(error, message)
+        case LeaveGroupRequest():
+            return LeaveGroupResponse(error, message=message)
+        case ConsumerGroupHeartbeatRequest():
+            return ConsumerGroupHeartbeatResponse(error, member_id=request.member_id, message=message)
+        case StreamsGroupHeartbeatRequest():
+            return StreamsGroupHeartbeatResponse(error, member_id=request.member_id, message=message)
+        case ShareGroupHeartbeatRequest():
+            return ShareGroupHeartbeatResponse(error, member_id=request.member_id, message=message)
+        case OpenQueueRequest():
+            return OpenQueueResponse(error, message)
+        case DescribeShareOffsetsRequest():
+            return DescribeShareOffsetsResponse(error, message=message)
+        case AlterShareOffsetsRequest():
+            return AlterShareOffsetsResponse(error, message=message)
+        case DeleteShareOffsetsRequest():
+            return DeleteShareOffsetsResponse(error, message=message)
+        case OffsetCommitRequest():
+            return OffsetCommitResponse(error, message=message)
+        case OffsetFetchRequest():
+            return OffsetFetchResponse(error, message=message)
+        case OffsetDeleteRequest():
+            return OffsetDeleteResponse(error, message=message)
+
+
+_APPEND_ERRORS = {
+    ErrorCode.NOT_LEADER_OR_FOLLOWER: ErrorCode.NOT_COORDINATOR,
+    ErrorCode.KAFKA_STORAGE_ERROR: ErrorCode.NOT_COORDINATOR,
+    ErrorCode.FENCED_LEADER_EPOCH: ErrorCode.NOT_COORDINATOR,
+    ErrorCode.MESSAGE_TOO_LARGE: ErrorCode.INVALID_COMMIT_OFFSET_SIZE,
+    ErrorCode.RECORD_LIST_TOO_LARGE: ErrorCode.INVALID_COMMIT_OFFSET_SIZE,
+    ErrorCode.INVALID_PRODUCER_EPOCH: ErrorCode.INVALID_PRODUCER_EPOCH,
+}
+
+
+def coordinator_error(error: ErrorCode) -> ErrorCode:
+    """Return the error for a group's client if an append was refused (Kafka's CoordinatorOperationExceptionHelper)."""
+    return _APPEND_ERRORS.get(error, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+
+
+# --- internal topic ---------------------------------------------------------------------------------------------------
+# The internal topic `__consumer_offsets`.
+
+INTERNAL_TOPIC = "__consumer_offsets"
+
+OFFSETS_TOPIC_CONFIGS = {
+    "cleanup.policy": "compact",
+    "segment.bytes": str(100 << 20),  # small segments: a failover reads what is not compacted yet
+    "max.message.bytes": str(16 << 20),  # a batch has one decision, even for a group of a thousand members
+}
+
+
+def is_internal(topic: str) -> bool:
+    """Return whether clients may only read this topic."""
+    return topic in INTERNAL_TOPICS
+
+
+def leaderless(image: MetadataImage, topic: str) -> tuple[tuple[int, BrokerId], ...]:
+    """Return the partitions of an internal topic that no coordinator serves, each with its first replica."""
+    partitions = image.topics[topic].partitions if topic in image.topics else ()
+    return tuple((number, state.replicas[0]) for number, state in enumerate(partitions) if state.leader is None)

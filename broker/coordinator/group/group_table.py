@@ -1,0 +1,270 @@
+"""The groups in one partition of `__consumer_offsets`, as its records define them. No I/O."""
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from ottla.log.batch.markers import Marker
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import ListedGroup
+from ottla.protocol.message import CLASSIC, CONSUMER, SHARE, STREAMS
+from ottla.protocol.topic_patterns import matching
+
+from ...errors import ApiError
+from . import consumer, offsets
+from .classic_state import ClassicGroup
+from .consumer import names_read
+from .consumer_state import ConsumerGroupState
+from .decision import FindTopic, GroupLimits, TopicLookup, limits_with
+from .offsets import OffsetMetadataManager
+from .records import CONSUMER_GROUP, GROUP, ClassicGroupValue, GroupKey, GroupRecord, MemberKey, OffsetCommitKey
+from .share import records as share
+from .share.offsets import expired as expired_progress
+from .share.state import ShareGroupState, forget as forget_share_group
+from .streams import records as streams
+from .streams.describe import state_of
+from .streams.protocol import forget
+from .streams.state import StreamsGroupState
+
+AnyGroup = ClassicGroup | ConsumerGroupState | ShareGroupState | StreamsGroupState
+_KINDS: dict[int, type[ShareGroupState | StreamsGroupState]] = {
+    **dict.fromkeys(share.KINDS, ShareGroupState),
+    **dict.fromkeys(streams.KINDS, StreamsGroupState),
+}
+"""The types of groups by the types of their records. All others are of consumer groups."""
+_LAST = frozenset({CONSUMER_GROUP, share.GROUP, streams.GROUP})
+"""The records with a group's epoch. Their tombstones are a group's last records."""
+
+
+class GroupTable:
+    """The groups of one partition, with their offsets and limits.
+
+    ``find_topic`` looks up a topic in the newest image. The coordinator changes ``topics_version`` when topics change.
+    """
+
+    def __init__(
+        self, limits: GroupLimits, find_topic: FindTopic, matching: Callable[[str], tuple[str, ...]] | None = None
+    ) -> None:
+        self.limits = limits
+        self.find_topic = find_topic
+        self.topics = TopicLookup(find_topic, matching or (lambda pattern: ()))
+        self.topics_version = 0
+        self.groups: dict[str, AnyGroup] = {}
+        self.offsets = OffsetMetadataManager()
+        self.configs_of: Callable[[str], Mapping[str, str]] = lambda group_id: {}  # a group's own configs
+        self.count_all: Callable[[], tuple[int, int]] = self._count  # counts the groups of all shards of the broker
+        self.unsettled: set[str] = set()  # share groups whose progress must still be stored or removed
+        self.seen_topics: dict[str, int] = {}  # version of the topics for which each group's target was computed
+
+    def limits_of(self, group_id: str) -> GroupLimits:
+        """Return the limits and times of one group."""
+        return limits_with(self.limits, self.configs_of(group_id))
+
+    # --- records -----------------------------------------------------------------------------------------------------
+
+    def replay(self, record: GroupRecord | Marker, written_ms: int) -> None:
+        """Apply a record, or the end of a transaction. ``written_ms`` is the record's timestamp."""
+        if isinstance(record, Marker):
+            self.offsets.end_transaction(record)
+            return
+        key = record.key
+        if isinstance(key, OffsetCommitKey):
+            self.offsets.replay(record)
+        elif isinstance(key, GroupKey) and key.kind == GROUP:
+            self._replay_classic(key.group_id, record.value)
+        else:
+            self._replay_assigned(record, key, written_ms)
+
+    def _replay_assigned(self, record: GroupRecord, key: GroupKey | MemberKey, written_ms: int) -> None:
+        """Apply a record of a group whose coordinator assigns. The tombstone of its epoch is the last one."""
+        kind = _KINDS.get(key.kind, ConsumerGroupState)
+        group = self.groups.get(key.group_id)
+        if group is None or isinstance(group, ClassicGroup) or type(group) is not kind:
+            if record.value is None:
+                return  # it ends an earlier group with this name
+            group = self.groups[key.group_id] = kind(key.group_id)
+        group.replay(record)
+        if key.kind == share.PROGRESS and isinstance(group, ShareGroupState):
+            (self.unsettled.discard if group.settled else self.unsettled.add)(key.group_id)
+        if key.kind in _LAST:
+            if record.value is None:
+                del self.groups[key.group_id]
+                self.seen_topics.pop(key.group_id, None)
+            elif not group.members:  # removing the last member also writes a new epoch
+                group.empty_since_ms = written_ms
+
+    def _replay_classic(self, group_id: str, value: object) -> None:
+        group = self.groups.get(group_id)
+        if isinstance(value, ClassicGroupValue):
+            if not isinstance(group, ClassicGroup):
+                group = self.groups[group_id] = ClassicGroup(group_id)
+            group.replay(value)
+        elif isinstance(group, ClassicGroup):
+            del self.groups[group_id]
+
+    @staticmethod
+    def forget_group(group: AnyGroup) -> list[GroupRecord]:
+        """Return tombstones for the group, without those for its offsets."""
+        if isinstance(group, ConsumerGroupState):
+            return consumer.forget(group)
+        if isinstance(group, StreamsGroupState):
+            return forget(group)
+        if isinstance(group, ShareGroupState):
+            return forget_share_group(group)
+        return [GroupRecord(GroupKey(GROUP, group.group_id), None)]
+
+    def _count(self) -> tuple[int, int]:
+        return len(self.groups), len(self.offsets)
+
+    def check_room(self, *, joins: bool, group_id: str) -> None:
+        """Raise ApiError if the request would create a group, and this broker has reached ``group.max.groups``."""
+        if group_id in (self.groups if joins else self.offsets):
+            return
+        if self.count_all()[0 if joins else 1] >= self.limits.groups_max:
+            raise ApiError(
+                ErrorCode.GROUP_MAX_SIZE_REACHED,
+                f"this broker already coordinates {self.limits.groups_max} groups, the limit of group.max.groups",
+            )
+
+    # --- whole groups ------------------------------------------------------------------------------------------------
+
+    def delete(self, group_id: str) -> list[GroupRecord]:
+        """Return tombstones for a group and its offsets. Raises ApiError."""
+        group = self.groups.get(group_id)
+        if group is None and group_id not in self.offsets:
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
+        if group is not None and (group.members or (isinstance(group, ClassicGroup) and group.pending)):
+            raise ApiError(ErrorCode.NON_EMPTY_GROUP, f"{group_id} has {len(group.members)} members; stop them first")
+        records = list(offsets.tombstones(group_id, self.offsets.places(group_id)))
+        return records + (self.forget_group(group) if group is not None else [])
+
+    def sweep(self, group_id: str, now_ms: int) -> list[GroupRecord]:
+        """Return tombstones for expired data of a group.
+
+        These are offsets of deleted topics, and old offsets of topics that no member reads. The group itself expires
+        when it has neither members nor offsets. While a transaction may still commit some, nothing expires. A share
+        group keeps its progress in all topics that exist.
+        """
+        group, held = self.groups.get(group_id), self.offsets.of(group_id)
+        if isinstance(group, ShareGroupState):
+            return expired_progress(group, self.find_topic) or ([] if group.in_use else self.forget_group(group))
+        pending = self.offsets.pending.of(group_id)
+        empty = group is None or not group.members
+        since_ms = group.empty_since_ms if isinstance(group, ClassicGroup) or (group is not None and empty) else 0
+        gone = {w for w, value in held.items() if w not in pending and self._is_gone(w[0], value.topic_id)}
+        gone |= {w for w, values in pending.items() if all(self._is_gone(w[0], v.topic_id) for v in values.values())}
+        records = list(offsets.tombstones(group_id, sorted(gone)))
+        if pending.keys() - gone:
+            return records
+        read = self.read_topics(group)
+        if read is not None:
+            unread = {where for where in held if where[0] not in read} - gone
+            records += offsets.expired(self.offsets, group_id, unread, since_ms, now_ms, self.limits.retention_ms)
+        waits = isinstance(group, ClassicGroup) and (group.pending or group.state != "Empty")
+        if group is not None and empty and len(records) == len(held.keys() | gone) and not waits:
+            records += self.forget_group(group)
+        return records
+
+    def read_topics(self, group: AnyGroup | None) -> set[str] | None:
+        """Return the topics that the members read, or None if only the members know.
+
+        That is so for groups that are not of consumers, and during a rebalance, after which a group may read other
+        topics.
+        """
+        if group is None or not group.members:
+            return set()
+        if isinstance(group, ConsumerGroupState):
+            return {name for member in group.members.values() for name in names_read(member, self.topics)}
+        if isinstance(group, ShareGroupState):
+            return set()  # it has no committed offsets
+        if isinstance(group, StreamsGroupState):
+            return {name for each in (group.topology.subtopologies if group.topology else ()) for name in each.sources}
+        return group.read_topics()
+
+    def _is_gone(self, topic: str, topic_id: object) -> bool:
+        found = self.find_topic(topic)
+        return found is None or topic_id not in (None, found[0])
+
+    def __contains__(self, group_id: str) -> bool:
+        """Return whether there is a group with this id, or offsets of one."""
+        return group_id in self.groups or group_id in self.offsets
+
+    def ids(self) -> set[str]:
+        """Return the ids of all groups, including those that only have offsets."""
+        return {*self.groups, *self.offsets.groups()}
+
+    def all_ids(self) -> list[str]:
+        """Return the sorted ids of all groups, including those that only have offsets."""
+        return sorted(self.ids())
+
+    def listed(self, group_id: str) -> ListedGroup:
+        """Return the short description of a group for ListGroups."""
+        group = self.groups.get(group_id)
+        if isinstance(group, ConsumerGroupState):
+            return ListedGroup(group_id, "consumer", consumer.state_of(group), CONSUMER, len(group.members))
+        if isinstance(group, StreamsGroupState):
+            return ListedGroup(group_id, "streams", state_of(group), STREAMS, len(group.members))
+        if isinstance(group, ShareGroupState):
+            return ListedGroup(group_id, SHARE, group.state, SHARE, len(group.members))
+        if group is None:
+            return ListedGroup(group_id, "", "Empty", CLASSIC)
+        return ListedGroup(group_id, group.protocol_type, str(group.state), CLASSIC, len(group.members))
+
+
+# --- matched topics ---------------------------------------------------------------------------------------------------
+# A cache of the topics that match the regular expressions of subscriptions. No I/O.
+#
+# When topics change, only new names are matched. So a new topic costs one match for each pattern, not one for every
+# topic.
+
+PATTERNS_MAX = 1_000
+"""Limit of the cached patterns."""
+IMAGES_MAX = 16
+"""A pattern that is not used during so many changes of the topics is removed, since each one keeps its own set of
+names."""
+
+
+class _Matched(NamedTuple):
+    """The names that match a pattern.
+
+    ``among`` has all topic names when they were matched, ``image`` counts the changes.
+    """
+
+    among: frozenset[str]
+    image: int
+    names: tuple[str, ...]
+
+
+class MatchedTopics:
+    """Finds the topics that match a pattern. The caller passes the topics of the newest image."""
+
+    def __init__(self) -> None:
+        self._topics: Mapping[str, Any] | None = None
+        self._all: frozenset[str] = frozenset()
+        self._image = 0
+        self._matched: dict[str, _Matched] = {}
+
+    def names(self, pattern: str, topics: Mapping[str, Any]) -> tuple[str, ...]:
+        """Return the topics that match a valid pattern, sorted."""
+        if self._topics is not topics:
+            self._turn_to(topics)
+        found = self._matched.get(pattern)
+        if found is None or found.among is not self._all:
+            found = self._match(pattern, found)
+            if len(self._matched) >= PATTERNS_MAX and pattern not in self._matched:
+                self._matched.clear()
+            self._matched[pattern] = found
+        return found.names
+
+    def _turn_to(self, topics: Mapping[str, Any]) -> None:
+        self._topics, self._all = topics, frozenset(topics)
+        self._image += 1
+        oldest = self._image - IMAGES_MAX
+        for pattern in [pattern for pattern, found in self._matched.items() if found.image < oldest]:
+            del self._matched[pattern]
+
+    def _match(self, pattern: str, before: _Matched | None) -> _Matched:
+        if before is None:
+            return _Matched(self._all, self._image, matching(pattern, self._all))
+        kept = [name for name in before.names if name in self._all]
+        new = matching(pattern, self._all - before.among)
+        return _Matched(self._all, self._image, tuple(sorted([*kept, *new])))

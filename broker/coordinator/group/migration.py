@@ -1,0 +1,474 @@
+"""Changes a group with members from one protocol to the other (KIP-848, online upgrade and downgrade). No I/O.
+
+A partition that a member may still be reading is never given to another member.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from ottla.log.model import TopicId, TopicIdPartition, TopicPartition
+from ottla.protocol.classic_groups import (
+    HeartbeatRequest,
+    HeartbeatResponse,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    JoinProtocol,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    LeavingMember,
+    LeftMember,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import CLASSIC
+from ottla.protocol.subscriptions import MemberSubscription, decode_assignment, decode_subscription, encode_assignment
+
+from ...errors import ApiError
+from ..state_machine import ResponseHandle, Timers
+from .classic import PENDING, REVOKE, SESSION, SYNC, GroupTimerKey, check_session, rebalance_ms
+from .classic_state import CONSUMERS, ClassicGroup, ClassicMember
+from .consumer import ConsumerGroupDecision, forget, names_read, reconcile, remove, retarget, subscription_of, take_over
+from .consumer_state import ConsumerGroupMember, ConsumerGroupState
+from .decision import FindTopic, GroupLimits, GroupReply, GroupResult, TopicLookup
+from .records import (
+    CONSUMER_GROUP,
+    CURRENT,
+    GROUP,
+    MEMBER,
+    STABLE,
+    TARGET,
+    TARGET_MEMBER,
+    UNRELEASED,
+    UNREVOKED,
+    AssignedPartitions,
+    ClassicMetadata,
+    ConsumerGroupValue,
+    CurrentValue,
+    GroupKey,
+    GroupRecord,
+    MemberKey,
+    MemberValue,
+    TargetMemberValue,
+    TargetValue,
+)
+
+# --- classic to consumer ---------------------------------------------------------------------------------------------
+
+
+def check_upgrade(group: ClassicGroup, limits: GroupLimits) -> None:
+    """Raise ApiError if this classic group may not become a consumer group."""
+    if not limits.upgrade:
+        why = "group.consumer.migration.policy forbids a change of the protocol while it has members"
+    elif group.protocol_type != CONSUMERS:
+        why = f"its protocol type is {group.protocol_type!a}"
+    elif len(group.members) > limits.consumer_size_max:
+        why = f"a consumer group has at most {limits.consumer_size_max}"
+    else:
+        return
+    raise ApiError(
+        ErrorCode.GROUP_ID_NOT_FOUND,
+        f"{group.group_id} is a {CLASSIC} group with {len(group.members)} members, and {why}",
+    )
+
+
+def upgrade(group: ClassicGroup, limits: GroupLimits, find_topic: FindTopic) -> list[GroupRecord]:
+    """Return the records that convert a classic group with its members to a consumer group.
+
+    The group's generation becomes the group epoch. Raises ApiError.
+    """
+    check_upgrade(group, limits)
+    group_id, epoch = group.group_id, group.generation
+    said = {member_id: _said(group, member) for member_id, member in group.members.items()}
+    taken: set[TopicIdPartition] = set()
+    assigned: dict[str, AssignedPartitions] = {}
+    for member_id, member in group.members.items():  # given to several members: the first keeps it
+        given = _assigned(group, member) or said[member_id][1]  # nothing assigned yet: what it joined with
+        assigned[member_id] = ids_of(given, find_topic) - taken
+        taken |= assigned[member_id]
+    records = [GroupRecord(GroupKey(GROUP, group_id), None)]
+    for member_id, (what, owned) in said.items():
+        kept = assigned[member_id]
+        leaving = ids_of(owned, find_topic) - taken  # owned before its last assignment, and perhaps still read
+        taken |= leaving
+        state = UNREVOKED if leaving else STABLE
+        records += [
+            GroupRecord(MemberKey(MEMBER, group_id, member_id), what),
+            GroupRecord(MemberKey(TARGET_MEMBER, group_id, member_id), TargetMemberValue(kept)),
+            GroupRecord(MemberKey(CURRENT, group_id, member_id), CurrentValue(epoch, epoch, state, kept, leaving)),
+        ]
+    records.append(GroupRecord(GroupKey(CONSUMER_GROUP, group_id), ConsumerGroupValue(epoch)))
+    records.append(GroupRecord(GroupKey(TARGET, group_id), TargetValue(epoch)))
+    return records
+
+
+def _assigned(group: ClassicGroup, member: ClassicMember) -> frozenset[TopicPartition]:
+    try:
+        return decode_assignment(member.assignment)
+    except ValueError as error:
+        raise _unreadable(group, member, error) from error
+
+
+def _said(group: ClassicGroup, member: ClassicMember) -> tuple[MemberValue, frozenset[TopicPartition]]:
+    """Return the member's description, and the partitions that it owned when it joined."""
+    metadata = member.metadata(group.protocol) or next((bytes(p.metadata) for p in member.protocols), b"")
+    try:
+        subscription = decode_subscription(metadata)
+    except ValueError as error:
+        raise _unreadable(group, member, error) from error
+    said = MemberValue(
+        instance_id=member.instance_id,
+        rack_id=None,
+        client_id=member.client_id,
+        client_host=member.client_host,
+        topics=tuple(sorted(set(subscription.topics))),
+        rebalance_timeout_ms=int(member.rebalance_s * 1000),
+        assignor=None,
+        classic=metadata_of(int(member.session_s * 1000), member.protocols),
+    )
+    return said, frozenset(subscription.owned)
+
+
+def metadata_of(session_timeout_ms: int, protocols: Iterable[JoinProtocol]) -> ClassicMetadata:
+    """Return what a member sent when it joined with the classic protocol."""
+    return ClassicMetadata(session_timeout_ms, tuple((each.name, bytes(each.metadata)) for each in protocols))
+
+
+def _unreadable(group: ClassicGroup, member: ClassicMember, error: ValueError) -> ApiError:
+    return ApiError(
+        ErrorCode.GROUP_ID_NOT_FOUND,
+        f"{group.group_id} is a {CLASSIC} group, and its member {member.member_id} is not a consumer: {error}",
+    )
+
+
+def ids_of(partitions: Iterable[TopicPartition], find_topic: FindTopic) -> AssignedPartitions:
+    """Return partitions with their topic ids. Those that do not exist any more are left out."""
+    found = ((find_topic(topic), number) for topic, number in partitions)
+    return frozenset(TopicIdPartition(topic[0], n) for topic, n in found if topic is not None and 0 <= n < topic[1])
+
+
+# --- consumer to classic ---------------------------------------------------------------------------------------------
+
+
+def may_downgrade(group: ConsumerGroupState, limits: GroupLimits) -> bool:
+    """Return whether the group can become a classic one: all of its members use the classic protocol.
+
+    Before that, all members must be in one epoch with their full assignment. Otherwise the generation of a slower
+    member would be refused, and its work would be lost.
+    """
+    return (
+        limits.downgrade
+        and 0 < len(group.members) <= limits.size_max
+        and group.epoch == group.target_epoch
+        and all(
+            member.classic and member.current.state == STABLE and member.current.epoch == group.epoch
+            for member in group.members.values()
+        )
+    )
+
+
+def downgrade(group: ConsumerGroupState, topics: TopicLookup) -> ClassicGroup:
+    """Return the classic group that these members form from now on.
+
+    The group epoch becomes the generation, and each member keeps its partitions. A rebalance must follow, to choose a
+    leader.
+    """
+    classic = ClassicGroup(group.group_id)
+    classic.protocol_type = CONSUMERS
+    classic.generation = group.epoch
+    names = names_of(group, topics)
+    for member_id, member in group.members.items():
+        said, metadata = member.said, member.said.classic
+        assert metadata is not None
+        classic.members[member_id] = ClassicMember(
+            member_id=member_id,
+            instance_id=said.instance_id,
+            client_id=said.client_id,
+            client_host=said.client_host,
+            session_s=metadata.session_timeout_ms / 1000,
+            rebalance_s=said.rebalance_timeout_ms / 1000,
+            protocols=tuple(JoinProtocol(name, data) for name, data in metadata.protocols),
+            assignment=assignment_bytes(member.held, names),
+        )
+    classic.protocol = classic.choose_protocol()
+    return classic
+
+
+def downgrade_records(group: ConsumerGroupState, classic: ClassicGroup, now_ms: int) -> list[GroupRecord]:
+    """Return the records that end the consumer group and create the classic one."""
+    return [*forget(group), classic.record(now_ms, {m.member_id: m.assignment for m in classic.members.values()})]
+
+
+def names_of(group: ConsumerGroupState, topics: TopicLookup) -> dict[TopicId, str]:
+    """Return the names of all topics to which the group subscribes, by id."""
+    names = {name for member in group.members.values() for name in names_read(member, topics)}
+    return {found[0]: name for name in names if (found := topics.find(name)) is not None}
+
+
+def assignment_bytes(partitions: AssignedPartitions, names: Mapping[TopicId, str]) -> bytes:
+    """Encode an assignment for the classic protocol. Topics without a name are deleted or no longer read."""
+    named = (TopicPartition(names[each.topic_id], each.partition) for each in partitions if each.topic_id in names)
+    return encode_assignment(named)
+
+
+# --- mixed ------------------------------------------------------------------------------------------------------------
+# Members of a consumer group that use the classic protocol, during an online migration (KIP-848). No I/O.
+#
+# The coordinator computes their assignment, as for the other members. A heartbeat tells the member to join again, the
+# join says which partitions it still owns, and the sync returns its new assignment. So a member's generation is its
+# member epoch. None of these members becomes a leader.
+
+
+class MixedProtocol:
+    """Answers the requests of such members.
+
+    ``pending`` has, by group, ids given to members that have not joined (KIP-394).
+    """
+
+    def __init__(self, limits: GroupLimits, timers: Timers[GroupTimerKey], topics: TopicLookup) -> None:
+        self._limits = limits
+        self._timers = timers
+        self._topics = topics
+        self.pending: dict[str, set[str]] = {}
+
+    # --- join --------------------------------------------------------------------------------------------------------
+
+    def join(
+        self,
+        group: ConsumerGroupState,
+        request: JoinGroupRequest,
+        waiter: ResponseHandle,
+        new_id: str,
+        topics_changed: bool,
+        now_s: float,
+    ) -> GroupResult:
+        """Decide on a JoinGroup request. It is answered at once, without waiting for others. Raises ApiError."""
+        subscription = self._check_join(group, request)
+        instance_id = request.group_instance_id
+        if not request.member_id and instance_id is None and request.needs_member_id:
+            self._check_room(group, new_id)
+            self.pending.setdefault(group.group_id, set()).add(new_id)
+            self._timers.set((PENDING, group.group_id, new_id), now_s + request.session_timeout_ms / 1000)
+            return GroupResult(replies=[(waiter, JoinGroupResponse(ErrorCode.MEMBER_ID_REQUIRED, member_id=new_id))])
+        member_id = request.member_id or new_id
+        decision = ConsumerGroupDecision(group)
+        before = self._admit(decision, request, member_id)
+        said = self._said(request, subscription)
+        known = decision.group.members.get(member_id)
+        if known is None or known.said != said:
+            decision.write_member(MEMBER, member_id, said)
+        changed = before != subscription_of(said)
+        if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
+            retarget(decision, self._topics, changed=changed)
+        current = decision.group.members[member_id].current
+        stepped = reconcile(decision.group, member_id, ids_of(subscription.owned, self._topics.find))
+        if stepped != current:
+            decision.write_member(CURRENT, member_id, stepped)
+        response = JoinGroupResponse(
+            error=ErrorCode.NONE,
+            member_id=member_id,
+            generation_id=stepped.epoch,
+            protocol_type=CONSUMERS,
+            protocol_name=request.protocols[0].name,
+        )
+
+        def accept() -> list[GroupReply]:
+            self._forget_pending(group.group_id, member_id)
+            self._timers.cancel((REVOKE, group.group_id, member_id))
+            self._timers.set((SESSION, group.group_id, member_id), now_s + request.session_timeout_ms / 1000)
+            self._timers.set((SYNC, group.group_id, member_id), now_s + rebalance_ms(request) / 1000)
+            return []
+
+        return GroupResult(decision.records, [(waiter, response)], accept)
+
+    def _check_join(self, group: ConsumerGroupState, request: JoinGroupRequest) -> MemberSubscription:
+        check_session(self._limits, request)
+        names = [protocol.name for protocol in request.protocols]
+        if request.protocol_type != CONSUMERS or not names or not _supports(group, names, request.member_id):
+            raise ApiError(
+                ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the group's other members support none of {', '.join(names)}"
+            )
+        joined = group.members.get(request.member_id)
+        if not (self._limits.upgrade or self._limits.downgrade or (joined is not None and joined.classic)):
+            raise ApiError(
+                ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
+                f"{group.group_id} is a consumer group with {len(group.members)} members, and "
+                "group.consumer.migration.policy forbids members with the classic protocol",
+            )
+        try:
+            return decode_subscription(request.protocols[0].metadata)
+        except ValueError as error:
+            raise ApiError(
+                ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the subscription is not a consumer's: {error}"
+            ) from error
+
+    def _check_room(self, group: ConsumerGroupState, member_id: str) -> None:
+        others = self.pending.get(group.group_id, set()) - {member_id}
+        if len(group.members) + len(others) >= self._limits.consumer_size_max:
+            raise ApiError(
+                ErrorCode.GROUP_MAX_SIZE_REACHED,
+                f"the group already has {self._limits.consumer_size_max} members, the limit of group.consumer.max.size",
+            )
+
+    def _admit(
+        self, decision: ConsumerGroupDecision, request: JoinGroupRequest, member_id: str
+    ) -> tuple[tuple[str, ...], str | None] | None:
+        """Add the member, or let it replace a static member. Returns its previous subscription, or None."""
+        group, instance_id = decision.group, request.group_instance_id
+        owner = None if instance_id is None else group.instances.get(instance_id)
+        if owner is not None and not request.member_id:
+            return take_over(decision, owner, member_id)
+        if request.member_id and request.member_id not in self.pending.get(group.group_id, ()):
+            return subscription_of(require(group, member_id, instance_id).said)
+        self._check_room(group, member_id)
+        return None
+
+    @staticmethod
+    def _said(request: JoinGroupRequest, subscription: MemberSubscription) -> MemberValue:
+        return MemberValue(
+            instance_id=request.group_instance_id,
+            rack_id=None,
+            client_id=request.client_id,
+            client_host=request.client_host,
+            topics=tuple(sorted(set(subscription.topics))),
+            rebalance_timeout_ms=rebalance_ms(request),
+            assignor=None,
+            classic=metadata_of(request.session_timeout_ms, request.protocols),
+        )
+
+    # --- sync, heartbeat, leave --------------------------------------------------------------------------------------
+
+    def sync(
+        self, group: ConsumerGroupState, request: SyncGroupRequest, waiter: ResponseHandle, now_s: float
+    ) -> GroupResult:
+        """Decide on a SyncGroup request. Raises ApiError."""
+        member = require(group, request.member_id, request.group_instance_id)
+        _require_generation(member, request.generation_id)
+        chosen = _metadata(member).protocols[0][0]
+        named = (request.protocol_type or CONSUMERS, request.protocol_name or chosen)
+        if named != (CONSUMERS, chosen):
+            raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the member uses {chosen} ({CONSUMERS})")
+        assignment = assignment_bytes(member.current.assigned, names_of(group, self._topics))
+        response = SyncGroupResponse(ErrorCode.NONE, CONSUMERS, chosen, assignment)
+        self._timers.cancel((SYNC, group.group_id, request.member_id))
+        self.touch(group, request.member_id, now_s)
+        return GroupResult(replies=[(waiter, response)])
+
+    def heartbeat(
+        self,
+        group: ConsumerGroupState,
+        request: HeartbeatRequest,
+        waiter: ResponseHandle,
+        topics_changed: bool,
+        now_s: float,
+    ) -> GroupResult:
+        """Decide on a heartbeat. Raises ApiError.
+
+        The answer is REBALANCE_IN_PROGRESS if the member's assignment can change. The member must then join again in
+        time.
+        """
+        member = require(group, request.member_id, request.group_instance_id)
+        _require_generation(member, request.generation_id)
+        self.touch(group, request.member_id, now_s)
+        decision = ConsumerGroupDecision(group)
+        if topics_changed:
+            retarget(decision, self._topics, changed=False)
+        if not _should_join(decision.group, request.member_id, member):
+            return GroupResult(decision.records, [(waiter, HeartbeatResponse(ErrorCode.NONE))])
+        key = (REVOKE, group.group_id, request.member_id)
+        if key not in self._timers:
+            self._timers.set(key, now_s + member.said.rebalance_timeout_ms / 1000)
+        return GroupResult(decision.records, [(waiter, HeartbeatResponse(ErrorCode.REBALANCE_IN_PROGRESS))])
+
+    def leave(self, group: ConsumerGroupState, request: LeaveGroupRequest, waiter: ResponseHandle) -> GroupResult:
+        """Decide on a LeaveGroup request. All members that leave do so in one epoch."""
+        gone: dict[str, None] = {}
+        left = tuple(self._leave_one(group, leaving, gone) for leaving in request.members)
+        return GroupResult(remove(group, gone), [(waiter, LeaveGroupResponse(ErrorCode.NONE, left))])
+
+    def _leave_one(self, group: ConsumerGroupState, leaving: LeavingMember, gone: dict[str, None]) -> LeftMember:
+        result = LeftMember(leaving.member_id, leaving.group_instance_id, ErrorCode.NONE)
+        if leaving.member_id in self.pending.get(group.group_id, ()):
+            self._forget_pending(group.group_id, leaving.member_id)
+            return result
+        member_id = leaving.member_id
+        if not member_id and leaving.group_instance_id is not None:
+            member_id = group.instances.get(leaving.group_instance_id, "")
+        try:
+            require(group, member_id, leaving.group_instance_id)
+        except ApiError as refused:
+            result.error = refused.error
+        else:
+            gone[member_id] = None
+        return result
+
+    # --- time --------------------------------------------------------------------------------------------------------
+
+    def touch(self, group: ConsumerGroupState, member_id: str, now_s: float) -> None:
+        """Restart the member's session timeout."""
+        session_s = _metadata(group.members[member_id]).session_timeout_ms / 1000
+        self._timers.set((SESSION, group.group_id, member_id), now_s + session_s)
+
+    def expire_pending(self, group_id: str, member_id: str) -> None:
+        """Forget a member id with which no member has joined."""
+        self._forget_pending(group_id, member_id)
+
+    def take_pending(self, group_id: str) -> set[str]:
+        """Return the ids given to members that have not joined, and forget them here."""
+        return self.pending.pop(group_id, set())
+
+    def _forget_pending(self, group_id: str, member_id: str) -> None:
+        self._timers.cancel((PENDING, group_id, member_id))
+        ids = self.pending.get(group_id)
+        if ids is not None:
+            ids.discard(member_id)
+            if not ids:
+                del self.pending[group_id]
+
+
+def require(group: ConsumerGroupState, member_id: str, instance_id: str | None) -> ConsumerGroupMember:
+    """Return a member that uses the classic protocol. Raises ApiError."""
+    if instance_id is not None:
+        owner = group.instances.get(instance_id)
+        if owner is None:
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member with the instance id {instance_id}")
+        if owner != member_id:
+            raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another process uses the instance id {instance_id}")
+    member = group.members.get(member_id)
+    if member is None or not member.classic:
+        raise ApiError(
+            ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id or 'with an empty id'} of the classic protocol"
+        )
+    return member
+
+
+def _require_generation(member: ConsumerGroupMember, generation: int) -> None:
+    if generation != member.current.epoch:
+        raise ApiError(
+            ErrorCode.ILLEGAL_GENERATION, f"generation {generation} is not the present one, {member.current.epoch}"
+        )
+
+
+def _should_join(group: ConsumerGroupState, member_id: str, member: ConsumerGroupMember) -> bool:
+    """Return whether the member must join again.
+
+    That is so if it must give up partitions, if all partitions that it waits for are free, or if its epoch is old.
+    """
+    current = member.current
+    if current.epoch < group.epoch or current.state == UNREVOKED:
+        return True
+    waits_for = group.target.get(member_id, frozenset()) - current.assigned
+    return current.state == UNRELEASED and all(group.owners.get(each, member_id) == member_id for each in waits_for)
+
+
+def _supports(group: ConsumerGroupState, names: list[str], member_id: str) -> bool:
+    """Return whether the other classic members share one of these assignors.
+
+    They will need one if the group becomes classic again.
+    """
+    others = [m for each, m in group.members.items() if m.classic and each != member_id]
+    return any(all(name in dict(_metadata(other).protocols) for other in others) for name in names)
+
+
+def _metadata(member: ConsumerGroupMember) -> ClassicMetadata:
+    assert member.said.classic is not None
+    return member.said.classic

@@ -1,0 +1,242 @@
+"""The committed offsets of groups, as their records define them. No I/O."""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from ottla.log.batch.markers import Marker
+from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicPartitionKey
+from ottla.protocol.committed_offsets import (
+    CommitPartition,
+    CommittedPartition,
+    FetchedOffset,
+    OffsetCommitRequest,
+    OffsetFetchRequest,
+)
+from ottla.protocol.error_codes import ErrorCode
+
+from .decision import FindTopic
+from .records import CommittedOffset, GroupRecord, OffsetCommitKey
+
+# --- pending offsets --------------------------------------------------------------------------------------------------
+# Committed offsets that do not count yet, because their transactions are open. No I/O.
+
+
+class PendingOffsets:
+    """Offsets by group, by topic and partition, and by producer. The last are in the order of the log.
+
+    Of several commits for one partition the newest record wins, no matter when its transaction was decided: compaction
+    keeps only that one. So a record that counts removes the pending ones before it.
+    """
+
+    def __init__(self) -> None:
+        self.groups: dict[str, dict[TopicPartitionKey, dict[ProducerId, CommittedOffset]]] = {}  # without empty ones
+        self._written: dict[ProducerId, dict[tuple[str, TopicPartitionKey], None]] = {}  # by open transaction
+
+    def of(self, group_id: str) -> Mapping[TopicPartitionKey, Mapping[ProducerId, CommittedOffset]]:
+        """Return a group's pending offsets by topic and partition, and by producer."""
+        return self.groups.get(group_id, {})
+
+    def add(self, producer_id: ProducerId, group_id: str, where: TopicPartitionKey, value: CommittedOffset) -> None:
+        """Note an offset of a producer's transaction, in place of an earlier one."""
+        waiting = self.groups.setdefault(group_id, {}).setdefault(where, {})
+        waiting.pop(producer_id, None)  # so that the new one is the last
+        waiting[producer_id] = value
+        self._written.setdefault(producer_id, {})[group_id, where] = None
+
+    def forget(self, group_id: str, where: TopicPartitionKey) -> None:
+        """Remove the pending offsets of a partition, because a newer record counts."""
+        group = self.groups.get(group_id, {})
+        group.pop(where, None)
+        if not group:
+            self.groups.pop(group_id, None)
+
+    def end(
+        self, producer_id: ProducerId, *, commits: bool
+    ) -> Iterator[tuple[str, TopicPartitionKey, CommittedOffset]]:
+        """Remove the offsets of a producer's transaction, and yield those that count from now on."""
+        for group_id, where in self._written.pop(producer_id, {}):
+            waiting = self.groups.get(group_id, {}).get(where, {})
+            if producer_id not in waiting:
+                continue  # a newer record counts
+            if commits:
+                while (oldest := next(iter(waiting))) != producer_id:
+                    del waiting[oldest]
+                yield group_id, where, waiting[producer_id]
+            del waiting[producer_id]
+            if not waiting:
+                self.forget(group_id, where)
+
+
+# --- offsets ----------------------------------------------------------------------------------------------------------
+
+
+class OffsetMetadataManager:
+    """Committed offsets by group, topic name and partition. ``pending`` has those of open transactions."""
+
+    def __init__(self) -> None:
+        self._groups: dict[str, dict[TopicPartitionKey, CommittedOffset]] = {}
+        self.pending = PendingOffsets()
+
+    def __contains__(self, group_id: str) -> bool:
+        """Return whether the group has committed or pending offsets."""
+        return group_id in self._groups or group_id in self.pending.groups
+
+    def __len__(self) -> int:
+        """Return the number of groups with committed or pending offsets."""
+        return len(self._groups) + sum(group_id not in self._groups for group_id in self.pending.groups)
+
+    def groups(self) -> list[str]:
+        """Return the ids of all groups with committed or pending offsets."""
+        return [*self._groups, *(group_id for group_id in self.pending.groups if group_id not in self._groups)]
+
+    def of(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
+        """Return a group's offsets by topic and partition. Empty for an unknown group."""
+        return self._groups.get(group_id, {})
+
+    def places(self, group_id: str) -> Collection[TopicPartitionKey]:
+        """Return the topics and partitions for which the group has committed or pending offsets."""
+        committed, pending = self.of(group_id), self.pending.of(group_id)
+        return committed.keys() | pending.keys() if pending else committed
+
+    def replay(self, record: GroupRecord) -> None:
+        """Apply an OffsetCommit record."""
+        key, value = record.key, record.value
+        assert isinstance(key, OffsetCommitKey)
+        where = (key.topic, key.partition)
+        if record.producer is not None and isinstance(value, CommittedOffset):
+            self.pending.add(record.producer[0], key.group_id, where, value)
+            return
+        if self.pending.groups:
+            self.pending.forget(key.group_id, where)
+        if isinstance(value, CommittedOffset):
+            self._groups.setdefault(key.group_id, {})[where] = value
+            return
+        group = self._groups.get(key.group_id, {})
+        group.pop(where, None)
+        if not group:
+            self._groups.pop(key.group_id, None)
+
+    def end_transaction(self, marker: Marker) -> None:
+        """Apply the marker that ends a transaction: its offsets count, or are forgotten."""
+        for group_id, where, value in self.pending.end(marker.producer_id, commits=marker.commits):
+            self._groups.setdefault(group_id, {})[where] = value
+
+
+def commit(
+    request: OffsetCommitRequest, find_topic: FindTopic, now_ms: int, metadata_bytes_max: int
+) -> tuple[list[GroupRecord], tuple[CommittedPartition, ...]]:
+    """Return records for the partitions that can be committed, and the outcome of each partition.
+
+    The caller has checked that the member may commit.
+    """
+    of = request.transaction
+    producer = None if of is None else (of.producer_id, ProducerEpoch(of.producer_epoch))
+    records, results = [], []
+    for asked in request.partitions:
+        error = _why_not(asked, find_topic, metadata_bytes_max)
+        results.append(CommittedPartition(asked.topic, asked.partition, error))
+        found = find_topic(asked.topic)
+        if error is ErrorCode.NONE and found is not None:
+            value = CommittedOffset(Offset(asked.offset), asked.leader_epoch, asked.metadata, now_ms, found[0])
+            key = OffsetCommitKey(request.group_id, asked.topic, asked.partition)
+            records.append(GroupRecord(key, value, producer))
+    return records, tuple(results)
+
+
+def _why_not(asked: CommitPartition, find_topic: FindTopic, metadata_bytes_max: int) -> ErrorCode:
+    if len(asked.metadata.encode("utf-16-le")) > 2 * metadata_bytes_max:  # Kafka counts Java's characters
+        return ErrorCode.OFFSET_METADATA_TOO_LARGE
+    found = find_topic(asked.topic)
+    if found is None or asked.partition >= found[1]:
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    if asked.topic_id is not None and asked.topic_id != found[0]:
+        return ErrorCode.UNKNOWN_TOPIC_ID
+    return ErrorCode.NONE
+
+
+def fetch(
+    offsets: OffsetMetadataManager, request: OffsetFetchRequest, find_topic: FindTopic
+) -> tuple[FetchedOffset, ...]:
+    """Return committed offsets in the requested order, or all of them, sorted.
+
+    If the request wants stable ones, those that a transaction may still change get an error instead.
+    """
+    held = offsets.of(request.group_id)
+    waiting = offsets.pending.of(request.group_id)
+    unstable = waiting if request.require_stable else {}
+    pending = waiting if request.with_pending else {}
+    lowest = -(2**63) if request.with_negative else 0
+    wanted: Iterable[TopicPartitionKey]
+    if request.partitions is None:
+        current = {
+            where
+            for where, value in held.items()
+            if value.offset >= lowest and _is_of_current(where, value, find_topic)
+        }
+        wanted = sorted(current | unstable.keys() | pending.keys())
+    else:
+        wanted = ((asked.topic, asked.partition) for asked in request.partitions)
+    return tuple(
+        FetchedOffset(*where, error=ErrorCode.UNSTABLE_OFFSET_COMMIT)
+        if where in unstable
+        else _fetched(where, held.get(where), pending.get(where, {}), find_topic, lowest)
+        for where in wanted
+    )
+
+
+def must_wait(offsets: OffsetMetadataManager, request: OffsetFetchRequest) -> bool:
+    """Return whether the request wants stable offsets, and a transaction may still change one of them."""
+    unstable = offsets.pending.of(request.group_id) if request.require_stable else {}
+    if request.partitions is None or not unstable:
+        return bool(unstable)
+    return any((asked.topic, asked.partition) in unstable for asked in request.partitions)
+
+
+def _fetched(
+    where: TopicPartitionKey,
+    value: CommittedOffset | None,
+    waiting: Mapping[ProducerId, CommittedOffset],
+    find_topic: FindTopic,
+    lowest: int,
+) -> FetchedOffset:
+    pending = list(waiting.values())[-1].offset if waiting else None
+    if pending is not None and pending < lowest:
+        pending = None
+    if value is None or value.offset < lowest or not _is_of_current(where, value, find_topic):
+        return FetchedOffset(*where, pending=pending)
+    return FetchedOffset(*where, value.offset, value.leader_epoch, value.metadata, value.topic_id, pending=pending)
+
+
+def _is_of_current(where: TopicPartitionKey, value: CommittedOffset, find_topic: FindTopic) -> bool:
+    """Return whether the offset belongs to the topic that has this name now.
+
+    A topic unknown to this node counts too.
+    """
+    found = find_topic(where[0])
+    return found is None or value.topic_id in (None, found[0])
+
+
+def tombstones(group_id: str, wheres: Iterable[TopicPartitionKey]) -> Iterator[GroupRecord]:
+    """Yield tombstones for committed offsets."""
+    for topic, partition in wheres:
+        yield GroupRecord(OffsetCommitKey(group_id, topic, partition), None)
+
+
+def expired(
+    offsets: OffsetMetadataManager,
+    group_id: str,
+    unread: Collection[TopicPartitionKey],
+    empty_since_ms: int,
+    now_ms: int,
+    retention_ms: int,
+) -> list[GroupRecord]:
+    """Return tombstones for offsets that have expired (KIP-211).
+
+    An offset expires if no member reads its partition and its commit is older than the retention time. In an empty
+    group, the time counts from when the last member left.
+    """
+    old = [
+        where
+        for where, value in offsets.of(group_id).items()
+        if where in unread and max(value.timestamp_ms, empty_since_ms) + retention_ms <= now_ms
+    ]
+    return list(tombstones(group_id, old))

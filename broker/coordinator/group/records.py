@@ -1,0 +1,413 @@
+"""The records of `__consumer_offsets`, in Kafka's format, so that Kafka's tools can read them.
+
+The schemas are in group-coordinator/src/main/resources/common/message of Kafka's source. A key starts with its version,
+which is the type of the record. A value starts with its own version. A null value is a tombstone.
+"""
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+import msgspec
+
+from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition
+
+from ..record_format import (
+    NO_TAGS,
+    BadCoordinatorRecord,
+    RecordCursor,
+    compact,
+    compact_array,
+    compact_octets,
+    i8,
+    i16,
+    i32,
+    i64,
+    octets,
+    string,
+    tags,
+    uuid,
+)
+from .share import records as share
+from .share.records import READERS as SHARE_READERS, ShareValue, encode_share_value
+from .streams import records as streams
+from .streams.records import READERS as STREAMS_READERS, StreamsValue, encode_streams_value
+
+AssignedPartitions = frozenset[TopicIdPartition]
+
+OFFSET_COMMIT, GROUP, CONSUMER_GROUP, MEMBER, TARGET, TARGET_MEMBER, CURRENT = 1, 2, 3, 5, 6, 7, 8
+"""Versions of keys. 0 is an older OffsetCommit with the same fields. 4, an early record of KIP-848 for topics, is
+ignored. 9, 16 and 18 belong to early share groups and regular expressions, which Ottla does not store. The others up to
+15 are those of share groups, in ``share.records``, and up to 23 those of streams groups, in ``streams.records``."""
+
+
+class _Struct(msgspec.Struct, frozen=True):
+    pass
+
+
+class OffsetCommitKey(_Struct, frozen=True):
+    """Key of a committed offset."""
+
+    group_id: str
+    topic: str
+    partition: int
+
+
+class GroupKey(_Struct, frozen=True):
+    """Key of a record about a group. ``kind`` is GROUP, CONSUMER_GROUP, TARGET or one of share and streams groups."""
+
+    kind: int
+    group_id: str
+
+
+class MemberKey(_Struct, frozen=True):
+    """Key of a record about a member. ``kind`` is MEMBER, TARGET_MEMBER, CURRENT or one of share and streams groups."""
+
+    kind: int
+    group_id: str
+    member_id: str
+
+
+class CommittedOffset(_Struct, frozen=True):
+    """Kafka's OffsetCommitValue. ``timestamp_ms`` is the time of the commit."""
+
+    offset: Offset
+    leader_epoch: LeaderEpoch | None
+    metadata: str
+    timestamp_ms: int
+    topic_id: TopicId | None = None
+
+
+class ClassicMemberValue(_Struct, frozen=True):
+    """A member in a ClassicGroupValue."""
+
+    member_id: str
+    instance_id: str | None
+    client_id: str
+    rebalance_timeout_ms: int
+    session_timeout_ms: int
+    subscription: bytes
+    assignment: bytes
+    client_host: str = ""
+
+
+class ClassicGroupValue(_Struct, frozen=True):
+    """Kafka's GroupMetadataValue: a classic group, written when it becomes stable or empty."""
+
+    protocol_type: str
+    generation: int
+    protocol: str | None
+    leader: str | None
+    timestamp_ms: int
+    members: tuple[ClassicMemberValue, ...]
+
+
+class ConsumerGroupValue(_Struct, frozen=True):
+    """The epoch of a consumer group.
+
+    ``metadata_hash`` is the hash of the subscribed topics, so that a change is noticed after a failover too.
+    """
+
+    epoch: int
+    metadata_hash: int = 0
+
+
+class ClassicMetadata(_Struct, frozen=True):
+    """Data of a consumer group's member that uses the classic protocol.
+
+    ``protocols`` has its assignors, the preferred one first, each with the encoded subscription.
+    """
+
+    session_timeout_ms: int
+    protocols: tuple[tuple[str, bytes], ...]
+
+
+class MemberValue(_Struct, frozen=True):
+    """A consumer group member's own description.
+
+    ``regex`` selects further topics besides ``topics``. ``classic`` is set if the member uses the classic protocol.
+    """
+
+    instance_id: str | None
+    rack_id: str | None
+    client_id: str
+    topics: tuple[str, ...]
+    rebalance_timeout_ms: int
+    assignor: str | None
+    regex: str | None = None
+    classic: ClassicMetadata | None = None
+    client_host: str = ""
+
+
+class TargetValue(_Struct, frozen=True):
+    """The epoch for which a group's target assignment was computed."""
+
+    epoch: int
+
+
+class TargetMemberValue(_Struct, frozen=True):
+    """The target assignment of a member."""
+
+    partitions: AssignedPartitions
+
+
+STABLE, UNREVOKED, UNRELEASED = 0, 1, 2
+"""States of a member. STABLE: it has its target assignment. UNREVOKED: it must still give up partitions. UNRELEASED: it
+waits for partitions that others must give up."""
+
+
+class CurrentValue(_Struct, frozen=True):
+    """The present assignment of a member.
+
+    ``revoking`` has partitions that it owns until it confirms their revocation.
+    """
+
+    epoch: int
+    previous_epoch: int
+    state: int
+    assigned: AssignedPartitions
+    revoking: AssignedPartitions = frozenset()
+
+
+GroupRecordKey: TypeAlias = OffsetCommitKey | GroupKey | MemberKey
+GroupRecordValue: TypeAlias = (
+    CommittedOffset
+    | ClassicGroupValue
+    | ConsumerGroupValue
+    | MemberValue
+    | TargetValue
+    | TargetMemberValue
+    | CurrentValue
+    | ShareValue
+    | StreamsValue
+)
+
+
+class GroupRecord(_Struct, frozen=True):
+    """One record of `__consumer_offsets`. If ``value`` is None, it deletes ``key``.
+
+    ``producer`` is the id and epoch of the producer in whose transaction an offset is committed.
+    """
+
+    key: GroupRecordKey
+    value: GroupRecordValue | None
+    producer: tuple[ProducerId, ProducerEpoch] | None = None
+
+
+def by_topic(partitions: AssignedPartitions) -> dict[TopicId, list[int]]:
+    """Return sorted partition numbers by topic id."""
+    topics: dict[TopicId, list[int]] = {}
+    for topic_id, number in sorted(partitions):
+        topics.setdefault(topic_id, []).append(number)
+    return topics
+
+
+# --- record codec -----------------------------------------------------------------------------------------------------
+# Encodes and decodes the records of `__consumer_offsets`, in Kafka's format. No I/O.
+
+# --- encoding --------------------------------------------------------------------------------------------------------
+
+
+def encode_key(key: GroupRecordKey) -> bytes:
+    """Encode a record's key."""
+    if isinstance(key, OffsetCommitKey):
+        return i16(OFFSET_COMMIT) + string(key.group_id) + string(key.topic) + i32(key.partition)
+    if isinstance(key, MemberKey):
+        return i16(key.kind) + string(key.group_id) + string(key.member_id)
+    return i16(key.kind) + string(key.group_id)
+
+
+def encode_value(value: GroupRecordValue) -> bytes:
+    """Encode a record's value."""
+    if isinstance(value, ShareValue):
+        return encode_share_value(value)
+    match value:
+        case CommittedOffset():
+            return _offset(value)
+        case ClassicGroupValue():
+            return _classic(value)
+        case ConsumerGroupValue():
+            hashed = {0: i64(value.metadata_hash)} if value.metadata_hash else {}
+            return i16(0) + i32(value.epoch) + tags(hashed)
+        case MemberValue():
+            return _member(value)
+        case TargetValue():
+            return i16(0) + i32(value.epoch) + NO_TAGS
+        case TargetMemberValue():
+            return i16(0) + _partitions(value.partitions) + NO_TAGS
+        case CurrentValue():
+            epochs = i32(value.epoch) + i32(value.previous_epoch) + i8(value.state)
+            return i16(0) + epochs + _partitions(value.assigned) + _partitions(value.revoking) + NO_TAGS
+        case _:
+            return encode_streams_value(value)
+
+
+def _offset(value: CommittedOffset) -> bytes:
+    epoch = i32(-1 if value.leader_epoch is None else value.leader_epoch)
+    if value.topic_id is None:
+        return i16(3) + i64(value.offset) + epoch + string(value.metadata) + i64(value.timestamp_ms)
+    end = i64(value.timestamp_ms) + tags({0: uuid(value.topic_id)})
+    return i16(4) + i64(value.offset) + epoch + compact(value.metadata) + end
+
+
+def _classic(value: ClassicGroupValue) -> bytes:
+    head = i16(3) + string(value.protocol_type) + i32(value.generation) + string(value.protocol) + string(value.leader)
+    members = [
+        string(member.member_id)
+        + string(member.instance_id)
+        + string(member.client_id)
+        + string(member.client_host)
+        + i32(member.rebalance_timeout_ms)
+        + i32(member.session_timeout_ms)
+        + octets(member.subscription)
+        + octets(member.assignment)
+        for member in value.members
+    ]
+    return head + i64(value.timestamp_ms) + i32(len(members)) + b"".join(members)
+
+
+def _member(value: MemberValue) -> bytes:
+    return (
+        i16(0)
+        + compact(value.instance_id)
+        + compact(value.rack_id)
+        + compact(value.client_id)
+        + compact(value.client_host)
+        + compact_array(value.topics, compact)
+        + compact(value.regex)
+        + i32(value.rebalance_timeout_ms)
+        + compact(value.assignor)
+        + tags({} if value.classic is None else {0: _classic_metadata(value.classic)})
+    )
+
+
+def _classic_metadata(value: ClassicMetadata) -> bytes:
+    """Encode a struct that may be null: the first byte says that it is present."""
+    protocols = compact_array(value.protocols, lambda each: compact(each[0]) + compact_octets(each[1]) + NO_TAGS)
+    return i8(1) + i32(value.session_timeout_ms) + protocols + NO_TAGS
+
+
+def _partitions(partitions: AssignedPartitions) -> bytes:
+    topics = sorted(by_topic(partitions).items())
+    return compact_array(topics, lambda topic: uuid(topic[0]) + compact_array(topic[1], i32) + NO_TAGS)
+
+
+# --- decoding --------------------------------------------------------------------------------------------------------
+
+
+def decode_record(key: bytes, value: bytes | None) -> GroupRecord | None:
+    """Decode a record. Returns None for types of records that Ottla does not use. Raises BadCoordinatorRecord."""
+    reader = RecordCursor(key)
+    version = reader.i16()
+    if version in (0, OFFSET_COMMIT):
+        parsed: GroupRecordKey = OffsetCommitKey(reader.string(), reader.string(), reader.i32())
+    elif version in _OF_MEMBERS:
+        parsed = MemberKey(version, reader.string(), reader.string())
+    elif version in _VALUES:
+        parsed = GroupKey(version, reader.string())
+    else:
+        return None
+    return GroupRecord(parsed, None if value is None else _VALUES[version](RecordCursor(value)))
+
+
+def _read_offset(reader: RecordCursor) -> CommittedOffset:
+    version = reader.i16()
+    if version not in (3, 4):
+        raise BadCoordinatorRecord(f"OffsetCommitValue {version} is not supported")
+    offset, epoch = Offset(reader.i64()), reader.i32()
+    metadata = reader.compact() if version == 4 else reader.string()
+    timestamp_ms = reader.i64()
+    topic = reader.tags().get(0) if version == 4 else None
+    topic_id = None if topic is None else RecordCursor(topic).uuid()
+    return CommittedOffset(offset, None if epoch < 0 else LeaderEpoch(epoch), metadata, timestamp_ms, topic_id)
+
+
+def _read_classic(reader: RecordCursor) -> ClassicGroupValue:
+    if (version := reader.i16()) != 3:
+        raise BadCoordinatorRecord(f"GroupMetadataValue {version}")
+    protocol_type, generation = reader.string(), reader.i32()
+    protocol, leader, timestamp_ms = reader.nullable_string(), reader.nullable_string(), reader.i64()
+    members = reader.array(lambda: _read_classic_member(reader))
+    return ClassicGroupValue(protocol_type, generation, protocol, leader, timestamp_ms, tuple(members))
+
+
+def _read_classic_member(reader: RecordCursor) -> ClassicMemberValue:
+    member_id, instance_id, client_id = reader.string(), reader.nullable_string(), reader.string()
+    host, rebalance, session = reader.string(), reader.i32(), reader.i32()
+    subscription, assignment = reader.octets(), reader.octets()
+    return ClassicMemberValue(member_id, instance_id, client_id, rebalance, session, subscription, assignment, host)
+
+
+def _read_group(reader: RecordCursor) -> ConsumerGroupValue:
+    reader.i16()
+    epoch = reader.i32()
+    hashed = reader.tags().get(0)
+    return ConsumerGroupValue(epoch, 0 if hashed is None else RecordCursor(hashed).i64())
+
+
+def _read_member(reader: RecordCursor) -> MemberValue:
+    reader.i16()
+    instance_id, rack_id, client_id = reader.nullable_compact(), reader.nullable_compact(), reader.compact()
+    client_host = reader.compact()
+    topics, regex = reader.compact_array(reader.compact), reader.nullable_compact()
+    rebalance_timeout_ms, assignor = reader.i32(), reader.nullable_compact()
+    tagged = reader.tags().get(0)
+    classic = None if tagged is None else _read_classic_metadata(RecordCursor(tagged))
+    return MemberValue(
+        instance_id, rack_id, client_id, tuple(topics), rebalance_timeout_ms, assignor, regex, classic, client_host
+    )
+
+
+def _read_classic_metadata(reader: RecordCursor) -> ClassicMetadata | None:
+    if reader.i8() < 0:
+        return None
+
+    def protocol() -> tuple[str, bytes]:
+        name, metadata = reader.compact(), reader.compact_octets()
+        reader.tags()
+        return name, metadata
+
+    return ClassicMetadata(reader.i32(), tuple(reader.compact_array(protocol)))
+
+
+def _read_target(reader: RecordCursor) -> TargetValue:
+    reader.i16()
+    return TargetValue(reader.i32())
+
+
+def _read_target_member(reader: RecordCursor) -> TargetMemberValue:
+    reader.i16()
+    return TargetMemberValue(_read_partitions(reader))
+
+
+def _read_current(reader: RecordCursor) -> CurrentValue:
+    reader.i16()
+    epoch, previous, state = reader.i32(), reader.i32(), reader.i8()
+    return CurrentValue(epoch, previous, state, _read_partitions(reader), _read_partitions(reader))
+
+
+def _read_partitions(reader: RecordCursor) -> AssignedPartitions:
+    def topic() -> list[TopicIdPartition]:
+        topic_id = reader.uuid()
+        numbers = reader.compact_array(reader.i32)
+        reader.tags()
+        return [TopicIdPartition(topic_id, number) for number in numbers]
+
+    return frozenset(partition for topics in reader.compact_array(topic) for partition in topics)
+
+
+_OF_MEMBERS = {MEMBER, TARGET_MEMBER, CURRENT, *share.OF_MEMBERS, *streams.OF_MEMBERS}
+_VALUES: dict[int, Callable[[RecordCursor], GroupRecordValue]] = {
+    0: _read_offset,
+    OFFSET_COMMIT: _read_offset,
+    GROUP: _read_classic,
+    CONSUMER_GROUP: _read_group,
+    MEMBER: _read_member,
+    TARGET: _read_target,
+    TARGET_MEMBER: _read_target_member,
+    CURRENT: _read_current,
+    share.TARGET: _read_target,
+    share.TARGET_MEMBER: _read_target_member,
+    streams.TARGET: _read_target,
+    **SHARE_READERS,
+    **STREAMS_READERS,
+}

@@ -1,0 +1,381 @@
+"""The groups in one partition of `__consumer_offsets`: decides on requests and handles timeouts. No I/O.
+
+Decisions return records, and only replaying these changes the state that is in the log. The rebalance of a classic
+group is not in the log, so decisions change it at once.
+"""
+
+from collections.abc import Callable
+
+from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
+from ottla.protocol.committed_offsets import (
+    CommittedPartition,
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+)
+from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
+from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest
+
+from ...errors import ApiError
+from ..state_machine import ResponseHandle, Timers
+from . import consumer, migration, offsets
+from .classic import JOIN, PENDING, REVOKE, SESSION, SYNC, ClassicProtocol, GroupTimerKey
+from .classic_state import CONSUMERS, ClassicGroup
+from .consumer_state import ConsumerGroupState
+from .decision import FindTopic, GroupLimits, GroupReply, GroupResult
+from .group_table import AnyGroup, GroupTable
+from .migration import MixedProtocol
+from .records import CURRENT, TARGET, UNREVOKED, GroupKey, GroupRecord, MemberKey
+from .share.protocol import ShareProtocol
+from .share.state import ShareGroupState
+from .streams.protocol import StreamsProtocol, check_commit, check_fetch
+from .streams.state import StreamsGroupState
+
+DOWNGRADE = "downgrade"
+"""Purpose of a timeout: a consumer group whose members all use the classic protocol becomes a classic group."""
+CLASSIC_REQUESTS = JoinGroupRequest | SyncGroupRequest | HeartbeatRequest | LeaveGroupRequest
+
+
+class GroupCoordinatorShard(GroupTable):
+    """Decides on the requests to all groups of one partition."""
+
+    def __init__(
+        self, limits: GroupLimits, find_topic: FindTopic, matching: Callable[[str], tuple[str, ...]] | None = None
+    ) -> None:
+        super().__init__(limits, find_topic, matching)
+        self.timers: Timers[GroupTimerKey] = Timers()
+        self.classic = ClassicProtocol(limits, self.timers)
+        self.mixed = MixedProtocol(limits, self.timers, self.topics)
+        self.streams = StreamsProtocol(
+            self.limits_of, self.timers, self.topics, lambda: self.topics_version, lambda name: self.groups.get(name)
+        )
+        self.share = ShareProtocol(self, self.timers)
+        self.rebalances = 0  # new target assignments of consumer groups
+
+    def loaded(self, now_s: float, now_ms: int) -> None:
+        """Start a full session for every member, after all records have been replayed."""
+        for group in self.groups.values():
+            if isinstance(group, ClassicGroup):
+                self.classic.loaded(group, now_s, now_ms)
+            elif isinstance(group, StreamsGroupState):
+                self.streams.loaded(group, now_s)
+            elif isinstance(group, ShareGroupState):
+                self.share.loaded(group, now_s)
+            else:
+                for member_id in group.members:
+                    self._touch(group, member_id, now_s)
+                    self._watch_revocation(group, member_id, now_s)
+                self._watch_downgrade(group.group_id, now_s)
+
+    # --- the classic protocol ----------------------------------------------------------------------------------------
+
+    def answer_classic(
+        self, request: CLASSIC_REQUESTS, waiter: ResponseHandle, new_id: str, now_s: float, now_ms: int
+    ) -> GroupResult:
+        """Decide on a request of the classic protocol. Raises ApiError."""
+        group = self.groups.get(request.group_id)
+        if isinstance(group, ConsumerGroupState) and group.members:
+            return self._answer_mixed(group, request, waiter, new_id, now_s)
+        upgrade: list[GroupRecord] = []
+        if isinstance(request, JoinGroupRequest):
+            self.check_room(joins=True, group_id=request.group_id)
+            if isinstance(group, ShareGroupState) or (isinstance(group, StreamsGroupState) and group.members):
+                kind = self.listed(request.group_id).group_type
+                raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"{request.group_id} is a {kind} group")
+            if isinstance(group, ConsumerGroupState | StreamsGroupState):
+                upgrade = self.forget_group(group)
+                group = None
+            known = group is not None
+            group = group or ClassicGroup(request.group_id)
+            outcome = self.classic.join(group, request, waiter, new_id, now_s, now_ms)
+            if not known:
+                for record in upgrade:
+                    self.replay(record, now_ms)
+                group.pending |= self.mixed.take_pending(request.group_id)
+                self.groups[request.group_id] = group
+            outcome.records[:0] = upgrade
+            return outcome
+        if not isinstance(group, ClassicGroup):
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no classic group {request.group_id}")
+        if isinstance(request, SyncGroupRequest):
+            return self.classic.sync(group, request, waiter, now_s, now_ms)
+        if isinstance(request, HeartbeatRequest):
+            return self.classic.heartbeat(group, request, waiter, now_s)
+        return self.classic.leave(group, request, waiter, now_s, now_ms)
+
+    def _answer_mixed(
+        self, group: ConsumerGroupState, request: CLASSIC_REQUESTS, waiter: ResponseHandle, new_id: str, now_s: float
+    ) -> GroupResult:
+        """Decide on a request of a classic member in a consumer group. Raises ApiError."""
+        version, group_id = self.topics_version, request.group_id
+        changed = self.seen_topics.get(group_id) != version
+        if isinstance(request, SyncGroupRequest):
+            return self._watched(self.mixed.sync(group, request, waiter, now_s), group_id, now_s)
+        if isinstance(request, LeaveGroupRequest):
+            return self._watched(self.mixed.leave(group, request, waiter), group_id, now_s)
+        if isinstance(request, HeartbeatRequest):
+            outcome = self.mixed.heartbeat(group, request, waiter, changed, now_s)
+        else:
+            outcome = self.mixed.join(group, request, waiter, new_id, changed, now_s)
+            if outcome.accept is None:
+                return outcome  # the member got its id, but has not joined yet
+        return self._watched(outcome, group_id, now_s, version)
+
+    def _watched(self, outcome: GroupResult, group_id: str, now_s: float, version: int | None = None) -> GroupResult:
+        """Return ``outcome`` with the steps that follow a change of a consumer group's members.
+
+        ``version`` is the version of the topics for which the target was computed.
+        """
+        accept = outcome.accept
+
+        def then() -> list[GroupReply]:
+            if version is not None:
+                self.seen_topics[group_id] = version
+            self.rebalances += any(r.key == GroupKey(TARGET, group_id) for r in outcome.records)
+            self._watch_downgrade(group_id, now_s)
+            return accept() if accept is not None else []
+
+        outcome.accept = then
+        return outcome
+
+    # --- the consumer protocol ---------------------------------------------------------------------------------------
+
+    def answer_consumer(
+        self, request: ConsumerGroupHeartbeatRequest, waiter: ResponseHandle, new_id: str, now_s: float
+    ) -> GroupResult:
+        """Decide on a heartbeat of the consumer protocol. Raises ApiError."""
+        if request.member_epoch == JOIN_EPOCH:
+            self.check_room(joins=True, group_id=request.group_id)
+        found = self.groups.get(request.group_id)
+        before: list[GroupRecord] = []
+        if isinstance(found, ClassicGroup):
+            before = self._upgrade(found, request)
+            group = ConsumerGroupState(request.group_id)
+            for record in before[1:]:
+                group.replay(record)
+        elif isinstance(found, ShareGroupState | StreamsGroupState):
+            before = self._replace(found, joins=request.member_epoch == JOIN_EPOCH, kind="consumer")
+            group = ConsumerGroupState(request.group_id)
+        else:
+            group = found or ConsumerGroupState(request.group_id)
+        if request.member_epoch in (LEAVE_EPOCH, STATIC_LEAVE_EPOCH):
+            return self._watched(self._leave(group, request, waiter), request.group_id, now_s)
+        member_id = request.member_id or (new_id if request.member_epoch == 0 else "")
+        version = self.topics_version
+        records, response = consumer.heartbeat(
+            group,
+            request,
+            member_id,
+            self.topics,
+            self.limits_of(request.group_id),
+            self.seen_topics.get(request.group_id) != version,
+        )
+
+        def accept() -> list[GroupReply]:
+            now = self.groups.get(request.group_id)
+            replies = self._upgraded(found, now, now_s) if isinstance(found, ClassicGroup) else []
+            if isinstance(now, ConsumerGroupState):
+                self.seen_topics[request.group_id] = version
+                self._touch(now, member_id, now_s)
+                stepped = any(r.key == MemberKey(CURRENT, request.group_id, member_id) for r in records)
+                self._watch_revocation(now, member_id, now_s, anew=stepped)
+            return replies
+
+        outcome = GroupResult([*before, *records], [(waiter, response)], accept)
+        return self._watched(outcome, request.group_id, now_s) if outcome.records else outcome
+
+    def _leave(
+        self, group: ConsumerGroupState, request: ConsumerGroupHeartbeatRequest, waiter: ResponseHandle
+    ) -> GroupResult:
+        records = consumer.leave(group, request)
+        response = ConsumerGroupHeartbeatResponse(ErrorCode.NONE, request.member_id, request.member_epoch)
+        return GroupResult(records, [(waiter, response)])
+
+    def _touch(self, group: ConsumerGroupState, member_id: str, now_s: float) -> None:
+        if group.members[member_id].classic:
+            self.mixed.touch(group, member_id, now_s)
+        else:
+            session_s = self.limits_of(group.group_id).consumer_session_s
+            self.timers.set((SESSION, group.group_id, member_id), now_s + session_s)
+
+    def _watch_revocation(self, group: ConsumerGroupState, member_id: str, now_s: float, *, anew: bool = False) -> None:
+        """Start or cancel the time limit for giving up partitions.
+
+        ``anew`` restarts it, because other partitions are revoked.
+        """
+        key, member = (REVOKE, group.group_id, member_id), group.members[member_id]
+        if member.current.state != UNREVOKED or member.classic:  # its heartbeat's answer says so first
+            self.timers.cancel(key)
+        elif anew or key not in self.timers:
+            self.timers.set(key, now_s + member.said.rebalance_timeout_ms / 1000)
+
+    # --- the streams protocol ----------------------------------------------------------------------------------------
+
+    def answer_streams(
+        self, request: StreamsGroupHeartbeatRequest, waiter: ResponseHandle, now_s: float
+    ) -> GroupResult:
+        """Decide on a heartbeat of the streams protocol. Raises ApiError."""
+        joins = request.member_epoch == JOIN_EPOCH
+        if joins:
+            self.check_room(joins=True, group_id=request.group_id)
+        group = self.groups.get(request.group_id)
+        before: list[GroupRecord] = []
+        if group is not None and not isinstance(group, StreamsGroupState):
+            before, group = self._replace(group, joins=joins, kind="streams"), None
+        outcome = self.streams.answer(group or StreamsGroupState(request.group_id), request, waiter, now_s)
+        outcome.records[:0] = before
+        return outcome
+
+    def _replace(self, group: AnyGroup, *, joins: bool, kind: str) -> list[GroupRecord]:
+        """Return the records that end a group without members, so that one of another type can have its name.
+
+        The committed offsets stay. Raises ApiError if it has members, or is a share group, which has progress.
+        """
+        if group.members or not joins or isinstance(group, ShareGroupState):
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is not a {kind} group")
+        return self.forget_group(group)
+
+    # --- changes of the protocol -------------------------------------------------------------------------------------
+
+    def _upgrade(self, group: ClassicGroup, request: ConsumerGroupHeartbeatRequest) -> list[GroupRecord]:
+        """Return the records that end a classic group and, if it has members, convert it. Raises ApiError."""
+        if not group.members:
+            return self.forget_group(group)
+        if request.member_epoch != JOIN_EPOCH:
+            migration.check_upgrade(group, self.limits)
+            raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}: join at epoch 0")
+        return migration.upgrade(group, self.limits, self.find_topic)
+
+    def _upgraded(self, before: ClassicGroup, group: AnyGroup | None, now_s: float) -> list[GroupReply]:
+        if before.pending:
+            self.mixed.pending[before.group_id] = before.pending
+        if isinstance(group, ConsumerGroupState):
+            for member_id, member in group.members.items():
+                if member.classic:
+                    self.mixed.touch(group, member_id, now_s)
+        return self.classic.dissolve(before)
+
+    def _watch_downgrade(self, group_id: str, now_s: float) -> None:
+        group = self.groups.get(group_id)
+        if isinstance(group, ConsumerGroupState) and migration.may_downgrade(group, self.limits):
+            self.timers.set((DOWNGRADE, group_id, ""), now_s)
+
+    def _downgrade(self, group: ConsumerGroupState, now_s: float, now_ms: int) -> GroupResult:
+        if not migration.may_downgrade(group, self.limits):
+            return GroupResult()
+        classic = migration.downgrade(group, self.topics)
+
+        def accept() -> list[GroupReply]:
+            now = self.groups[group.group_id]
+            assert isinstance(now, ClassicGroup)
+            for member_id, member in now.members.items():
+                member.protocols = classic.members[member_id].protocols  # the record contains only the chosen one
+                for kind in (REVOKE, SYNC):
+                    self.timers.cancel((kind, group.group_id, member_id))
+            now.pending = self.mixed.take_pending(group.group_id)
+            self.classic.loaded(now, now_s, now_ms)
+            return []
+
+        return GroupResult(migration.downgrade_records(group, classic, now_ms), accept=accept)
+
+    # --- offsets -----------------------------------------------------------------------------------------------------
+
+    def commit(self, request: OffsetCommitRequest, waiter: ResponseHandle, now_s: float, now_ms: int) -> GroupResult:
+        """Decide on an OffsetCommit request. Raises ApiError."""
+        self._check_commit(request, now_s)
+        self.check_room(joins=False, group_id=request.group_id)
+        records, results = offsets.commit(request, self.find_topic, now_ms, self.limits.metadata_bytes_max)
+        return GroupResult(
+            [] if request.validate_only else records, [(waiter, OffsetCommitResponse(ErrorCode.NONE, results))]
+        )
+
+    def _check_commit(self, request: OffsetCommitRequest, now_s: float) -> None:
+        group, epoch = self.groups.get(request.group_id), request.generation_id_or_member_epoch
+        if isinstance(group, ShareGroupState):
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is a share group, without offsets")
+        transactional = request.transaction is not None
+        if transactional and epoch is None and not request.member_id and request.group_instance_id is None:
+            return  # as in Kafka: before KIP-447 producers did not name their member
+        if isinstance(group, ClassicGroup):
+            self.classic.check_commit(
+                group, request.member_id, request.group_instance_id, epoch, now_s, in_transaction=transactional
+            )
+        elif group is None:  # without an epoch, it is a consumer that assigns its own partitions
+            if epoch is not None and request.group_id in self.offsets:
+                raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"{request.group_id} has no members")
+            if epoch is not None:
+                raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
+        elif isinstance(group, StreamsGroupState):
+            if group.members or epoch is not None:
+                places = ((each.topic, each.partition) for each in request.partitions)
+                check_commit(group, request.member_id, epoch, places)
+        elif group.members or epoch is not None:
+            consumer.check_epoch(group, request.member_id, epoch, request.group_instance_id)
+            if group.members[request.member_id].classic:
+                self.mixed.touch(group, request.member_id, now_s)
+
+    def fetch(self, request: OffsetFetchRequest, waiter: ResponseHandle) -> GroupResult:
+        """Decide on an OffsetFetch request. Raises ApiError."""
+        group = self.groups.get(request.group_id)
+        if request.member_epoch is not None and isinstance(group, ConsumerGroupState):
+            consumer.check_epoch(group, request.member_id, request.member_epoch)
+        if request.member_epoch is not None and isinstance(group, StreamsGroupState):
+            check_fetch(group, request.member_id, request.member_epoch)
+        found = offsets.fetch(self.offsets, request, self.find_topic)
+        return GroupResult(replies=[(waiter, OffsetFetchResponse(ErrorCode.NONE, found))])
+
+    def delete_offsets(self, request: OffsetDeleteRequest, waiter: ResponseHandle) -> GroupResult:
+        """Decide on an OffsetDelete request. Raises ApiError."""
+        group = self.groups.get(request.group_id)
+        if isinstance(group, ShareGroupState):
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is a share group, without offsets")
+        if group is None and request.group_id not in self.offsets:
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
+        if isinstance(group, ClassicGroup) and group.members and group.protocol_type != CONSUMERS:
+            raise ApiError(
+                ErrorCode.NON_EMPTY_GROUP, f"{request.group_id} has {len(group.members)} members; stop them first"
+            )
+        read = self.read_topics(group)
+        held = self.offsets.places(request.group_id)
+        results, gone = [], []
+        for asked in request.partitions:
+            if read is None or asked.topic in read:
+                error = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+            else:
+                error = ErrorCode.NONE
+                gone += [(asked.topic, asked.partition)] if (asked.topic, asked.partition) in held else []
+            results.append(CommittedPartition(asked.topic, asked.partition, error))
+        records = [] if request.validate_only else list(offsets.tombstones(request.group_id, gone))
+        return GroupResult(records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE, tuple(results)))])
+
+    # --- time --------------------------------------------------------------------------------------------------------
+
+    def expire(self, key: GroupTimerKey, now_s: float, now_ms: int) -> GroupResult:
+        """Handle a timeout."""
+        kind, group_id, member_id = key
+        group = self.groups.get(group_id)
+        if key in self.timers:
+            return GroupResult()  # a timeout at the same moment has set it again
+        if isinstance(group, ClassicGroup):
+            outcome = self.classic.expire(group, key, now_s, now_ms)
+            if not (group.members or group.pending or group.generation):
+                del self.groups[group_id]  # ids were given to members, but none has joined
+            return outcome
+        if isinstance(group, StreamsGroupState):
+            return self.streams.expire(group, key)
+        if isinstance(group, ShareGroupState):
+            return self.share.expire(group, key)
+        if kind == PENDING:
+            self.mixed.expire_pending(group_id, member_id)
+        if group is not None and kind == DOWNGRADE:
+            return self._downgrade(group, now_s, now_ms)
+        if group is None or kind in (PENDING, JOIN) or (member := group.members.get(member_id)) is None:
+            return GroupResult()
+        if not member.classic and (kind == SYNC or (kind == REVOKE and member.current.state != UNREVOKED)):
+            return GroupResult()
+        return self._watched(GroupResult(consumer.remove(group, [member_id])), group_id, now_s)

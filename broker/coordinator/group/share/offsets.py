@@ -1,0 +1,229 @@
+"""Decides on the requests that show, change and remove how far a share group is. No I/O."""
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ottla.log.model import Offset, TopicId, TopicIdPartition, TopicPartitionKey
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.share_groups import (
+    AlterShareOffsetsRequest,
+    AlterShareOffsetsResponse,
+    DeleteShareOffsetsRequest,
+    DeleteShareOffsetsResponse,
+    DescribeShareOffsetsRequest,
+    ShareOffset,
+    ShareTopicDeleted,
+    duration_ms,
+)
+
+from ...share.interface import ShareStartPosition, SinceTimestamp
+from ..decision import FindTopic, GroupLimits
+from ..records import GroupRecord
+from .records import GROUP, PROGRESS, ProgressValue, ShareGroupValue, TopicProgress
+from .state import ShareGroupDecision, ShareGroupState
+
+# --- progress ---------------------------------------------------------------------------------------------------------
+# Decides in which partitions a share group needs stored progress. No I/O.
+#
+# A decision only notes what must be made or removed. ``upkeep`` does that, and a further decision notes that it is
+# done. So a crash in between leads to a repetition, and not to a gap.
+
+_EPOCHS = 2**30
+
+
+def first_epoch(now_ms: int) -> int:
+    """Return a state epoch for new progress.
+
+    It differs from the epochs of the same partition before the group was deleted, so that a late write of then does not
+    count.
+    """
+    return 1 + now_ms % _EPOCHS
+
+
+def begin(decision: ShareGroupDecision, names: Iterable[str], find_topic: FindTopic, start: str, now_ms: int) -> None:
+    """Note the partitions of these topics in which the group has no progress yet.
+
+    It begins where ``start`` says (see ``share_starts``), and in partitions that were added to a known topic at their
+    first record. Topics that do not exist, and those whose progress is still being removed, are left out.
+    """
+    ago_ms = duration_ms(start)
+    first: ShareStartPosition = start if ago_ms is None else SinceTimestamp(max(0, now_ms - ago_ms))
+    changed: dict[TopicId, TopicProgress] = {}
+    for name in names:
+        topic_id, count = find_topic(name) or (None, 0)
+        if topic_id is None:
+            continue
+        topic = decision.group.progress.get(topic_id, TopicProgress(name))
+        new = range(len(topic.state_epochs), count)
+        if new and not topic.deleting:
+            making = dict.fromkeys(new, first if new.start == 0 else Offset(0))
+            epochs = topic.state_epochs + (first_epoch(now_ms),) * len(new)
+            changed[topic_id] = replace(topic, state_epochs=epochs, making={**topic.making, **making})
+    _write(decision, changed)
+
+
+def seek(decision: ShareGroupDecision, topic_id: TopicId, starts: Mapping[int, ShareStartPosition]) -> None:
+    """Note that partitions of a topic with progress begin anew."""
+    topic = decision.group.progress[topic_id]
+    epochs = tuple(epoch + (number in starts) for number, epoch in enumerate(topic.state_epochs))
+    _write(decision, {topic_id: replace(topic, state_epochs=epochs, making={**topic.making, **starts})})
+
+
+def remove(decision: ShareGroupDecision, topic_ids: Iterable[TopicId]) -> None:
+    """Note that the progress in some topics must be removed."""
+    progress = decision.group.progress
+    _write(decision, {each: replace(progress[each], making={}, deleting=True) for each in topic_ids})
+
+
+def expired(group: ShareGroupState, find_topic: FindTopic) -> list[GroupRecord]:
+    """Note that the progress in topics that do not exist any more must be removed."""
+    decision = ShareGroupDecision(group)
+    remove(
+        decision,
+        [
+            topic_id
+            for topic_id, topic in group.progress.items()
+            if not topic.deleting and (find_topic(topic.name) or (None,))[0] != topic_id
+        ],
+    )
+    return decision.records
+
+
+def _write(decision: ShareGroupDecision, changed: Mapping[TopicId, TopicProgress | None]) -> None:
+    if changed:
+        topics = {**decision.group.progress, **changed}
+        decision.write_group(PROGRESS, ProgressValue({each: topic for each, topic in topics.items() if topic}))
+
+
+# --- what the upkeep does --------------------------------------------------------------------------------------------
+
+
+class StateInitialization(NamedTuple):
+    """Progress that must be made."""
+
+    partition: TopicIdPartition
+    state_epoch: int
+    start: ShareStartPosition
+
+
+class StateDeletion(NamedTuple):
+    """Progress that must be removed."""
+
+    partition: TopicIdPartition
+    state_epoch: int
+
+
+class StateChanges(NamedTuple):
+    """The stored progress that must be made and removed, or that has been."""
+
+    make: tuple[StateInitialization, ...] = ()
+    remove: tuple[StateDeletion, ...] = ()
+
+    def first(self, count: int) -> "StateChanges":
+        """Return a part of the work."""
+        return StateChanges(self.make[:count], self.remove[:count])
+
+
+def work_of(group: ShareGroupState) -> StateChanges:
+    """Return what is left to be done for a group."""
+    make: list[StateInitialization] = []
+    remove: list[StateDeletion] = []
+    for topic_id, topic in sorted(group.progress.items()):
+        for number, start in sorted(topic.making.items()):
+            make.append(StateInitialization(TopicIdPartition(topic_id, number), topic.state_epochs[number], start))
+        if topic.deleting:
+            remove += [
+                StateDeletion(TopicIdPartition(topic_id, n), epoch) for n, epoch in enumerate(topic.state_epochs)
+            ]
+    return StateChanges(tuple(make), tuple(remove))
+
+
+def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
+    """Note what was done, unless newer decisions have changed it since.
+
+    Members get the new partitions with the next epoch.
+    """
+    group = decision.group
+    made = {each.partition: each.state_epoch for each in done.make}
+    removed = frozenset(each.partition for each in done.remove)
+    changed: dict[TopicId, TopicProgress | None] = {}
+    for topic_id in {each.topic_id for each in (*made, *removed)} & group.progress.keys():
+        topic = group.progress[topic_id]
+        if topic.deleting:
+            if all(TopicIdPartition(topic_id, number) in removed for number in range(len(topic.state_epochs))):
+                changed[topic_id] = None
+            continue
+        making = {
+            number: start
+            for number, start in topic.making.items()
+            if made.get(TopicIdPartition(topic_id, number)) != topic.state_epochs[number]
+        }
+        if len(making) < len(topic.making):
+            changed[topic_id] = replace(topic, making=making)
+    _write(decision, changed)
+    if changed and group.members:
+        decision.write_group(GROUP, ShareGroupValue(group.epoch + 1, group.metadata_hash))
+
+
+# --- offsets ----------------------------------------------------------------------------------------------------------
+
+
+def places(
+    group: ShareGroupState, request: DescribeShareOffsetsRequest, find_topic: FindTopic
+) -> dict[TopicPartitionKey, TopicId | None]:
+    """Return the partitions that a request asks about, and their topics' ids. None: there is no such partition."""
+    if request.partitions is None:
+        return {
+            (topic.name, number): topic_id
+            for topic_id, topic in sorted(group.progress.items(), key=lambda each: each[1].name)
+            for number in sorted(topic.made)
+        }
+    found: dict[TopicPartitionKey, TopicId | None] = {}
+    for each in request.partitions:
+        topic_id, count = find_topic(each.topic) or (None, 0)
+        found[each.topic, each.partition] = topic_id if each.partition < count else None
+    return found
+
+
+def alter(
+    decision: ShareGroupDecision,
+    request: AlterShareOffsetsRequest,
+    find_topic: FindTopic,
+    limits: GroupLimits,
+    now_ms: int,
+) -> AlterShareOffsetsResponse:
+    """Let the group begin anew where the request says.
+
+    In a topic that is new for the group, the other partitions begin where the group is set to begin.
+    """
+    results: list[ShareOffset] = []
+    starts: dict[TopicId, dict[int, ShareStartPosition]] = {}
+    for each in request.partitions:
+        topic_id, count = find_topic(each.topic) or (None, 0)
+        error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        if topic_id is not None and each.partition < count:
+            start = each.start if isinstance(each.start, str) else Offset(each.start)
+            starts.setdefault(topic_id, {})[each.partition] = start
+            error = ErrorCode.NONE
+        results.append(ShareOffset(each.topic, each.partition, error))
+    names = sorted({each.topic for each in results if each.error is ErrorCode.NONE})
+    begin(decision, names, find_topic, limits.share_start, now_ms)
+    for topic_id, of_topic in sorted(starts.items()):
+        seek(decision, topic_id, of_topic)
+    return AlterShareOffsetsResponse(ErrorCode.NONE, tuple(results))
+
+
+def delete(
+    decision: ShareGroupDecision, request: DeleteShareOffsetsRequest, find_topic: FindTopic
+) -> DeleteShareOffsetsResponse:
+    """Remove the group's progress in the topics of the request."""
+    results, gone = [], set()
+    for name in request.topics:
+        topic_id = (find_topic(name) or (None,))[0]
+        known = topic_id in decision.group.progress
+        gone |= {topic_id} if topic_id is not None and known else set()
+        results.append(ShareTopicDeleted(name, ErrorCode.NONE if known else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+    remove(decision, sorted(gone))
+    return DeleteShareOffsetsResponse(ErrorCode.NONE, tuple(results))

@@ -1,0 +1,401 @@
+"""Decides on the requests to the share groups of one partition of `__consumer_offsets`. No I/O."""
+
+import heapq
+from collections import Counter
+from collections.abc import Mapping
+
+from ottla.log.model import TopicId, TopicIdPartition
+from ottla.protocol.committed_offsets import OffsetDeleteResponse
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.groups import GroupResponse
+from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.message import JOIN_EPOCH, LEAVE_EPOCH
+from ottla.protocol.offsets import EARLIEST
+from ottla.protocol.share_groups import (
+    START_SHOWN,
+    AlterShareOffsetsRequest,
+    DeleteShareOffsetsRequest,
+    DescribedShareGroup,
+    DescribedShareMember,
+    SharedPartitions,
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+    is_start,
+)
+
+from ....errors import ApiError
+from ...state_machine import ResponseHandle, Timers
+from ..assignors import Subscriptions, TargetAssignment, all_partitions, uniform
+from ..classic import SESSION, GroupTimerKey
+from ..consumer import as_topics, look_up
+from ..decision import FindTopic, GroupLimits, GroupReply, GroupResult, refusal
+from ..group_table import GroupTable
+from ..records import AssignedPartitions, GroupKey, TargetMemberValue, TargetValue, by_topic
+from . import offsets
+from .offsets import StateChanges, begin, note_done, remove, work_of
+from .records import CURRENT, GROUP, TARGET, TARGET_MEMBER, ShareCurrentValue, ShareGroupValue
+from .state import ShareGroupDecision, ShareGroupState, admit, forget, note_member, remove_member, unknown_member
+
+# --- assignor ---------------------------------------------------------------------------------------------------------
+# The assignor of share groups. It is deterministic and does no I/O.
+
+NAME = "simple"
+"""The name that Kafka's tools show."""
+ALL_MAX = 2_000
+"""Up to this sum of all members' partitions, each member gets all partitions of its topics."""
+
+
+def assign(
+    subscriptions: Subscriptions, counts: Mapping[TopicId, int], current: Mapping[str, AssignedPartitions]
+) -> TargetAssignment:
+    """Return the partitions of each member.
+
+    In a small group all members work on all partitions, so that nobody's long job holds others up. In a large one, each
+    partition has at least one member and each member at least one partition, and they are spread evenly.
+    """
+    sizes = (sum(counts.get(topic_id, 0) for topic_id in topics) for topics in subscriptions.values())
+    if sum(sizes) <= ALL_MAX:
+        return {member: frozenset(all_partitions(topics, counts)) for member, topics in subscriptions.items()}
+    target = uniform(subscriptions, counts, current)
+    _share(target, subscriptions, counts, current)
+    return target
+
+
+def _share(
+    target: TargetAssignment,
+    subscriptions: Subscriptions,
+    counts: Mapping[TopicId, int],
+    current: Mapping[str, AssignedPartitions],
+) -> None:
+    """Give each member without a partition the one of its topics that has the fewest members.
+
+    It keeps its present one if that has not more members than others.
+    """
+    members = Counter(partition for owned in target.values() for partition in owned)
+    limit = -(-len(target) // max(1, len(members)))
+    idle = sorted(member for member, owned in target.items() if not owned)
+    for member in idle:
+        kept = min((each for each in current.get(member, ()) if 0 < members[each] < limit), default=None)
+        if kept is not None and kept.topic_id in subscriptions[member]:
+            target[member] = frozenset({kept})
+            members[kept] += 1
+    heaps: dict[frozenset[TopicId], list[tuple[int, TopicIdPartition]]] = {}
+    for member in idle:
+        topics = frozenset(subscriptions[member])
+        if topics not in heaps:
+            heaps[topics] = [(members[each], each) for each in all_partitions(topics, counts)]
+            heapq.heapify(heaps[topics])
+        heap = heaps[topics]
+        if target[member] or not heap:
+            continue
+        while heap[0][0] != members[heap[0][1]]:  # another set of topics has it too
+            heapq.heapreplace(heap, (members[heap[0][1]], heap[0][1]))
+        least = heap[0][1]
+        target[member] = frozenset({least})
+        members[least] += 1
+
+
+# --- heartbeat --------------------------------------------------------------------------------------------------------
+# Heartbeats of members of share groups (KIP-932): decides which partitions they work on. No I/O.
+#
+# Decisions return records, and only replaying these changes the group. Several members may have the same partition, so
+# nobody has to give one up before another one gets it.
+
+
+def check_request(request: ShareGroupHeartbeatRequest) -> None:
+    """Raise ApiError, INVALID_REQUEST, if a member cannot say this."""
+    problem = None
+    if not request.member_id:
+        problem = "the member id is empty"
+    elif not request.group_id:
+        problem = "the group id is empty"
+    elif request.rack_id == "":
+        problem = "the rack id is empty"
+    elif request.member_epoch < LEAVE_EPOCH:
+        problem = f"there is no member epoch {request.member_epoch}"
+    elif request.member_epoch == JOIN_EPOCH and not request.subscribed_topic_names:
+        problem = "a member that joins must subscribe to topics"
+    if problem is not None:
+        raise ApiError(ErrorCode.INVALID_REQUEST, problem)
+
+
+def heartbeat(
+    decision: ShareGroupDecision,
+    request: ShareGroupHeartbeatRequest,
+    find_topic: FindTopic,
+    limits: GroupLimits,
+    now_ms: int,
+    *,
+    topics_changed: bool,
+) -> ShareGroupHeartbeatResponse:
+    """Decide on the heartbeat of a new or present member. Raises ApiError.
+
+    ``topics_changed`` is true if topics may have changed since the last heartbeat.
+    """
+    known = decision.group.members.get(request.member_id)
+    admit(decision.group, request, limits)
+    changed = note_member(decision, request)
+    if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
+        begin(decision, _names_read(decision), find_topic, limits.share_start, now_ms)
+        _retarget(decision, find_topic, changed=changed)
+    group = decision.group
+    current = group.members[request.member_id].current
+    if current.epoch != group.target_epoch:
+        assigned = group.target.get(request.member_id, frozenset())
+        current = ShareCurrentValue(group.target_epoch, current.epoch, assigned)
+        decision.write_member(CURRENT, request.member_id, current)
+    full = (
+        known is None
+        or request.subscribed_topic_names is not None
+        or current.assigned != known.current.assigned
+        or request.member_epoch != known.current.epoch  # it joins, or a response was lost
+    )
+    return ShareGroupHeartbeatResponse(
+        error=ErrorCode.NONE,
+        member_id=request.member_id,
+        member_epoch=current.epoch,
+        heartbeat_interval_ms=int(limits.share_heartbeat_s * 1000),
+        assignment=as_topics(current.assigned) if full else None,
+    )
+
+
+def _names_read(decision: ShareGroupDecision) -> list[str]:
+    return sorted({name for member in decision.group.members.values() for name in member.said.topics})
+
+
+def _retarget(decision: ShareGroupDecision, find_topic: FindTopic, *, changed: bool) -> None:
+    """Start a new group epoch if members or topics have changed, and compute its target assignment."""
+    names = set(_names_read(decision))
+    counts, metadata_hash = look_up(names, find_topic)
+    if changed or metadata_hash != decision.group.metadata_hash:
+        decision.write_group(GROUP, ShareGroupValue(decision.group.epoch + 1, metadata_hash))
+    group = decision.group
+    if group.target_epoch >= group.epoch:
+        return
+    usable = {each: group.progress[each].usable for each in counts if each in group.progress}
+    ids = {name: found[0] for name in names if (found := find_topic(name)) is not None}
+    subscriptions = {
+        member_id: {ids[name] for name in member.said.topics if name in ids}
+        for member_id, member in group.members.items()
+    }
+    target = assign(subscriptions, usable, group.target)
+    for member_id, partitions in sorted(target.items()):
+        if group.target.get(member_id) != partitions:
+            decision.write_member(TARGET_MEMBER, member_id, TargetMemberValue(partitions))
+    decision.write_group(TARGET, TargetValue(group.epoch))
+
+
+# --- protocol ---------------------------------------------------------------------------------------------------------
+
+NOT_SETTLED = ErrorCode.REQUEST_TIMED_OUT
+"""The error while progress must still be stored or removed. The same request succeeds after that."""
+
+
+class ShareProtocol:
+    """Decides on the requests to the share groups of ``table``."""
+
+    def __init__(self, table: GroupTable, timers: Timers[GroupTimerKey]) -> None:
+        self._table = table
+        self._timers = timers
+        self.rebalances = 0  # new target assignments
+
+    def find(self, group_id: str, of_another_type: ErrorCode = ErrorCode.GROUP_ID_NOT_FOUND) -> ShareGroupState | None:
+        """Return the share group with this name, or None if no group has it.
+
+        Raises ApiError with the error ``of_another_type`` if the group is no share group.
+        """
+        group = self._table.groups.get(group_id)
+        if isinstance(group, ShareGroupState):
+            return group
+        if group_id in self._table:
+            kind = self._table.listed(group_id).group_type
+            raise ApiError(
+                of_another_type,
+                f"{group_id} is a {kind} group, not a share group: use another name, or delete it first",
+            )
+        return None
+
+    def _begin(self, group_id: str, group: ShareGroupState | None) -> ShareGroupDecision:
+        """Begin a decision about a group that may not exist yet. Raises ApiError."""
+        if group is None:
+            self._table.check_room(joins=True, group_id=group_id)
+        return ShareGroupDecision(group or ShareGroupState(group_id))
+
+    # --- members -----------------------------------------------------------------------------------------------------
+
+    def heartbeat(
+        self, request: ShareGroupHeartbeatRequest, waiter: ResponseHandle, now_s: float, now_ms: int
+    ) -> GroupResult:
+        """Decide on a heartbeat that ``check_request`` accepts. Raises ApiError."""
+        group_id, member_id, table = request.group_id, request.member_id, self._table
+        group = self.find(group_id)
+        if group is None and request.member_epoch != JOIN_EPOCH:
+            raise unknown_member(member_id)
+        if group is not None and request.member_epoch == LEAVE_EPOCH:
+            if member_id not in group.members:
+                raise unknown_member(member_id)
+            response = ShareGroupHeartbeatResponse(ErrorCode.NONE, member_id, LEAVE_EPOCH)
+            return GroupResult(remove_member(group, member_id), [(waiter, response)])
+        decision, version = self._begin(group_id, group), table.topics_version
+        response = heartbeat(
+            decision,
+            request,
+            table.find_topic,
+            table.limits_of(group_id),
+            now_ms,
+            topics_changed=table.seen_topics.get(group_id) != version,
+        )
+
+        def accept() -> list[GroupReply]:
+            table.seen_topics[group_id] = version
+            self.rebalances += any(record.key == GroupKey(TARGET, group_id) for record in decision.records)
+            self._watch(group_id, member_id, now_s)
+            return []
+
+        return GroupResult(decision.records, [(waiter, response)], accept)
+
+    def loaded(self, group: ShareGroupState, now_s: float) -> None:
+        """Start a full session for every member."""
+        for member_id in group.members:
+            self._watch(group.group_id, member_id, now_s)
+
+    def _watch(self, group_id: str, member_id: str, now_s: float) -> None:
+        self._timers.set((SESSION, group_id, member_id), now_s + self._table.limits_of(group_id).share_session_s)
+
+    def expire(self, group: ShareGroupState, key: GroupTimerKey) -> GroupResult:
+        """Remove a member whose session has ended."""
+        _, _, member_id = key
+        return GroupResult(remove_member(group, member_id) if member_id in group.members else [])
+
+    # --- workers that are not members --------------------------------------------------------------------------------
+
+    def open_queue(self, request: OpenQueueRequest, waiter: ResponseHandle, now_ms: int) -> GroupResult:
+        """Decide on an OpenQueue request. Raises ApiError.
+
+        The error of the answer is NOT_SETTLED while the progress in one of the topics is not stored.
+        """
+        start = request.start or self._table.configs_of(request.group_id).get("share.auto.offset.reset", EARLIEST)
+        if not is_start(start):
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"start is {start!r}, not {START_SHOWN}")
+        group = self.find(request.group_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        decision = self._begin(request.group_id, group)
+        topics = {name: self._table.find_topic(name) for name in request.topics}
+        if missing := [name for name, topic in topics.items() if topic is None]:
+            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {missing[0]}")
+        if group is None:
+            decision.write_group(GROUP, ShareGroupValue(1))
+        begin(decision, topics, self._table.find_topic, start, now_ms)
+        now = decision.group.progress
+        ready = all(now[topic[0]].settled for topic in topics.values() if topic is not None)
+        return GroupResult(decision.records, [(waiter, _opened(ready=ready))])
+
+    # --- administration ----------------------------------------------------------------------------------------------
+
+    def existing(self, group_id: str, *, idle: bool = False) -> ShareGroupState:
+        """Return a share group, which must have no members if it must be ``idle``. Raises ApiError."""
+        group = self.find(group_id)
+        if group is None:
+            raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
+        if idle and group.members:
+            raise ApiError(ErrorCode.NON_EMPTY_GROUP, f"{group_id} has {len(group.members)} members; stop them first")
+        return group
+
+    def delete(self, group_id: str, waiter: ResponseHandle) -> GroupResult:
+        """Decide on the deletion of a group. Raises ApiError.
+
+        The error of the answer is NOT_SETTLED while the group's progress is not removed.
+        """
+        group = self.existing(group_id, idle=True)
+        if not group.progress:
+            return GroupResult(forget(group), [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
+        decision = ShareGroupDecision(group)
+        remove(decision, [topic_id for topic_id, topic in group.progress.items() if not topic.deleting])
+        why = "the group's progress could not be removed in time"
+        return GroupResult(decision.records, [(waiter, OffsetDeleteResponse(NOT_SETTLED, message=why))])
+
+    def change_offsets(
+        self, request: AlterShareOffsetsRequest | DeleteShareOffsetsRequest, waiter: ResponseHandle, now_ms: int
+    ) -> GroupResult:
+        """Decide where a group begins anew, or what it forgets. Raises ApiError.
+
+        The error of the answer is NOT_SETTLED if nothing is decided, because an earlier decision is not carried out.
+        """
+        group, find_topic = self.existing(request.group_id, idle=True), self._table.find_topic
+        if not group.settled:
+            return GroupResult(
+                replies=[(waiter, refusal(request, NOT_SETTLED, "the group's progress is being changed"))]
+            )
+        decision = ShareGroupDecision(group)
+        response: GroupResponse
+        if isinstance(request, DeleteShareOffsetsRequest):
+            response = offsets.delete(decision, request, find_topic)
+        else:
+            limits = self._table.limits_of(request.group_id)
+            response = offsets.alter(decision, request, find_topic, limits, now_ms)
+        return GroupResult([] if request.validate_only else decision.records, [(waiter, response)])
+
+    # --- progress ----------------------------------------------------------------------------------------------------
+
+    def done(self, group_id: str, done: StateChanges, waiter: ResponseHandle, left: list[StateChanges]) -> GroupResult:
+        """Note what progress was stored and removed. Appends what is left to ``left``."""
+        group = self._table.groups.get(group_id)
+        if not isinstance(group, ShareGroupState):
+            return GroupResult(replies=[(waiter, _opened(ready=True))])
+        decision = ShareGroupDecision(group)
+        note_done(decision, done)
+
+        def accept() -> list[GroupReply]:
+            left.append(work_of(decision.group))
+            return []
+
+        return GroupResult(decision.records, [(waiter, _opened(ready=True))], accept)
+
+
+def _opened(*, ready: bool) -> OpenQueueResponse:
+    if ready:
+        return OpenQueueResponse(ErrorCode.NONE)
+    return OpenQueueResponse(NOT_SETTLED, "the group's progress could not be stored in time")
+
+
+# --- describe ---------------------------------------------------------------------------------------------------------
+# Describes share groups for clients that ask. No I/O.
+
+
+def describe(group: ShareGroupState) -> DescribedShareGroup:
+    """Return the group's full description."""
+    members = tuple(
+        DescribedShareMember(
+            member_id,
+            member.current.epoch,
+            member.said.rack_id,
+            member.said.client_id,
+            member.said.client_host,
+            member.said.topics,
+            _named(group, member.current.assigned),
+        )
+        for member_id, member in sorted(group.members.items())
+    )
+    return DescribedShareGroup(
+        group.group_id,
+        ErrorCode.NONE,
+        group.state,
+        group.epoch,
+        group.target_epoch,
+        NAME,
+        members,
+        tuple(
+            SharedPartitions(topic_id, topic.name, tuple(sorted(topic.made)))
+            for topic_id, topic in sorted(group.progress.items(), key=lambda each: each[1].name)
+            if not topic.deleting
+        ),
+    )
+
+
+def _named(group: ShareGroupState, partitions: AssignedPartitions) -> tuple[SharedPartitions, ...]:
+    """Return partitions by topic. Those of deleted topics are left out, because they have no name any more."""
+    names: dict[TopicId, str] = {topic_id: topic.name for topic_id, topic in group.progress.items()}
+    return tuple(
+        SharedPartitions(topic_id, names[topic_id], tuple(numbers))
+        for topic_id, numbers in by_topic(partitions).items()
+        if topic_id in names
+    )

@@ -1,0 +1,253 @@
+"""The values of records about share groups in `__consumer_offsets`, in Kafka's format."""
+
+from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
+from typing import TypeAlias, TypeVar
+
+import msgspec
+
+from ottla.log.model import Offset, TopicId, TopicIdPartition
+
+from ...record_format import (
+    NO_TAGS,
+    BadCoordinatorRecord,
+    RecordCursor,
+    compact,
+    compact_array,
+    i8,
+    i16,
+    i32,
+    i64,
+    tags,
+    uuid,
+)
+from ...share.interface import ShareStartPosition, SinceTimestamp
+
+MEMBER, GROUP, TARGET, TARGET_MEMBER, CURRENT, PROGRESS = 10, 11, 12, 13, 14, 15
+"""Versions of keys, which are the types of records. The values of TARGET and TARGET_MEMBER are those of a consumer
+group."""
+KINDS = frozenset({MEMBER, GROUP, TARGET, TARGET_MEMBER, CURRENT, PROGRESS})
+OF_MEMBERS = frozenset({MEMBER, TARGET_MEMBER, CURRENT})
+
+
+class ShareMemberValue(msgspec.Struct, frozen=True):
+    """A member's own description."""
+
+    rack_id: str | None = None
+    client_id: str = ""
+    client_host: str = ""
+    topics: tuple[str, ...] = ()
+
+
+class ShareGroupValue(msgspec.Struct, frozen=True):
+    """The epoch of a share group, and the hash of the topics for which it was computed."""
+
+    epoch: int
+    metadata_hash: int = 0
+
+
+class ShareCurrentValue(msgspec.Struct, frozen=True):
+    """The present assignment of a member. Other members may have the same partitions."""
+
+    epoch: int
+    previous_epoch: int
+    assigned: frozenset[TopicIdPartition] = frozenset()
+
+
+class TopicProgress(msgspec.Struct, frozen=True):
+    """The partitions of a topic for which a share group's progress is stored.
+
+    ``state_epochs`` has the state epoch of each partition, by number. A higher one begins the partition anew.
+    ``making`` has the partitions whose progress may not be stored yet, and where it begins. If ``deleting`` is true,
+    the progress in all partitions is being removed.
+    """
+
+    name: str
+    state_epochs: tuple[int, ...] = ()
+    making: Mapping[int, ShareStartPosition] = MappingProxyType({})
+    deleting: bool = False
+
+    @property
+    def made(self) -> frozenset[int]:
+        """The partitions in which progress is stored for certain."""
+        return frozenset() if self.deleting else frozenset(range(len(self.state_epochs))) - self.making.keys()
+
+    @property
+    def usable(self) -> int:
+        """The number of partitions that members can use. Later ones follow when all before them can be used."""
+        return 0 if self.deleting else min(self.making, default=len(self.state_epochs))
+
+    @property
+    def settled(self) -> bool:
+        """Whether nothing is left to be done."""
+        return not self.making and not self.deleting
+
+
+class ProgressValue(msgspec.Struct, frozen=True):
+    """The topics in which a share group has stored progress."""
+
+    topics: Mapping[TopicId, TopicProgress] = MappingProxyType({})
+
+
+ShareValue: TypeAlias = ShareMemberValue | ShareGroupValue | ShareCurrentValue | ProgressValue
+
+
+# --- record codec -----------------------------------------------------------------------------------------------------
+# Encodes and decodes the values of records about share groups, in Kafka's format. No I/O.
+#
+# ShareGroupStatePartitionMetadataValue is a topic's progress. Kafka has no place for state epochs and first offsets, so
+# these are in tagged fields, which Kafka ignores:
+#
+#     version: i16 = 0 | partitions being made | made partitions | topics being deleted | tags |
+#     partitions: compact array of | topic id | name | numbers: compact array of i32 | tags: 1000, 1001 |
+#     topics:     compact array of | topic id | name | tags: 1000 |
+#
+# 1000 has the state epochs (compact array of i32), and 1001 where the partitions begin (compact array of i64; -1 latest,
+# -2 earliest, and -3 - T the first record from the time T on, in ms).
+
+T = TypeVar("T")
+
+_EPOCHS, _STARTS = 1000, 1001
+_NAMED_STARTS = {"latest": -1, "earliest": -2}
+_STARTS_NAMED = {number: name for name, number in _NAMED_STARTS.items()}
+_TIMES = -3
+_STABLE = 0
+"""Kafka's state of a member. One of a share group has no other, because it need not give up partitions first."""
+
+
+def encode_share_value(value: ShareValue) -> bytes:
+    """Encode a record's value."""
+    match value:
+        case ShareMemberValue():
+            said = compact(value.rack_id) + compact(value.client_id) + compact(value.client_host)
+            return i16(0) + said + compact_array(value.topics, compact) + NO_TAGS
+        case ShareGroupValue():
+            return i16(0) + i32(value.epoch) + i64(value.metadata_hash) + NO_TAGS
+        case ShareCurrentValue():
+            epochs = i32(value.epoch) + i32(value.previous_epoch) + i8(_STABLE)
+            return i16(0) + epochs + _partitions(value.assigned) + NO_TAGS
+        case ProgressValue():
+            return i16(0) + _progress(value.topics) + NO_TAGS
+
+
+def _partitions(partitions: frozenset[TopicIdPartition]) -> bytes:
+    topics: dict[TopicId, list[int]] = {}
+    for topic_id, number in sorted(partitions):
+        topics.setdefault(topic_id, []).append(number)
+    return compact_array(list(topics.items()), lambda each: uuid(each[0]) + compact_array(each[1], i32) + NO_TAGS)
+
+
+def _progress(topics: Mapping[TopicId, TopicProgress]) -> bytes:
+    making, made, deleting = [], [], []
+    for topic_id, topic in sorted(topics.items()):
+        head = uuid(topic_id) + compact(topic.name)
+        if topic.deleting:
+            deleting.append(head + tags({_EPOCHS: compact_array(topic.state_epochs, i32)}))
+            continue
+        if topic.making:
+            numbers = sorted(topic.making)
+            starts = [_encode_start(topic.making[number]) for number in numbers]
+            making.append(head + _numbers(topic, numbers, {_STARTS: compact_array(starts, i64)}))
+        if topic.made:
+            made.append(head + _numbers(topic, sorted(topic.made), {}))
+    return b"".join(compact_array(each, bytes) for each in (making, made, deleting))
+
+
+def _numbers(topic: TopicProgress, numbers: Sequence[int], more: dict[int, bytes]) -> bytes:
+    epochs = [topic.state_epochs[number] for number in numbers]
+    return compact_array(numbers, i32) + tags({_EPOCHS: compact_array(epochs, i32), **more})
+
+
+def _encode_start(start: ShareStartPosition) -> int:
+    if isinstance(start, SinceTimestamp):
+        return _TIMES - start.timestamp_ms
+    return _NAMED_STARTS[start] if isinstance(start, str) else start
+
+
+# --- decoding --------------------------------------------------------------------------------------------------------
+
+
+def _read_member(reader: RecordCursor) -> ShareMemberValue:
+    reader.i16()
+    rack_id, client_id, client_host = reader.nullable_compact(), reader.compact(), reader.compact()
+    return ShareMemberValue(rack_id, client_id, client_host, tuple(reader.compact_array(reader.compact)))
+
+
+def _read_group(reader: RecordCursor) -> ShareGroupValue:
+    reader.i16()
+    return ShareGroupValue(reader.i32(), reader.i64())
+
+
+def _read_current(reader: RecordCursor) -> ShareCurrentValue:
+    reader.i16()
+    epoch, previous, _ = reader.i32(), reader.i32(), reader.i8()
+
+    def topic() -> list[TopicIdPartition]:
+        topic_id, numbers = reader.uuid(), reader.compact_array(reader.i32)
+        reader.tags()
+        return [TopicIdPartition(topic_id, number) for number in numbers]
+
+    assigned = frozenset(partition for topics in reader.compact_array(topic) for partition in topics)
+    return ShareCurrentValue(epoch, previous, assigned)
+
+
+def _read_progress(reader: RecordCursor) -> ProgressValue:
+    reader.i16()
+    names: dict[TopicId, str] = {}
+    epochs: dict[TopicId, dict[int, int]] = {}
+    making: dict[TopicId, dict[int, ShareStartPosition]] = {}
+
+    def partitions(*, made: bool) -> None:
+        topic_id = reader.uuid()
+        names[topic_id] = reader.compact()
+        numbers, more = reader.compact_array(reader.i32), reader.tags()
+        epochs.setdefault(topic_id, {}).update(_pairs(numbers, _tagged(more, _EPOCHS, RecordCursor.i32)))
+        if not made:
+            starts = map(_read_start, _tagged(more, _STARTS, RecordCursor.i64))
+            making[topic_id] = dict(_pairs(numbers, list(starts)))
+
+    reader.compact_array(lambda: partitions(made=False))
+    reader.compact_array(lambda: partitions(made=True))
+    topics = {
+        topic_id: TopicProgress(name, _by_number(epochs[topic_id]), making.get(topic_id, {}))
+        for topic_id, name in names.items()
+    }
+
+    def deleted() -> None:
+        topic_id, name = reader.uuid(), reader.compact()
+        topics[topic_id] = TopicProgress(name, tuple(_tagged(reader.tags(), _EPOCHS, RecordCursor.i32)), deleting=True)
+
+    reader.compact_array(deleted)
+    return ProgressValue(topics)
+
+
+def _tagged(more: dict[int, bytes], tag: int, read: Callable[[RecordCursor], int]) -> list[int]:
+    reader = RecordCursor(more.get(tag, b"\1"))
+    return reader.compact_array(lambda: read(reader))
+
+
+def _pairs(numbers: list[int], values: list[T]) -> list[tuple[int, T]]:
+    if len(numbers) != len(values):
+        raise BadCoordinatorRecord(f"there are {len(numbers)} partitions, but {len(values)} values for them")
+    return list(zip(numbers, values, strict=True))
+
+
+def _by_number(epochs: dict[int, int]) -> tuple[int, ...]:
+    if sorted(epochs) != list(range(len(epochs))):
+        raise BadCoordinatorRecord(f"there is no progress in some of the first {max(epochs) + 1} partitions")
+    return tuple(epochs[number] for number in range(len(epochs)))
+
+
+def _read_start(number: int) -> ShareStartPosition:
+    if number >= 0:
+        return Offset(number)
+    return SinceTimestamp(_TIMES - number) if number <= _TIMES else _STARTS_NAMED[number]
+
+
+READERS: dict[int, Callable[[RecordCursor], ShareValue]] = {
+    MEMBER: _read_member,
+    GROUP: _read_group,
+    CURRENT: _read_current,
+    PROGRESS: _read_progress,
+}
+"""The functions that decode a value, by the version of its key."""

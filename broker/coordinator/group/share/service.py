@@ -1,0 +1,182 @@
+"""Answers the requests about share groups. An answer waits until the group's progress is stored or removed."""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from ottla.log.model import TopicId, TopicPartitionKey
+from ottla.protocol.committed_offsets import OffsetDeleteRequest, OffsetDeleteResponse
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import SHARE_GROUPS_LEVEL
+from ottla.protocol.groups import GroupResponse
+from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.message import LEAVE_EPOCH
+from ottla.protocol.share_groups import (
+    AlterShareOffsetsRequest,
+    AlterShareOffsetsResponse,
+    DeleteShareOffsetsRequest,
+    DeleteShareOffsetsResponse,
+    DescribeShareOffsetsRequest,
+    DescribeShareOffsetsResponse,
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+    ShareOffset,
+)
+
+from ....errors import ApiError
+from ...share.interface import SharePartitionKey
+from ..coordinator import GroupCoordinator, GroupCoordinatorContext
+from ..decision import GroupResult, OneGroupRequest, ShareRequest, refusal
+from .offsets import places
+from .protocol import NOT_SETTLED, check_request
+
+ResponseT = TypeVar(
+    "ResponseT", OpenQueueResponse, OffsetDeleteResponse, AlterShareOffsetsResponse, DeleteShareOffsetsResponse
+)
+
+
+JOIN_S = 2.0
+"""How long a heartbeat waits for the group's progress. The next heartbeat gets the partitions in any case."""
+SETTLE_S = 10.0
+"""How long a request waits for the group's progress. The work continues after that."""
+DecideShareRequest = Callable[[GroupCoordinatorContext, Any], GroupResult]
+"""Decides on a request with a shard, for a waiter."""
+
+
+class ShareService:
+    """Answers requests about share groups.
+
+    ``level`` returns the cluster's level, and ``confirm`` waits until this node has the newest metadata and is still
+    the coordinator. It raises ApiError if it cannot.
+    """
+
+    def __init__(
+        self, coordinator: GroupCoordinator, level: Callable[[], int], confirm: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._coordinator = coordinator
+        self._upkeep = coordinator.upkeep
+        self._level = level
+        self._confirm = confirm
+
+    async def answer(self, request: ShareRequest) -> GroupResponse:
+        """Answer a request. Errors are part of the response."""
+        try:
+            self._check()
+            match request:
+                case ShareGroupHeartbeatRequest():
+                    return await self._heartbeat(request)
+                case OpenQueueRequest():
+                    return await self._open(request)
+                case DescribeShareOffsetsRequest():
+                    return await self._describe_offsets(request)
+                case _:
+                    return await self._change_offsets(request)
+        except ApiError as refused:
+            return refusal(request, refused.error, str(refused))
+
+    def _check(self) -> None:
+        if self._level() < SHARE_GROUPS_LEVEL:
+            raise ApiError(
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"share groups need a cluster of level {SHARE_GROUPS_LEVEL}: ottla upgrade finalize",
+            )
+
+    async def _heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
+        """Answer a heartbeat. A new member gets its partitions at once if the group's progress is stored soon."""
+        check_request(request)
+        shard, clock = self._coordinator.shard_of(request.group_id), self._coordinator.clock
+
+        async def decide(beat: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatResponse:
+            response = await shard.answer(
+                beat, lambda waiter: shard.state.share.heartbeat(beat, waiter, clock.monotonic(), clock.now_ms())
+            )
+            assert isinstance(response, ShareGroupHeartbeatResponse)
+            return response
+
+        response = await decide(request)
+        waits = request.subscribed_topic_names is not None and request.group_id in shard.state.unsettled
+        if response.error is not ErrorCode.NONE or request.member_epoch == LEAVE_EPOCH or not waits:
+            return response
+        await self._upkeep.wait(shard, request.group_id, JOIN_S)
+        later = await decide(replace(request, member_epoch=response.member_epoch))
+        return response if later.error is not ErrorCode.NONE else later
+
+    async def _open(self, request: OpenQueueRequest) -> GroupResponse:
+        def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
+            return shard.state.share.open_queue(request, waiter, self._coordinator.clock.now_ms())
+
+        response = await self._settled(request, decide, OpenQueueResponse)
+        if response.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # another broker may have just created it
+            await self._confirm()
+            response = await self._settled(request, decide, OpenQueueResponse)
+        return response
+
+    async def delete(self, group_id: str) -> ErrorCode:
+        """Delete a group and its progress, and return the error. Raises ApiError."""
+
+        def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
+            return shard.state.share.delete(group_id, waiter)
+
+        return (await self._settled(OffsetDeleteRequest(group_id, ()), decide, OffsetDeleteResponse)).error
+
+    # --- offsets -----------------------------------------------------------------------------------------------------
+
+    async def _change_offsets(self, request: AlterShareOffsetsRequest | DeleteShareOffsetsRequest) -> GroupResponse:
+        def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
+            return shard.state.share.change_offsets(request, waiter, self._coordinator.clock.now_ms())
+
+        response: GroupResponse
+        if isinstance(request, DeleteShareOffsetsRequest):
+            response = await self._settled(request, decide, DeleteShareOffsetsResponse)
+        else:
+            response = await self._settled(request, decide, AlterShareOffsetsResponse)
+        if response.error is ErrorCode.NONE:
+            shard = self._coordinator.shard_of(request.group_id)
+            if not await self._upkeep.wait(shard, request.group_id, SETTLE_S):
+                return refusal(request, NOT_SETTLED, "the group's progress will be changed later")
+        return response
+
+    async def _describe_offsets(self, request: DescribeShareOffsetsRequest) -> GroupResponse:
+        group = self._coordinator.shard_of(request.group_id).state.share.existing(request.group_id)
+        wanted = places(group, request, self._coordinator.find_topic)
+        found = [self._describe_offset(group.group_id, place, topic_id) for place, topic_id in wanted.items()]
+        return DescribeShareOffsetsResponse(ErrorCode.NONE, tuple(await asyncio.gather(*found)))
+
+    async def _describe_offset(self, group_id: str, place: TopicPartitionKey, topic_id: TopicId | None) -> ShareOffset:
+        if topic_id is None:
+            return ShareOffset(*place, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        key = SharePartitionKey(group_id, topic_id, place[1])
+        try:
+            found = await self._upkeep.states.summary(key)
+        except ApiError as refused:
+            return ShareOffset(*place, refused.error, message=str(refused))
+        if found is None:
+            return ShareOffset(*place, ErrorCode.NONE)
+        end = None
+        with contextlib.suppress(ApiError):
+            end = await self._upkeep.states.end(key)
+        lag = None if end is None else max(0, end - found.start - found.finished)
+        return ShareOffset(
+            *place, ErrorCode.NONE, found.start, end, lag, self._coordinator.leader_epoch(topic_id, place[1])
+        )
+
+    # --- progress ----------------------------------------------------------------------------------------------------
+
+    async def _settled(
+        self, request: OneGroupRequest, decide: DecideShareRequest, answer: type[ResponseT]
+    ) -> ResponseT:
+        """Decide on a request again and again until the group's progress is as it must be, or the time is over."""
+        clock = self._coordinator.clock
+        until_s = clock.monotonic() + SETTLE_S
+        while True:
+            shard = self._coordinator.shard_of(request.group_id)
+            response = await shard.answer(request, partial(decide, shard))
+            assert isinstance(response, answer)
+            left_s = until_s - clock.monotonic()
+            if response.error is not NOT_SETTLED or left_s <= 0:
+                return response
+            await self._upkeep.wait(shard, request.group_id, left_s)

@@ -1,0 +1,183 @@
+"""The state of a share group (KIP-932), as its records define it: members, target and stored progress. No I/O."""
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ottla.log.model import TopicId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import JOIN_EPOCH
+from ottla.protocol.share_groups import ShareGroupHeartbeatRequest
+
+from ....errors import ApiError
+from ..decision import DecisionBuilder, GroupLimits, check_own_epoch
+from ..records import AssignedPartitions, GroupKey, GroupRecord, MemberKey, TargetMemberValue, TargetValue
+from .records import (
+    CURRENT,
+    GROUP,
+    MEMBER,
+    PROGRESS,
+    TARGET,
+    TARGET_MEMBER,
+    ProgressValue,
+    ShareCurrentValue,
+    ShareGroupValue,
+    ShareMemberValue,
+    TopicProgress,
+)
+
+NOTHING = ShareCurrentValue(epoch=0, previous_epoch=0)
+"""The assignment of a new member."""
+UNSAID = ShareMemberValue()
+"""The description of a member that has not sent one."""
+
+
+class ShareMember(msgspec.Struct, frozen=True):
+    """One member: its own description and its assignment."""
+
+    said: ShareMemberValue
+    current: ShareCurrentValue = NOTHING
+
+
+class ShareGroupState:
+    """A share group.
+
+    ``epoch`` rises when members, topics or the stored progress change. ``target_epoch`` is the epoch for which the
+    target assignment was computed. ``progress`` has the topics in which the group has stored progress.
+    """
+
+    def __init__(self, group_id: str) -> None:
+        self.group_id = group_id
+        self.epoch = 0
+        self.metadata_hash = 0
+        self.members: dict[str, ShareMember] = {}
+        self.target_epoch = 0
+        self.target: dict[str, AssignedPartitions] = {}
+        self.progress: dict[TopicId, TopicProgress] = {}
+        self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
+
+    def copy(self) -> "ShareGroupState":
+        """Return a copy, on which records can be tried.
+
+        Its contents are immutable, so copying the dictionaries is enough.
+        """
+        other = ShareGroupState(self.group_id)
+        other.__dict__.update(
+            {name: dict(value) if isinstance(value, dict) else value for name, value in self.__dict__.items()}
+        )
+        return other
+
+    def replay(self, record: GroupRecord) -> None:
+        """Apply a record. Records are replayed in the log's order, whether compacted or not."""
+        key, value = record.key, record.value
+        if isinstance(key, MemberKey):
+            self._replay_member(key.kind, key.member_id, value)
+            return
+        assert isinstance(key, GroupKey)
+        if key.kind == GROUP and isinstance(value, ShareGroupValue):
+            self.epoch, self.metadata_hash = value.epoch, value.metadata_hash
+        elif key.kind == TARGET:
+            self.target_epoch = value.epoch if isinstance(value, TargetValue) else 0
+        elif key.kind == PROGRESS:
+            self.progress = dict(value.topics) if isinstance(value, ProgressValue) else {}
+
+    def _replay_member(self, kind: int, member_id: str, value: object) -> None:
+        if kind == TARGET_MEMBER and isinstance(value, TargetMemberValue):
+            self.target[member_id] = value.partitions
+        elif kind == TARGET_MEMBER:
+            self.target.pop(member_id, None)
+        elif kind == MEMBER and value is None:
+            self.members.pop(member_id, None)
+        elif kind == MEMBER and isinstance(value, ShareMemberValue):
+            before = self.members.get(member_id)
+            self.members[member_id] = ShareMember(value, NOTHING if before is None else before.current)
+        elif kind == CURRENT and isinstance(value, ShareCurrentValue):
+            # After compaction, a member's description may follow its assignment.
+            before = self.members.get(member_id, ShareMember(UNSAID))
+            self.members[member_id] = ShareMember(before.said, value)
+
+    @property
+    def state(self) -> str:
+        """Kafka's name for the state of the group."""
+        return "Stable" if self.members else "Empty"
+
+    @property
+    def in_use(self) -> bool:
+        """Whether the group has members or progress."""
+        return bool(self.members or self.progress)
+
+    @property
+    def settled(self) -> bool:
+        """Whether all progress is stored or removed as the records say."""
+        return all(topic.settled for topic in self.progress.values())
+
+
+class ShareGroupDecision(DecisionBuilder[ShareGroupState]):
+    """The records of a decision about a share group."""
+
+    def __init__(self, group: ShareGroupState) -> None:
+        super().__init__(group, ShareGroupState.copy)
+
+
+# --- membership -------------------------------------------------------------------------------------------------------
+# Members of share groups: how they join and leave (KIP-932). No I/O.
+
+
+def admit(group: ShareGroupState, request: ShareGroupHeartbeatRequest, limits: GroupLimits) -> None:
+    """Check that a new member may join, or the epoch of a present one. Raises ApiError."""
+    member = group.members.get(request.member_id)
+    joins = request.member_epoch == JOIN_EPOCH
+    if member is not None and not joins:
+        check_own_epoch(member.current, request.member_epoch, owns_only_its_own=True)
+    elif member is None and not joins:
+        raise unknown_member(request.member_id)
+    elif member is None and len(group.members) >= limits.share_size_max:
+        raise ApiError(
+            ErrorCode.GROUP_MAX_SIZE_REACHED,
+            f"the group already has {limits.share_size_max} members, the limit of group.share.max.size",
+        )
+
+
+def unknown_member(member_id: str) -> ApiError:
+    """Return the refusal of a heartbeat whose sender is not a member."""
+    return ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {member_id}: join at epoch 0")
+
+
+def note_member(decision: ShareGroupDecision, request: ShareGroupHeartbeatRequest) -> bool:
+    """Write a record if the member's description has changed. Returns whether partitions must be assigned anew."""
+    member = decision.group.members.get(request.member_id)
+    said = member.said if member is not None else UNSAID
+    names = request.subscribed_topic_names
+    told: dict[str, object] = {
+        "rack_id": request.rack_id,
+        "client_id": request.client_id or None,
+        "client_host": request.client_host or None,
+        "topics": None if names is None else tuple(sorted(set(names))),
+    }
+    new: dict[str, Any] = {
+        name: value for name, value in told.items() if value is not None and value != getattr(said, name)
+    }
+    if new or member is None:
+        decision.write_member(MEMBER, request.member_id, replace(said, **new))
+    return member is None or "topics" in new
+
+
+def remove_member(group: ShareGroupState, member_id: str) -> list[GroupRecord]:
+    """Remove a member that has left or whose session has expired."""
+    decision = ShareGroupDecision(group)
+    for kind in (CURRENT, TARGET_MEMBER, MEMBER):
+        decision.write_member(kind, member_id, None)
+    decision.write_group(GROUP, ShareGroupValue(group.epoch + 1, group.metadata_hash))
+    return decision.records
+
+
+def forget(group: ShareGroupState) -> list[GroupRecord]:
+    """Return tombstones for a whole group without progress. The last one is that of its epoch."""
+    decision = ShareGroupDecision(group)
+    for member_id in list(group.members):
+        for kind in (CURRENT, TARGET_MEMBER, MEMBER):
+            decision.write_member(kind, member_id, None)
+    for kind in (TARGET, PROGRESS, GROUP):
+        decision.write_group(kind, None)
+    return decision.records

@@ -1,0 +1,113 @@
+"""Describes streams groups: for clients that ask, and to members that query each other's state. No I/O."""
+
+import zlib
+from collections.abc import Iterable
+
+import msgspec
+
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.streams_groups import (
+    DescribedStreamsGroup,
+    DescribedStreamsMember,
+    Endpoint,
+    EndpointPartitions,
+    StreamsAssignment,
+    TopicNumbers,
+    Topology,
+)
+
+from ..decision import FindTopic
+from .records import STABLE, TaskId, TasksByRole, as_ids, by_subtopology
+from .state import StreamsGroupState, StreamsMember
+from .topology import ConfiguredTopology
+
+
+def state_of(group: StreamsGroupState) -> str:
+    """Return Kafka's name for the state of the group."""
+    if not group.members:
+        return "Empty"
+    if group.topology is None or group.computed_for.ready_epoch != group.topology.epoch:
+        return "NotReady"
+    if group.epoch > group.target_epoch:
+        return "Assigning"
+    settled = all(
+        member.current.epoch == group.target_epoch and member.current.state == STABLE
+        for member in group.members.values()
+    )
+    return "Stable" if settled else "Reconciling"
+
+
+def describe(group: StreamsGroupState, plan: ConfiguredTopology | None, find_topic: FindTopic) -> DescribedStreamsGroup:
+    """Return the group's full description. ``plan`` is that of its topology."""
+    topology = group.topology if plan is None or plan.problem is not None else plan.topology
+    return DescribedStreamsGroup(
+        group.group_id,
+        ErrorCode.NONE,
+        state_of(group),
+        group.epoch,
+        group.target_epoch,
+        topology,
+        tuple(_member(group, member_id, member, find_topic) for member_id, member in sorted(group.members.items())),
+    )
+
+
+def _member(
+    group: StreamsGroupState, member_id: str, member: StreamsMember, find_topic: FindTopic
+) -> DescribedStreamsMember:
+    said = member.said
+    active = member.current.assigned.active
+    return DescribedStreamsMember(
+        member_id,
+        member.current.epoch,
+        said.topology_epoch,
+        said.process_id,
+        _assignment(member.current.assigned),
+        _assignment(group.target_of(member_id)),
+        said.instance_id,
+        said.rack_id,
+        said.client_id,
+        said.client_host,
+        None if said.endpoint is None else Endpoint(*said.endpoint),
+        said.client_tags,
+        () if group.topology is None else partitions_of(active, group.topology, find_topic),
+    )
+
+
+def _assignment(tasks: TasksByRole) -> StreamsAssignment:
+    return StreamsAssignment(as_ids(tasks.active), as_ids(tasks.standby), as_ids(tasks.warmup))
+
+
+def partitions_of(tasks: Iterable[TaskId], topology: Topology, find_topic: FindTopic) -> tuple[TopicNumbers, ...]:
+    """Return the partitions that tasks read."""
+    sources = {each.subtopology_id: each.sources for each in topology.subtopologies}
+    found: dict[str, set[int]] = {}
+    for subtopology, numbers in by_subtopology(tasks).items():
+        for name in sources.get(subtopology, ()):
+            topic = find_topic(name)
+            if topic is not None:
+                found.setdefault(name, set()).update(number for number in numbers if number < topic[1])
+    return tuple(TopicNumbers(name, tuple(sorted(numbers))) for name, numbers in sorted(found.items()))
+
+
+def endpoints_of(group: StreamsGroupState, find_topic: FindTopic) -> tuple[int, tuple[EndpointPartitions, ...]]:
+    """Return where the state of each partition can be queried, and a number that changes with it.
+
+    The number is computed from the content, so that it is the same after a change of the coordinator.
+    """
+    tasks: dict[tuple[str, int], TasksByRole] = {}
+    for member in group.members.values():
+        if member.said.endpoint is not None:
+            before = tasks.get(member.said.endpoint, TasksByRole())
+            tasks[member.said.endpoint] = before | member.current.assigned
+    if not tasks or group.topology is None:
+        return 0, ()
+    topology = group.topology
+    found = tuple(
+        EndpointPartitions(
+            Endpoint(*endpoint),
+            partitions_of(there.active, topology, find_topic),
+            partitions_of(there.standby, topology, find_topic),
+        )
+        for endpoint, there in sorted(tasks.items())
+    )
+    return 1 + zlib.crc32(msgspec.msgpack.encode(found)) % (2**31 - 1), found

@@ -1,0 +1,147 @@
+"""The state of a streams group (KIP-1071), as its records define it: topology, members, target and owners. No I/O.
+
+Invariant: an active task has one owner. ``owners`` has the member to which it is assigned, or which has not confirmed
+yet that it has given the task up. No record gives the task to another member before that.
+"""
+
+import msgspec
+
+from ottla.protocol.message import STATIC_LEAVE_EPOCH
+from ottla.protocol.streams_groups import EndpointPartitions, Topology
+
+from ..records import GroupKey, GroupRecord, MemberKey, TargetValue
+from .records import (
+    CURRENT,
+    GROUP,
+    MEMBER,
+    NO_TASKS,
+    TARGET,
+    TARGET_MEMBER,
+    TOPOLOGY,
+    StreamsCurrentValue,
+    StreamsGroupValue,
+    StreamsMemberValue,
+    StreamsTargetValue,
+    TaskId,
+    TasksByRole,
+    TopologyValue,
+)
+from .topology import ConfiguredTopology
+
+NOTHING = StreamsCurrentValue(epoch=0, previous_epoch=0)
+"""The assignment of a new member."""
+UNSAID = StreamsMemberValue()
+"""The description of a member that has not sent one."""
+
+
+class StreamsMember(msgspec.Struct, frozen=True):
+    """One member: its own description and its assignment."""
+
+    said: StreamsMemberValue
+    current: StreamsCurrentValue = NOTHING
+
+    @property
+    def away(self) -> bool:
+        """Whether this is a static member that has left and will return."""
+        return self.current.epoch == STATIC_LEAVE_EPOCH
+
+
+class StreamsGroupState:
+    """A group with the streams protocol.
+
+    ``epoch`` rises when members, topics or settings change. ``target_epoch`` is the epoch for which the target
+    assignment was computed. ``shutdown_by`` is the member that has asked all others to stop; no record has it.
+    """
+
+    def __init__(self, group_id: str) -> None:
+        self.group_id = group_id
+        self.computed_for = StreamsGroupValue(epoch=0)
+        self.topology: Topology | None = None
+        self.members: dict[str, StreamsMember] = {}
+        self.instances: dict[str, str] = {}  # member ids of static members, by instance id
+        self.target_epoch = 0
+        self.target: dict[str, TasksByRole] = {}
+        self.owners: dict[TaskId, str] = {}  # of active tasks
+        self.holders: dict[TaskId, frozenset[str]] = {}  # members that have the task in any role
+        self.shutdown_by: str | None = None
+        self.planned: tuple[int, Topology, ConfiguredTopology] | None = (
+            None  # the last plan, for a version of the topics
+        )
+        self.told: tuple[int, int, tuple[EndpointPartitions, ...]] | None = None  # the same, with the endpoints' epoch
+        self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
+
+    @property
+    def epoch(self) -> int:
+        """The group's epoch."""
+        return self.computed_for.epoch
+
+    def copy(self) -> "StreamsGroupState":
+        """Return a copy, on which records can be tried.
+
+        Its contents are immutable, so copying the dictionaries is enough.
+        """
+        other = StreamsGroupState(self.group_id)
+        other.__dict__.update(
+            {name: dict(value) if isinstance(value, dict) else value for name, value in self.__dict__.items()}
+        )
+        return other
+
+    def replay(self, record: GroupRecord) -> None:
+        """Apply a record. Records are replayed in the log's order, whether compacted or not."""
+        key, value = record.key, record.value
+        self.told = None
+        if isinstance(key, MemberKey):
+            self._replay_member(key.kind, key.member_id, value)
+            return
+        assert isinstance(key, GroupKey)
+        if key.kind == GROUP and isinstance(value, StreamsGroupValue):
+            self.computed_for = value
+        elif key.kind == TARGET:
+            self.target_epoch = value.epoch if isinstance(value, TargetValue) else 0
+        elif key.kind == TOPOLOGY:
+            self.topology = value.topology if isinstance(value, TopologyValue) else None
+
+    def _replay_member(self, kind: int, member_id: str, value: object) -> None:
+        if kind == MEMBER:
+            self._said(member_id, value if isinstance(value, StreamsMemberValue) else None)
+        elif kind == TARGET_MEMBER and isinstance(value, StreamsTargetValue):
+            self.target[member_id] = value.tasks
+        elif kind == TARGET_MEMBER:
+            self.target.pop(member_id, None)
+        elif kind == CURRENT:
+            self._owns(member_id, value if isinstance(value, StreamsCurrentValue) else NOTHING)
+
+    def _said(self, member_id: str, said: StreamsMemberValue | None) -> None:
+        before = self.members.get(member_id)
+        if before is not None and (instance := before.said.instance_id) and self.instances.get(instance) == member_id:
+            del self.instances[instance]
+        if said is None:
+            self._owns(member_id, NOTHING)
+            self.members.pop(member_id, None)
+            self.shutdown_by = self.shutdown_by if self.members else None
+            return
+        self.members[member_id] = StreamsMember(said, before.current if before is not None else NOTHING)
+        if said.instance_id is not None:
+            self.instances[said.instance_id] = member_id
+
+    def _owns(self, member_id: str, current: StreamsCurrentValue) -> None:
+        member = self.members.get(member_id)
+        if member is None:
+            if current is NOTHING:
+                return  # a tombstone that follows that of its member
+            member = StreamsMember(UNSAID)  # after compaction, a member's description may follow its assignment
+        for task in member.current.held.active:
+            if self.owners.get(task) == member_id:
+                del self.owners[task]
+        for task in member.current.held:
+            self.holders[task] = self.holders.get(task, frozenset()) - {member_id}
+            if not self.holders[task]:
+                del self.holders[task]
+        self.members[member_id] = StreamsMember(member.said, current)
+        self.owners |= dict.fromkeys(current.held.active, member_id)
+        for task in current.held:
+            self.holders[task] = self.holders.get(task, frozenset()) | {member_id}
+
+    def target_of(self, member_id: str) -> TasksByRole:
+        """Return the tasks that a member should have."""
+        return self.target.get(member_id, NO_TASKS)

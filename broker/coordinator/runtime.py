@@ -1,0 +1,593 @@
+"""Loads and unloads the state of an internal topic's partitions as this broker begins and ceases to lead them."""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Generic, Protocol, TypeVar
+
+import structlog
+
+from ottla.log.batch.records import batches_in
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.errors import LogError
+from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.image import Partition, Topic
+
+from ..errors import ApiError
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
+from .record_format import BadCoordinatorRecord
+from .state_machine import CoordinatorResult, Timers
+
+log = structlog.get_logger(__name__)
+
+
+# --- hosted -----------------------------------------------------------------------------------------------------------
+# Runs a coordinator's state on the broker that leads its partition, for one leader epoch: loads, writes and answers.
+#
+# The records of a decision are appended as one batch, in the same step that replays them, so state and log never
+# differ. An answer is sent when the high watermark has passed everything on which it is based. So a deposed coordinator
+# cannot acknowledge anything: its appends are never committed in its epoch.
+
+RecordT = TypeVar("RecordT")
+RequestT = TypeVar("RequestT")
+ResponseT = TypeVar("ResponseT")
+StateT = TypeVar("StateT", bound="CoordinatorShard[Any, Any]")
+
+LOAD_BYTES = 1 << 20
+"""Bytes of the log that are read and decoded at once."""
+REPLAY_RECORDS = 500
+"""Records that are replayed before other tasks can run."""
+RETRY_S = 1.0
+"""Pause after a timeout whose records could not be appended."""
+
+Future = asyncio.Future[Any]
+
+
+class CoordinatorShard(Protocol[RecordT, ResponseT]):
+    """The state of a coordinator in one partition of its topic. Only replayed records change it."""
+
+    timers: Timers[Any]
+
+    def replay(self, record: RecordT, written_ms: int) -> None:
+        """Apply a record that is in the log."""
+
+    def loaded(self, now_s: float, now_ms: int) -> None:
+        """Begin all timeouts, after all records have been replayed."""
+
+    def expire(self, key: Any, now_s: float, now_ms: int) -> CoordinatorResult[RecordT, ResponseT]:
+        """Decide what follows from a timeout."""
+
+
+@dataclass(slots=True, eq=False)
+class DeferredResponses:
+    """Answers that wait for the high watermark."""
+
+    replies: list[tuple[Future, Any, Any]]  # request, answer, and the answer if the commit fails
+    timer: asyncio.TimerHandle | None = None
+
+    def committed(self, replica: Replica) -> None:
+        """Send the answers, because everything on which they are based is committed."""
+        for future, response, _ in self._take():
+            _tell(future, response)
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        """Send errors, because the leader changed before the commit. The records may survive or not."""
+        for future, _, instead in self._take():
+            _tell(future, instead)
+
+    def _take(self) -> list[tuple[Future, Any, Any]]:
+        if self.timer is not None:
+            self.timer.cancel()
+        taken, self.replies = self.replies, []
+        return taken
+
+
+class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
+    """The state of one partition in one leader epoch. It is valid only after ``loaded``."""
+
+    what = "the state"
+    """The subject of a request, as error messages name it."""
+
+    def __init__(self, replica: Replica, state: StateT, clock: Clock, commit_timeout_s: float) -> None:
+        self.replica = replica
+        self.epoch: LeaderEpoch = replica.leader_epoch
+        self.state = state
+        self.loaded = False
+        self.end = Offset(0)  # end of the log that has been appended or replayed
+        self._clock = clock
+        self._commit_timeout_s = commit_timeout_s
+        self._waiting: dict[Future, RequestT] = {}
+        self._promised: set[Future] = set()  # requests whose answer is known and waits for the high watermark
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = 0.0
+        self.closed = False
+
+    @staticmethod
+    @abstractmethod
+    def encode(records: list[RecordT], now_ms: int) -> bytes:
+        """Encode the records of one decision as a record batch."""
+
+    @staticmethod
+    @abstractmethod
+    def decode(data: bytes) -> tuple[list[tuple[Any, int]], Offset]:
+        """Return what the state replays of whole batches, with timestamps, and the offset of the next batch."""
+
+    @abstractmethod
+    def refusal(self, request: RequestT, error: ErrorCode, message: str) -> ResponseT:
+        """Return an error response of the type that belongs to the request."""
+
+    @staticmethod
+    def append_error(error: ErrorCode) -> ErrorCode:
+        """Return the error for a client if an append was refused."""
+        lost = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.FENCED_LEADER_EPOCH)
+        return ErrorCode.NOT_COORDINATOR if error in lost else ErrorCode.COORDINATOR_NOT_AVAILABLE
+
+    @property
+    def leads(self) -> bool:
+        """Whether this broker still leads the partition in this epoch."""
+        return not self.closed and self.replica.leader is not None and self.replica.leader_epoch == self.epoch
+
+    # --- loading -----------------------------------------------------------------------------------------------------
+
+    async def load(self, run_blocking: RunBlocking) -> bool:
+        """Replay the log. Returns whether the leader epoch is still valid at the end. Raises LogError or OSError."""
+        started_s = self._clock.monotonic()
+        offset = self.replica.log.log_start_offset
+        records = 0
+        while self.leads and offset < self.replica.log.log_end_offset:
+            data = self.replica.log.read(offset, LOAD_BYTES, self.replica.log.log_end_offset)
+            if not data:
+                break
+            decoded, offset = await run_blocking(lambda data=data: self.decode(data))  # type: ignore[misc]
+            for start in range(0, len(decoded), REPLAY_RECORDS):
+                for record, written_ms in decoded[start : start + REPLAY_RECORDS]:
+                    self.state.replay(record, written_ms)
+                await asyncio.sleep(0)
+            records += len(decoded)
+        if not self.leads:
+            return False
+        self.end = self.replica.log.log_end_offset
+        self.state.loaded(self._clock.monotonic(), self._clock.now_ms())
+        self.loaded = True
+        self._arm()
+        self.report_loaded(records, round(self._clock.monotonic() - started_s, 3))
+        return True
+
+    def report_loaded(self, records: int, seconds: float) -> None:
+        """Log that the state was loaded."""
+        log.info(
+            "coordinator.loaded",
+            partition=str(self.replica.name),
+            epoch=self.epoch,
+            records=records,
+            seconds=seconds,
+        )
+
+    def close(self) -> None:
+        """End the shard, because another broker coordinates this partition. Waiting requests get NOT_COORDINATOR."""
+        self.closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for future in list(self._waiting):
+            _tell(future, self._instead(future))
+
+    def finish(self) -> None:
+        """Send NOT_COORDINATOR to requests that wait for other members.
+
+        Decisions already written are still answered.
+        """
+        why = f"{self.what}'s coordinator is stopping"
+        for future, request in list(self._waiting.items()):
+            if future not in self._promised:
+                _tell(future, self.refusal(request, ErrorCode.NOT_COORDINATOR, why))
+
+    # --- requests ----------------------------------------------------------------------------------------------------
+
+    async def answer(
+        self, request: RequestT, decide: Callable[[Future], CoordinatorResult[RecordT, ResponseT]]
+    ) -> ResponseT:
+        """Decide on a request, write the records, and return the answer once they are committed.
+
+        ``decide`` may raise Declined. The answer may also wait for other requests.
+        """
+        if not self.leads:
+            return self.refusal(request, ErrorCode.NOT_COORDINATOR, f"{self.what} has another coordinator now")
+        if not self.loaded:
+            return self.refusal(request, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, f"{self.what} is still being loaded")
+        future: Future = asyncio.get_running_loop().create_future()
+        self._waiting[future] = request
+        try:
+            try:
+                result = decide(future)
+            except ApiError as refused:  # perhaps because of a record that is not committed yet
+                self._reply([(future, self.refusal(request, refused.error, str(refused)))])
+            else:
+                try:
+                    self.carry_out(result)
+                except ApiError as refused:
+                    return self.refusal(request, self.append_error(refused.error), str(refused))
+            finally:
+                self._arm()  # now, since the answer may have to wait for a timeout
+            response: ResponseT = await future
+            return response
+        finally:
+            self._waiting.pop(future, None)
+            self._promised.discard(future)
+            future.cancel()  # a group may still refer to it
+
+    def carry_out(self, outcome: CoordinatorResult[RecordT, ResponseT]) -> None:
+        """Append the records of a decision, then send its answers.
+
+        Raises ApiError if the records cannot be appended. Then nothing is written, and waiting requests get an error.
+        """
+        if outcome.records:
+            try:
+                self._append(outcome.records)
+            except ApiError as refused:
+                error = self.append_error(refused.error)
+                for future, _ in outcome.replies:
+                    if not future.done():
+                        _tell(future, self.refusal(self._waiting[future], error, str(refused)))
+                raise
+        replies = outcome.replies + (outcome.accept() if outcome.accept is not None else [])
+        self._reply(replies)
+
+    def _append(self, records: list[RecordT]) -> None:
+        now_ms = self._clock.now_ms()
+        batch = self.encode(records, now_ms)
+        # A transactional batch comes here only after the transaction's coordinator has this partition in it.
+        result = self.replica.append(memoryview(batch), need_all=True, in_transaction=True, by_coordinator=True)
+        self.end = Offset(result.last_offset + 1)
+        for record in records:
+            self.state.replay(record, now_ms)
+
+    def _reply(self, replies: list[tuple[Future, ResponseT]]) -> None:
+        told = [(future, response, self._instead(future)) for future, response in replies if not future.done()]
+        if not told:
+            return
+        pending = DeferredResponses(told)
+        self._promised.update(future for future, _, _ in told)
+        self.replica.when_committed(self.end, pending)
+        if pending.replies:
+            loop = asyncio.get_running_loop()
+            pending.timer = loop.call_later(self._commit_timeout_s, self._give_up, pending)
+
+    def _instead(self, future: Future) -> ResponseT:
+        why = f"{self.what} has another coordinator now"
+        return self.refusal(self._waiting[future], ErrorCode.NOT_COORDINATOR, why)
+
+    def _give_up(self, pending: DeferredResponses) -> None:
+        """Answer with an error after the timeout. The records may still be committed later."""
+        self.replica.stop_waiting(pending)
+        for future, _, _ in pending.replies:
+            request = self._waiting.get(future)
+            if request is not None:
+                _tell(
+                    future,
+                    self.refusal(request, ErrorCode.COORDINATOR_NOT_AVAILABLE, "the change was not committed in time"),
+                )
+        pending.replies = []
+
+    def sweep(self) -> None:
+        """Remove what has expired."""
+
+    # --- time --------------------------------------------------------------------------------------------------------
+
+    def _arm(self) -> None:
+        next_s = self.state.timers.next_s
+        if next_s is None or self.closed or (self._timer is not None and self._timer_s <= next_s):
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_s = next_s
+        delay_s = max(0.0, next_s - self._clock.monotonic())
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._tick)
+
+    def _tick(self) -> None:
+        self._timer = None
+        if not self.leads:
+            return
+        now_s = self._clock.monotonic()
+        for key in self.state.timers.expired(now_s):
+            try:
+                self.carry_out(self.state.expire(key, now_s, self._clock.now_ms()))
+            except ApiError as refused:
+                log.warning("coordinator.deadline_postponed", timeout=str(key), problem=str(refused))
+                self.state.timers.set(key, now_s + RETRY_S)
+            except Exception:  # a bug; all other deadlines of this partition must still be met
+                log.exception("coordinator.deadline_failed", timeout=str(key))
+                self.state.timers.set(key, now_s + RETRY_S)
+        self._arm()
+
+
+def _tell(future: Future, response: object) -> None:
+    if not future.done():
+        future.set_result(response)
+
+
+# --- placement --------------------------------------------------------------------------------------------------------
+# The partition of an internal topic that stores what has a name: a group, or a transactional id.
+
+
+def partition_of(name: str, partitions: int) -> int:
+    """Return the partition that stores what has this name, chosen as in Kafka.
+
+    Java's ``Math.abs(name.hashCode()) % partitions``, where the smallest int counts as 0.
+    """
+    value = 0
+    for unit in _units(name):
+        value = (31 * value + unit) & 0xFFFFFFFF
+    signed = value - (1 << 32) if value >= 1 << 31 else value
+    return 0 if signed == -(1 << 31) else abs(signed) % partitions
+
+
+def _units(text: str) -> list[int]:
+    data = text.encode("utf-16-be", "surrogatepass")
+    return [int.from_bytes(data[at : at + 2], "big") for at in range(0, len(data), 2)]
+
+
+# --- hosting ----------------------------------------------------------------------------------------------------------
+
+HostedT = TypeVar("HostedT", bound=CoordinatorContext[Any, Any, Any, Any])
+
+LOOK_S = 1.0
+"""Interval of the check for partitions whose leadership has changed. Each request checks at once."""
+
+
+class CoordinatorRuntime(ABC, Generic[HostedT]):
+    """The coordinated partitions of one internal topic.
+
+    ``create_topic`` creates the topic unless it exists. It raises replica.Refused if that is impossible now.
+    """
+
+    topic_name: str
+
+    def __init__(
+        self, manager: ReplicaManager, create_topic: Callable[[], Coroutine[Any, Any, None]], sweep_s: float
+    ) -> None:
+        self._manager = manager
+        self._create_topic = create_topic
+        self._sweep_s = sweep_s
+        self._shards: dict[int, HostedT] = {}
+        self._loading: dict[int, asyncio.Task[None]] = {}
+        self._creating: asyncio.Task[None] | None = None
+        self._finishing = False
+        self._is_needed = asyncio.Event()  # ``run`` waits for it until the internal topic exists
+
+    @abstractmethod
+    def _host(self, replica: Replica) -> HostedT:
+        """Return the empty state of a partition, to be loaded."""
+
+    @property
+    def clock(self) -> Clock:
+        """The clock that all states use."""
+        return self._manager.clock
+
+    # --- internal topic ----------------------------------------------------------------------------------------------
+
+    @property
+    def topic(self) -> Topic | None:
+        """The internal topic, or None if it does not exist yet."""
+        return self._manager.image.topics.get(self.topic_name)
+
+    async def require_topic(self) -> Topic:
+        """Return the internal topic, and create it if needed. Raises replica.Refused."""
+        if self.topic is None:
+            if self._creating is None or self._creating.done():
+                self._creating = asyncio.create_task(self._create_topic(), name=f"create-{self.topic_name}")
+            await asyncio.shield(self._creating)
+        topic = self.topic
+        assert topic is not None, "an admin request is answered when this node shows the change"
+        return topic
+
+    def place_of(self, name: str, topic: Topic) -> Partition:
+        """Return the partition that stores what has this name, from the newest image."""
+        return topic.partitions[partition_of(name, len(topic.partitions))]
+
+    # --- the state of partitions -------------------------------------------------------------------------------------
+
+    def hosted(self, name: str) -> HostedT:
+        """Return the state that has this name. See ``hosted_at``."""
+        return self.hosted_at(0 if self.topic is None else partition_of(name, len(self.topic.partitions)))
+
+    def hosted_at(self, number: int) -> HostedT:
+        """Return the state of a partition, if this broker coordinates it.
+
+        Raises ApiError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+        """
+        if self._finishing:
+            raise ApiError(ErrorCode.NOT_COORDINATOR, "this node is stopping")
+        topic = self.topic
+        if topic is None:
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{self.topic_name} does not exist yet")
+        shard = self._shard(topic.topic_id, number)
+        if shard is None:
+            raise ApiError(
+                ErrorCode.NOT_COORDINATOR,
+                f"{self.topic_name}-{number} is led by another broker, which is the coordinator",
+            )
+        if not shard.loaded:
+            raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, f"{self.topic_name}-{number} is still being loaded")
+        return shard
+
+    def shards(self) -> list[HostedT]:
+        """Return the shards of all partitions that this broker leads now, loaded or not."""
+        topic = self.topic
+        if topic is None:
+            return []
+        found = (self._shard(topic.topic_id, number) for number in range(len(topic.partitions)))
+        return [shard for shard in found if shard is not None]
+
+    def _shard(self, topic_id: TopicId, number: int) -> HostedT | None:
+        """Return the shard for the present leader epoch. A new one starts to load, and an outdated one is closed."""
+        replica = self._manager.find(TopicIdPartition(topic_id, number))
+        shard = self._shards.get(number)
+        if shard is not None and (shard.replica is not replica or not shard.leads):
+            self._unload(number)
+            shard = None
+        if shard is None and replica is not None and replica.leader is not None:
+            shard = self._load(number, replica)
+        return shard
+
+    def _load(self, number: int, replica: Replica) -> HostedT:
+        shard = self._shards[number] = self._host(replica)
+        before = self._loading.get(number)
+        if before is not None:
+            before.cancel()
+        self._loading[number] = asyncio.create_task(self._read(number, shard), name=f"load-{replica.name}")
+        return shard
+
+    async def _read(self, number: int, shard: HostedT) -> None:
+        try:
+            await shard.load(self._manager.run_blocking)
+        except Exception as error:  # of the disk, or caused by a record that this release cannot read
+            unknown = None if isinstance(error, LogError | OSError) else error
+            log.error("coordinator.not_loaded", partition=str(shard.replica.name), problem=str(error), exc_info=unknown)
+            await asyncio.sleep(LOOK_S)
+            if self._shards.get(number) is shard:
+                self._unload(number)  # the next check tries again
+
+    def _unload(self, number: int) -> None:
+        shard = self._shards.pop(number)
+        shard.close()
+        task = self._loading.pop(number, None)
+        if task is not None and task is not asyncio.current_task():
+            task.cancel()
+        log.info("coordinator.unloaded", partition=str(shard.replica.name), epoch=shard.epoch)
+
+    def roles_changed(self) -> None:
+        """Load or unload shards after a newer image was applied."""
+        if self.topic is not None or self._shards:
+            self._is_needed.set()
+            self.look()
+
+    def look(self) -> None:
+        """Load and unload shards so that they match the partitions that this broker leads."""
+        if self.topic is None:
+            for number in list(self._shards):
+                self._unload(number)
+        self.shards()
+
+    # --- lifecycle ---------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Load, unload and sweep shards until cancelled."""
+        sweep_at_s = self.clock.monotonic() + self._sweep_s
+        while True:
+            if self.topic is None and not self._shards:
+                self._is_needed.clear()
+                await self._is_needed.wait()
+            await asyncio.sleep(LOOK_S)
+            self.look()
+            if self.clock.monotonic() >= sweep_at_s:
+                sweep_at_s = self.clock.monotonic() + self._sweep_s
+                for shard in list(self._shards.values()):
+                    shard.sweep()
+                    await asyncio.sleep(0)
+
+    def finish(self) -> None:
+        """Stop to coordinate, because the node stops.
+
+        Waiting members get an error; decisions already written are answered.
+        """
+        self._finishing = True
+        for shard in self._shards.values():
+            shard.finish()
+
+    async def stop(self) -> None:
+        """Unload all shards."""
+        for number in list(self._shards):
+            self._unload(number)
+        tasks = [*self._loading.values(), *([self._creating] if self._creating is not None else [])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+# --- stored records ---------------------------------------------------------------------------------------------------
+# Reads what coordinators have stored in their partitions.
+
+T = TypeVar("T")
+
+
+def read_records(
+    data: bytes, parse: Callable[[bytes, bytes | None], T | None], bad: str
+) -> tuple[list[tuple[T, Offset, int]], Offset]:
+    """Return the records of whole batches with their offsets and timestamps, and the offset of the next batch.
+
+    ``parse`` returns None for records of later releases, which are passed over. A bad record is logged as the event
+    ``bad`` and passed over, too: a coordinator that did not start because of it would stop everything that it has.
+    """
+    found: list[tuple[T, Offset, int]] = []
+    end = Offset(0)
+    for batch in batches_in(data):
+        end = batch.next_offset
+        for record in batch.records() if not batch.is_control else ():
+            try:
+                parsed = parse(record.key or b"", record.value)
+            except BadCoordinatorRecord as error:
+                log.error(bad, offset=record.offset, problem=str(error))
+                continue
+            if parsed is not None:
+                found.append((parsed, Offset(record.offset), record.timestamp_ms))
+    return found, end
+
+
+# --- backup hold ------------------------------------------------------------------------------------------------------
+# Postpones what would make a backup inconsistent. A backup that ends early leaves nothing postponed for long.
+
+KEEP_S_MAX, COMMITS_S_MAX = 300.0, 10.0
+
+
+class BackupHold:
+    """The work that this node postpones for a backup.
+
+    While ``keeps``, compaction and the trimming of queues' progress must not begin. They could replace records that the
+    backup has not copied yet by newer ones, which do not belong to it.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._keep_until_s = self._commit_from_s = -inf
+        self._changed = asyncio.Event()
+        self._made_s = clock.monotonic()  # the last backup that this node knows of, or its start
+
+    @property
+    def keeps(self) -> bool:
+        """Whether nothing may be replaced by newer records now."""
+        return self._clock.monotonic() < self._keep_until_s
+
+    @property
+    def holds_commits(self) -> bool:
+        """Whether transactions must wait with their commit."""
+        return self._clock.monotonic() < self._commit_from_s
+
+    def begin(self, keep_s: float, commits_s: float) -> None:
+        """Postpone from now on for these times, which replace those of the call before."""
+        now_s = self._clock.monotonic()
+        self._keep_until_s = now_s + min(keep_s, KEEP_S_MAX)
+        self._commit_from_s = now_s + min(commits_s, COMMITS_S_MAX)
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def may_commit(self) -> None:
+        """Return when a transaction may be committed."""
+        while (left_s := self._commit_from_s - self._clock.monotonic()) > 0:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(left_s):
+                    await self._changed.wait()
+
+    def made(self) -> None:
+        """Note that a backup is complete."""
+        self._made_s = self._clock.monotonic()
+
+    def gauges(self) -> list[tuple[str, str, float]]:
+        """Return the gauges for `/metrics`."""
+        age_s = self._clock.monotonic() - self._made_s
+        return [("ottla_backup_age_seconds", "Time since the last backup, or since this node started", age_s)]

@@ -1,0 +1,168 @@
+"""Runs the registry on the node that leads the partition of `__schemas`, and passes requests of other nodes to it."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.model import BrokerId, Offset, TopicIdPartition
+from ottla.protocol.dry_runs import ValidateSchemasRequest
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import SCHEMA_DRY_RUN_LEVEL
+from ottla.protocol.message import SCHEMA_TOPIC
+from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.raft.metadata.feature_levels import level_to_use
+
+from ...errors import ApiError
+from ...replication.replica import Replica
+from ...replication.replica_manager import ReplicaManager
+from ..runtime import CoordinatorContext, CoordinatorRuntime, read_records
+from ..state_machine import CoordinatorResult, ResponseHandle
+from .preparation import DecideSchemaRequest, Preparation
+from .reads import RegistryResult
+from .records import RegistryError, RegistryRecord, decode_record, encode_key, encode_value
+from .requests import RegistryRequest, asked_in
+from .table import SchemaTable
+
+CONFIGS = {"cleanup.policy": "compact", "unclean.leader.election.enable": "false", "max.message.bytes": str(16 << 20)}
+COMMIT_TIMEOUT_S = 5.0
+PREPARE_S = 7.0
+"""The limit for all jobs of a request, including their wait for a thread. Other nodes wait a second longer."""
+CONFIRM_S = 5.0
+"""A leader that the quorum does not answer for so long may be deposed, and refuses requests."""
+UNAVAILABLE, TIMED_OUT = 50004, 50002
+
+ForwardToLeader = Callable[[BrokerId, SchemasRequest], Awaitable[SchemasResponse | None]]
+
+
+class SchemaCoordinatorContext(CoordinatorContext[SchemaTable, RegistryRecord, SchemasRequest, SchemasResponse]):
+    """The registry in one leader epoch."""
+
+    what = "the registry"
+
+    @staticmethod
+    def encode(records: list[RegistryRecord], now_ms: int) -> bytes:
+        """See CoordinatorContext.encode."""
+        builder = BatchBuilder()
+        for record in records:
+            builder.append(encode_key(record), encode_value(record), timestamp_ms=now_ms)
+        return builder.build()
+
+    @staticmethod
+    def decode(data: bytes) -> tuple[list[tuple[RegistryRecord, int]], Offset]:
+        """See CoordinatorContext.decode."""
+        found, end = read_records(data, decode_record, "schemas.bad_record")
+        return [(record, time_ms) for record, _, time_ms in found], end
+
+    def refusal(self, request: SchemasRequest, error: ErrorCode, message: str) -> SchemasResponse:
+        """See CoordinatorContext.refusal."""
+        timed_out = error is ErrorCode.COORDINATOR_NOT_AVAILABLE
+        return refused(RegistryError(TIMED_OUT if timed_out else UNAVAILABLE, message, "Try again."))
+
+
+def refused(refusal: RegistryError) -> SchemasResponse:
+    """Return the answer with an error."""
+    found = {"error_code": refusal.code, "message": str(refusal), "hint": refusal.hint}
+    return SchemasResponse(refusal.status, msgspec.json.encode(found))
+
+
+class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
+    """Answers requests to the registry. ``pass_on`` sends one to the node that leads it.
+
+    ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError.
+    """
+
+    topic_name = SCHEMA_TOPIC
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        create_topic: Callable[[], Coroutine[Any, Any, None]],
+        confirm: Callable[[], Awaitable[None]],
+        pass_on: ForwardToLeader,
+        run_blocking: RunBlocking,
+    ) -> None:
+        super().__init__(manager, create_topic, sweep_s=3_600.0)
+        self._confirm = confirm
+        self._pass_on = pass_on
+        self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image))
+
+    def _host(self, replica: Replica) -> SchemaCoordinatorContext:
+        return SchemaCoordinatorContext(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)
+
+    async def answer(self, request: SchemasRequest) -> SchemasResponse:
+        """Answer a request, or let the leader of the registry do so. Raises ApiError."""
+        validate_only = isinstance(request, ValidateSchemasRequest)
+        if (
+            validate_only and level_to_use(self._manager.image) < SCHEMA_DRY_RUN_LEVEL
+        ):  # the leader may not know the request
+            raise ApiError(ErrorCode.UNSUPPORTED_VERSION, "a dry run of the registry needs a cluster of level 3")
+        try:
+            if self.topic is None and request.method != "GET" and not validate_only:
+                await self.require_topic()
+            if self.topic is None:
+                return await self._decided(None, request)
+            leader = self.topic.partitions[0].leader
+            if leader is not None and leader != self._manager.local and not request.passed_on:
+                passed = msgspec.structs.replace(request, passed_on=True)
+                answer = await self._pass_on(BrokerId(leader), passed)
+                return answer or refused(RegistryError(TIMED_OUT, f"n{leader} did not answer in time", "Try again."))
+            await self._confirm_lead()
+            replica = self._manager.find(TopicIdPartition(self.topic.topic_id, 0))
+            if replica is not None and replica.log.config.is_restoring:
+                raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the registry is being restored from a backup")
+            return await self._decided(self.hosted_at(0), request)
+        except ApiError as error:
+            return refused(RegistryError(UNAVAILABLE, str(error), "Try again."))
+
+    async def _confirm_lead(self) -> None:
+        try:
+            async with asyncio.timeout(CONFIRM_S):
+                await self._confirm()
+        except TimeoutError:
+            why = "the metadata quorum does not answer, so another node may lead the registry now"
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
+
+    async def _prepared(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
+        try:
+            async with asyncio.timeout(PREPARE_S):
+                return await self._preparation.prepare(table, asked)
+        except TimeoutError:
+            why = f"the registry is busy checking schemas, and did not finish this one within {PREPARE_S:.0f} seconds"
+            raise RegistryError(TIMED_OUT, why, "Try again.") from None
+
+    async def _decided(self, shard: SchemaCoordinatorContext | None, request: SchemasRequest) -> SchemasResponse:
+        """Decide on a request. Without a shard, the registry is empty."""
+        asked = asked_in(request)
+        table = SchemaTable() if shard is None else shard.state
+        try:
+            while True:
+                changes = table.changes
+                decide = await self._prepared(table, asked)
+                if shard is None:
+                    return _answered(decide(table))
+                if table.changes == changes:  # otherwise it was compared with versions that are not the newest ones
+                    return await shard.answer(request, partial(_outcome, decide, table, asked.validate_only))
+        except RegistryError as refusal:
+            return refused(refusal)
+
+
+def _answered(answer: RegistryResult) -> SchemasResponse:
+    if answer.document is None:
+        return SchemasResponse(204, b"")
+    body = answer.document.encode() if isinstance(answer.document, str) else msgspec.json.encode(answer.document)
+    return SchemasResponse(200, body)
+
+
+def _outcome(
+    decide: DecideSchemaRequest, table: SchemaTable, validate_only: bool, waiter: ResponseHandle
+) -> CoordinatorResult[RegistryRecord, SchemasResponse]:
+    try:
+        answer = decide(table)
+    except RegistryError as refusal:
+        return CoordinatorResult(replies=[(waiter, refused(refusal))])
+    return CoordinatorResult([] if validate_only else list(answer.records), [(waiter, _answered(answer))])

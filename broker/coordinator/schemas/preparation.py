@@ -1,0 +1,215 @@
+"""Checks and compares the schemas of requests, which can take long, before the registry decides about them."""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.protocol.features import LENIENT_SCHEMAS_LEVEL
+from ottla.protocol.schemas import context_of, in_context
+from ottla.schemas.compatibility import CompatibilityResult
+from ottla.schemas.jobs import Compare, FindEquivalent, Normalize, RegisteredSchema, Render, SchemaJob
+from ottla.schemas.model import InvalidSchema, ReferencedSchema, SchemaText, StoredSchema
+from ottla.schemas.subprocess_runner import do_here_or_aside
+
+from . import changes
+from .changes import CheckedSchema, RequestedVersion
+from .reads import RegistryResult, shown, version_at
+from .records import RegistryError, SchemaReference, digest, identity, metadata_in, rules_in
+from .requests import TEXT_MAX, RegistryRequest, SchemaBody, given_in, version_number
+from .table import AnyVersion, CompressedVersion, SchemaTable, others_of
+
+DecideSchemaRequest = Callable[[SchemaTable], RegistryResult]
+WHOLE_MAX = 4 * TEXT_MAX
+"""Characters of a schema with all that it refers to."""
+
+
+class Preparation:
+    """Does what a decision needs in threads. The decision is valid as long as the table has not changed."""
+
+    def __init__(self, run_blocking: RunBlocking, level: Callable[[], int] = lambda: 3) -> None:
+        self._level = level
+        self._run_blocking = run_blocking
+
+    async def prepare(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
+        """Return the decision about a request. Raises RegistryError."""
+        decide = await self._decision(table, asked)
+        form = asked.query.get("format")
+        if not form or (version := decide(table).shown) is None:
+            return decide
+        text: str = await self._do(Render(_known(table, version), form), str)
+        return lambda table: _with_text(decide(table), text)
+
+    async def _decision(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
+        match asked.method, *asked.path:
+            case "POST", "subjects", subject:
+                return await self._look_up(table, subject, asked)
+            case "POST", "subjects", subject, "versions":
+                given = given_in(asked)
+                decide = await self._register(table, subject, asked, given)
+                # Python's serializer keeps the text of this answer, and can only read the descriptor that it has sent.
+                is_protobuf = (given.schema_type or "").upper() == "PROTOBUF"
+                return (lambda table: _with_text(decide(table), given.schema)) if is_protobuf else decide
+            case "POST", "compatibility", "subjects", subject, "versions", *rest if len(rest) < 2:
+                document = await self._compare(table, subject, rest[0] if rest else "", asked)
+                return lambda table: RegistryResult(document)
+        return lambda table: changes.answer(table, asked)
+
+    async def _do(self, job: SchemaJob, answer: Any) -> Any:
+        try:
+            return await self._run_blocking(lambda: do_here_or_aside(job, answer))
+        except InvalidSchema as error:
+            raise RegistryError(42201, f"the schema is not valid: {error}") from error
+
+    # --- requests with a schema --------------------------------------------------------------------------------------
+
+    async def _look_up(self, table: SchemaTable, subject: str, asked: RegistryRequest) -> DecideSchemaRequest:
+        deleted = asked.flag("deleted")
+        schema, others = await self._valid_or_known(table, subject, asked, given_in(asked), deleted=deleted)
+        found = await self._find(table, subject, schema, others, asked, deleted=deleted)
+        return lambda table: changes.look_up(table, subject, found, deleted=deleted)
+
+    async def _register(
+        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody
+    ) -> DecideSchemaRequest:
+        wanted = RequestedVersion(given.id if given.id != -1 else None, given.version if given.version != -1 else None)
+        if wanted.id is not None:
+            schema, _ = await self._checked(table, subject, asked, given, strict=False)
+            return lambda table: changes.register(table, subject, schema, wanted, [], validate_only=asked.validate_only)
+        schema, others = await self._valid_or_known(table, subject, asked, given, deleted=False)
+        known = await self._find(table, subject, schema, others, asked, deleted=False)
+        if known is not None:
+            return lambda table: RegistryResult(shown(known))
+        schema = changes.merged(table, subject, schema)
+        found = await self._verdicts(table, subject, schema, others, table.versions(subject))
+        return lambda table: changes.register(table, subject, schema, wanted, found)
+
+    async def _compare(self, table: SchemaTable, subject: str, version: str, asked: RegistryRequest) -> dict[str, Any]:
+        verbose = asked.flag("verbose")
+        versions = table.versions(subject)
+        if version and (versions or version_number(version) is not None):
+            versions = [version_at(table, subject, version)]
+        try:
+            schema, others = await self._checked(table, subject, asked, given_in(asked))
+        except RegistryError as refusal:
+            if not verbose or refusal.code != 42201:
+                raise
+            return {"is_compatible": False, "messages": [str(refusal)]}
+        found = await self._verdicts(table, subject, schema, others, versions)
+        messages = {"messages": [str(each) for verdict in found for each in verdict.breaks]} if verbose else {}
+        return {"is_compatible": not found, **messages}
+
+    # --- steps -------------------------------------------------------------------------------------------------------
+
+    async def _valid_or_known(
+        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody, *, deleted: bool
+    ) -> tuple[CheckedSchema, tuple[ReferencedSchema, ...]]:
+        """Like ``_checked``, but the rules for new schemas do not apply to one that the subject has."""
+        try:
+            return await self._checked(table, subject, asked, given)
+        except RegistryError as refusal:
+            if refusal.code != 42201 or not table.versions(subject, deleted=deleted):
+                raise
+            schema, others = await self._checked(table, subject, asked, given, strict=False)
+            if await self._find(table, subject, schema, others, asked, deleted=deleted) is None:
+                raise
+            return schema, others
+
+    async def _checked(
+        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody, *, strict: bool = True
+    ) -> tuple[CheckedSchema, tuple[ReferencedSchema, ...]]:
+        """Return the stored form of a schema, and the schemas that it refers to. Raises RegistryError."""
+        references = tuple(_pinned(table, context_of(subject), given.references or (), deleted=not strict))
+        others = others_of(table, context_of(subject), references)
+        if (size := sum(len(each.schema) for each in others)) > WHOLE_MAX:
+            raise RegistryError(42209, f"the schemas that it refers to have {size} characters, more than {WHOLE_MAX}")
+        kind = (given.schema_type or "AVRO").upper()
+        normalize = _normalizes(table, subject, asked)
+        known, level_2 = RegisteredSchema(kind, SchemaText(given.schema, others)), self._level() < LENIENT_SCHEMAS_LEVEL
+        stored = await self._do(Normalize(known, normalize, strict, level_2), StoredSchema)
+        more = metadata_in(given.metadata), rules_in(given.rule_set)
+        if normalize and kind == "AVRO" and not level_2:  # a schema that was normalized at level 2 keeps its id
+            old = await self._do(Normalize(known, normalize, strict, level_2=True), StoredSchema)
+            if context_of(subject) in table.ids_of(identity(digest(kind, old.identity, references), *more)):
+                stored = old
+        md5 = digest(kind, stored.identity, references)
+        return CheckedSchema(kind, stored.schema, references, md5, *more), others
+
+    async def _find(
+        self,
+        table: SchemaTable,
+        subject: str,
+        schema: CheckedSchema,
+        others: tuple[ReferencedSchema, ...],
+        asked: RegistryRequest,
+        *,
+        deleted: bool,
+    ) -> CompressedVersion | None:
+        """Return the newest version that has this schema, perhaps in other words."""
+        found = changes.find(table, subject, schema, deleted=deleted)
+        if found is not None or schema.has_more:
+            return found
+        normalize = _normalizes(table, subject, asked)
+        versions = table.versions(subject, deleted=deleted)
+        may_equal = [each for each in versions if normalize or (each.references and not schema.references)]
+        if not may_equal:
+            return None
+        known = tuple((each.version, _known(table, each)) for each in may_equal)
+        number = await self._do(
+            FindEquivalent(RegisteredSchema(schema.kind, SchemaText(schema.text, others)), normalize, known), int | None
+        )
+        return None if number is None else table.at((subject, number))
+
+    async def _verdicts(
+        self,
+        table: SchemaTable,
+        subject: str,
+        schema: CheckedSchema,
+        others: tuple[ReferencedSchema, ...],
+        versions: Iterable[CompressedVersion],
+    ) -> list[CompatibilityResult]:
+        """Compare a schema with those of the versions to which the subject's level refers."""
+        config = table.config(subject)
+        level = config.compatibility_level or ""
+        group = config.compatibility_group
+        versions = [each for each in versions if not group or _group(each, group) == _group(schema, group)]
+        if not level.endswith("_TRANSITIVE"):
+            versions = versions[-1:]
+        if not versions or level == "NONE":
+            return []
+        known = tuple((each.version, _known(table, each)) for each in versions)
+        new = RegisteredSchema(schema.kind, SchemaText(schema.text, others))
+        found: list[CompatibilityResult] = await self._do(
+            Compare(level, config.compatibility_policy == "LENIENT", new, known), list[CompatibilityResult]
+        )
+        return found
+
+
+def _pinned(
+    table: SchemaTable, context: str, references: Iterable[SchemaReference], *, deleted: bool
+) -> Iterable[SchemaReference]:
+    """Yield references with the numbers of their versions. Raises RegistryError if one does not exist."""
+    for each in references:
+        try:
+            version = version_at(table, in_context(context, each.subject), str(each.version), deleted=deleted)
+        except RegistryError as refusal:
+            raise RegistryError(42201, f"the reference {each.name[:100]!r}: {refusal}") from refusal
+        yield SchemaReference(each.name, each.subject, version.version)
+
+
+def _normalizes(table: SchemaTable, subject: str, asked: RegistryRequest) -> bool:
+    return asked.flag("normalize") or bool("normalize" not in asked.query and table.config(subject).normalize)
+
+
+def _group(schema: CheckedSchema | CompressedVersion, name: str) -> str | None:
+    properties = None if schema.metadata is None else schema.metadata.properties
+    return (properties or {}).get(name)
+
+
+def _known(table: SchemaTable, version: AnyVersion) -> RegisteredSchema:
+    others = others_of(table, context_of(version.subject), version.references)
+    return RegisteredSchema(version.schema_type, SchemaText(version.schema, others))
+
+
+def _with_text(answer: RegistryResult, text: str) -> RegistryResult:
+    document = text if isinstance(answer.document, str) else {**answer.document, "schema": text}
+    return answer._replace(document=document)

@@ -1,0 +1,201 @@
+"""Answers requests that only read the registry. No I/O."""
+
+import base64
+import uuid
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+from msgspec import structs, to_builtins
+
+from ottla.protocol.schemas import DEFAULT_CONTEXT, OWNERS, SchemasRequest, context_of, in_context, without_context
+from ottla.schemas.formats import KINDS
+
+from .records import RegistryError, RegistryRecord
+from .requests import RegistryRequest, asked_in, version_number
+from .table import AnyVersion, CompressedVersion, SchemaTable
+
+LISTED_MAX = 1_000
+
+
+class RegistryResult(NamedTuple):
+    """A document, and the records that make it true. None is an answer without a document.
+
+    ``shown`` is the version whose text is in the document: clients may ask for another form of the text.
+    """
+
+    document: Any
+    records: Sequence[RegistryRecord] = ()
+    shown: AnyVersion | None = None
+
+
+def read(table: SchemaTable, asked: RegistryRequest) -> RegistryResult | None:
+    """Answer a request about schemas, or return None if it is none of these. Raises RegistryError."""
+    deleted = asked.flag("deleted")
+    match asked.method, *asked.path:
+        case "GET", "subjects":
+            return RegistryResult(page_of(asked, _with_prefix(asked, _subjects(table, asked))))
+        case "GET", "subjects", subject, "versions":
+            only = _deleted_only(asked)
+            found = existing(table, subject, deleted=deleted or only)
+            return RegistryResult(page_of(asked, [version.version for version in found if version.deleted or not only]))
+        case "GET", "subjects", subject, "versions", number, *rest if rest in ([], ["schema"], ["referencedby"]):
+            version = version_at(table, subject, number, deleted=deleted)
+            if rest == ["referencedby"]:
+                return RegistryResult(
+                    page_of(asked, sorted({each.id for each in table.referring_to(subject, version.version)}))
+                )
+            return RegistryResult(version.schema if rest else shown(version), shown=version)
+        case "GET", "subjects", subject, "metadata":
+            version = _with_properties(table, subject, asked)
+            return RegistryResult(shown(version), shown=version)
+        case "GET", "schemas", "types":
+            return RegistryResult(list(KINDS))
+        case "GET", "schemas":
+            return RegistryResult(_all(table, asked))
+        case "GET", "schemas", "ids", number, *rest if rest in ([], ["schema"], ["subjects"], ["versions"]):
+            return _by_id(table, number, rest, asked)
+        case "GET", "schemas", "guids", guid, *rest if rest in ([], ["ids"]):
+            return _by_guid(table, guid, rest)
+        case "GET", first, *rest if first == OWNERS:
+            return _owners(table, asked_in(SchemasRequest("GET", tuple(rest), dict(asked.query), b"")))
+        case "GET", "contexts":
+            return RegistryResult(page_of(asked, table.contexts()))
+        case "GET", "associations", *_:
+            return RegistryResult([])
+    return None
+
+
+def _owners(table: SchemaTable, asked: RegistryRequest) -> RegistryResult | None:
+    """List the owners of the schema that a request asks for. Raises RegistryError."""
+    match asked.path:
+        case "subjects", subject, "versions", number:
+            deleted = asked.flag("deleted") or version_number(number) is not None
+            versions = [version_at(table, subject, number, deleted=deleted)]
+        case "schemas", "ids", number:
+            versions = _with_id(table, number, asked)
+        case "schemas", "guids", guid:
+            versions = _with_guid(table, guid)[1]
+        case _:
+            return None
+    return RegistryResult(table.owners(versions))
+
+
+def shown(version: AnyVersion) -> dict[str, Any]:
+    """Return a version as a document. Empty fields are left out."""
+    found = {"subject": version.subject, "version": version.version, "id": version.id, **_content(version)}
+    return found | ({"deleted": True} if version.deleted else {})
+
+
+def _content(version: AnyVersion) -> dict[str, Any]:
+    more = {
+        "references": [structs.asdict(each) for each in version.references],
+        "metadata": to_builtins(version.metadata),
+        "ruleSet": to_builtins(version.rule_set),
+    }
+    content = {"guid": guid(version), "schemaType": version.schema_type}
+    return content | {name: value for name, value in more.items() if value} | {"schema": version.schema}
+
+
+def guid(version: AnyVersion) -> str:
+    """Return the id that a schema has in all registries."""
+    return str(uuid.UUID(bytes=base64.b64decode(version.identity)))
+
+
+def existing(table: SchemaTable, subject: str, *, deleted: bool = False) -> list[CompressedVersion]:
+    """Return a subject's versions. Raises RegistryError if there are none."""
+    found = table.versions(subject, deleted=deleted)
+    if not found:
+        raise RegistryError(40401, f"there is no subject {subject[:200]!r}", "List them: GET /subjects")
+    return found
+
+
+def version_at(table: SchemaTable, subject: str, text: str, *, deleted: bool = False) -> CompressedVersion:
+    """Return the version that a path names. Raises RegistryError."""
+    number = version_number(text)
+    found = existing(table, subject, deleted=deleted)
+    for version in reversed(found):
+        if number is None or version.version == number:
+            return version
+    raise RegistryError(
+        40402, f"{subject[:200]} has no version {number}", f"It has: {', '.join(str(v.version) for v in found[-20:])}"
+    )
+
+
+def _deleted_only(asked: RegistryRequest) -> bool:
+    return asked.flag("deletedOnly") or asked.flag("deleted_only")
+
+
+def _subjects(table: SchemaTable, asked: RegistryRequest) -> list[str]:
+    if not _deleted_only(asked):
+        return table.subjects(deleted=asked.flag("deleted"))
+    exist = set(table.subjects(deleted=False))
+    return [subject for subject in table.subjects(deleted=True) if subject not in exist]
+
+
+def _with_prefix(asked: RegistryRequest, subjects: Iterable[str]) -> list[str]:
+    """Leave out subjects that begin otherwise. Without a prefix, or after ``:*:``, those of all contexts count."""
+    prefix = asked.query.get("subjectPrefix", ":*:")
+    if prefix.startswith(":*:"):
+        return [subject for subject in subjects if without_context(subject).startswith(prefix[3:])]
+    prefix, context = in_context(DEFAULT_CONTEXT, prefix), context_of(prefix)
+    return [subject for subject in subjects if context_of(subject) == context and subject.startswith(prefix)]
+
+
+def page_of(asked: RegistryRequest, found: Sequence[Any]) -> list[Any]:
+    """Return the part of a list that the parameters ``offset`` and ``limit`` select."""
+    begin, limit = max(0, asked.number("offset", 0)), asked.number("limit", -1)
+    return list(found[begin:] if limit < 0 else found[begin : begin + limit])
+
+
+def _all(table: SchemaTable, asked: RegistryRequest) -> list[Any]:
+    found: list[CompressedVersion] = []
+    for subject in _with_prefix(asked, table.subjects(deleted=asked.flag("deleted"))):
+        versions = table.versions(subject, deleted=asked.flag("deleted"))
+        found += versions[-1:] if asked.flag("latestOnly") else versions
+    return [shown(version) for version in page_of(asked, found)[:LISTED_MAX]]
+
+
+def _with_properties(table: SchemaTable, subject: str, asked: RegistryRequest) -> CompressedVersion:
+    for version in reversed(existing(table, subject, deleted=asked.flag("deleted"))):
+        properties = (version.metadata and version.metadata.properties) or {}
+        if asked.properties.items() <= properties.items():
+            return version
+    raise RegistryError(40403, f"no version of {subject[:200]} has these properties in its metadata")
+
+
+def _with_id(table: SchemaTable, text: str, asked: RegistryRequest) -> list[CompressedVersion]:
+    number = int(text) if text.isascii() and text.isdecimal() and len(text) < 11 else 0
+    found = table.with_id(asked.context, number)
+    if not found:
+        raise RegistryError(40403, f"no schema has the id {text[:20]}")
+    return found
+
+
+def _by_id(table: SchemaTable, text: str, rest: list[str], asked: RegistryRequest) -> RegistryResult:
+    found = _with_id(table, text, asked)
+    if rest in ([], ["schema"]):
+        return RegistryResult(found[0].schema if rest else _content(found[0]), shown=found[0])
+    only = asked.query["subject"] if without_context(asked.query.get("subject", "")) else None
+    seen = [each for each in found if (asked.flag("deleted") or not each.deleted) and only in (None, each.subject)]
+    if rest == ["subjects"]:
+        return RegistryResult(page_of(asked, sorted({version.subject for version in seen})))
+    return RegistryResult(page_of(asked, [{"subject": each.subject, "version": each.version} for each in seen]))
+
+
+def _with_guid(table: SchemaTable, text: str) -> tuple[dict[str, int], list[CompressedVersion]]:
+    """Return the ids of a GUID by context, and its versions. Raises RegistryError."""
+    try:
+        ids = table.ids_of(base64.b64encode(uuid.UUID(text).bytes).decode())
+    except ValueError:
+        ids = {}
+    found = [version for context, number in ids.items() for version in table.with_id(context, number)]
+    if not found:
+        raise RegistryError(40403, f"no schema has the GUID {text[:40]}")
+    return ids, found
+
+
+def _by_guid(table: SchemaTable, text: str, rest: list[str]) -> RegistryResult:
+    ids, found = _with_guid(table, text)
+    if rest:
+        return RegistryResult([{"context": context, "id": number} for context, number in sorted(ids.items())])
+    return RegistryResult(_content(found[0]), shown=found[0])

@@ -1,0 +1,250 @@
+"""The records of the registry's topic: JSON, in the format of Confluent's registry."""
+
+import base64
+import hashlib
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ..record_format import BadCoordinatorRecord
+
+# --- refusals ---------------------------------------------------------------------------------------------------------
+# The errors that clients of the registry know.
+
+
+class RegistryError(Exception):
+    """A request is refused. The first three digits of ``code`` are the HTTP status."""
+
+    def __init__(self, code: int, message: str, hint: str = "") -> None:
+        super().__init__(message)
+        self.code = code
+        self.hint = hint
+
+    @property
+    def status(self) -> int:
+        """The HTTP status."""
+        return self.code // 100 if self.code > 999 else self.code
+
+
+# --- rules ------------------------------------------------------------------------------------------------------------
+# Metadata and rules of schemas. The registry merges and returns them, and clients carry them out.
+
+KINDS = ("TRANSFORM", "CONDITION")
+MODES_OF_READING = ("UPGRADE", "DOWNGRADE", "UPDOWN")
+MODES = (*MODES_OF_READING, "WRITE", "READ", "WRITEREAD")
+
+
+class SchemaMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
+    """People's notes about a schema: tags of its fields, properties, and the names of the secret properties."""
+
+    tags: dict[str, list[str]] | None = None
+    properties: dict[str, str] | None = None
+    sensitive: list[str] | None = None
+
+
+class SchemaRule(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """Something that clients do with each record."""
+
+    name: str = ""
+    doc: str | None = None
+    kind: str | None = None
+    mode: str | None = None
+    type: str | None = None
+    tags: list[str] | None = None
+    params: dict[str, str] | None = None
+    expr: str | None = None
+    on_success: str | None = None
+    on_failure: str | None = None
+    disabled: bool = False
+
+
+class RuleSet(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """The rules of a schema, by the moment when clients apply them."""
+
+    migration_rules: list[SchemaRule] | None = None
+    domain_rules: list[SchemaRule] | None = None
+    encoding_rules: list[SchemaRule] | None = None
+    enable_at: str | None = None
+
+
+def metadata_in(found: object) -> SchemaMetadata | None:
+    """Return the metadata of a request. Raises RegistryError."""
+    try:
+        return msgspec.convert(found, SchemaMetadata | None)
+    except msgspec.ValidationError as error:
+        raise RegistryError(42201, f"the metadata is not valid: {error}") from error
+
+
+def rules_in(found: object) -> RuleSet | None:
+    """Return the rules of a request. Raises RegistryError."""
+    try:
+        rules = msgspec.convert(found, RuleSet | None)
+    except msgspec.ValidationError as error:
+        raise RegistryError(42210, f"the rules are not valid: {error}") from error
+    if rules is not None:
+        _check(rules.migration_rules, MODES_OF_READING)
+        _check([*(rules.domain_rules or ()), *(rules.encoding_rules or ())], MODES[len(MODES_OF_READING) :])
+    return rules
+
+
+def _check(rules: list[SchemaRule] | None, modes: tuple[str, ...]) -> None:
+    names = [rule.name for rule in rules or ()]
+    for rule in rules or ():
+        if not rule.name:
+            raise RegistryError(42210, "a rule has no name")
+        if names.count(rule.name) > 1:
+            raise RegistryError(42210, f"two rules are called {rule.name[:100]!r}")
+        if rule.kind not in (None, *KINDS):
+            raise RegistryError(42210, f"the kind of {rule.name[:100]!r} must be {' or '.join(KINDS)}")
+        if rule.mode not in (None, *modes):
+            raise RegistryError(42210, f"the mode of {rule.name[:100]!r} must be one of {', '.join(modes)}")
+
+
+def merged_metadata(first: SchemaMetadata | None, second: SchemaMetadata | None) -> SchemaMetadata | None:
+    """Return both. Properties of the second come before those of the first."""
+    if first is None or second is None:
+        return second if first is None else first
+    tags = dict(first.tags or {})
+    for field, names in (second.tags or {}).items():
+        tags[field] = [*tags.get(field, ()), *(name for name in names if name not in tags.get(field, ()))]
+    properties = {**(first.properties or {}), **(second.properties or {})}
+    sensitive = list(dict.fromkeys([*(first.sensitive or ()), *(second.sensitive or ())]))
+    return SchemaMetadata(tags or None, properties or None, sensitive or None)
+
+
+def merged_rules(first: RuleSet | None, second: RuleSet | None) -> RuleSet | None:
+    """Return both. A rule of the second replaces that of the first with the same name."""
+    if first is None or second is None:
+        return second if first is None else first
+    return RuleSet(
+        _by_name(first.migration_rules, second.migration_rules),
+        _by_name(first.domain_rules, second.domain_rules),
+        _by_name(first.encoding_rules, second.encoding_rules),
+        second.enable_at or first.enable_at,
+    )
+
+
+def _by_name(first: list[SchemaRule] | None, second: list[SchemaRule] | None) -> list[SchemaRule] | None:
+    return list({rule.name: rule for rule in (*(first or ()), *(second or ()))}.values()) or None
+
+
+# --- records ----------------------------------------------------------------------------------------------------------
+
+
+class SchemaReference(msgspec.Struct, frozen=True):
+    """A schema that another one uses under ``name``. A subject without a context is in that of the other schema."""
+
+    name: str
+    subject: str
+    version: int
+
+
+class SchemaVersion(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
+    """One version of a subject. If it is ``deleted``, it only serves to read old records."""
+
+    subject: str
+    version: int
+    id: int
+    md5: str = ""  # of the schema without metadata and rules
+    schema_type: str = "AVRO"
+    references: tuple[SchemaReference, ...] = ()
+    metadata: SchemaMetadata | None = None
+    rule_set: RuleSet | None = None
+    schema: str
+    deleted: bool = False
+
+    @property
+    def identity(self) -> str:
+        """The parts that make this schema different from others. Versions with the same identity have the same id."""
+        return identity(self.md5, self.metadata, self.rule_set)
+
+
+class RegistryConfig(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
+    """The settings of a subject, of a context, or of all. A setting that is None has the value of the next of these."""
+
+    subject: str = ""
+    compatibility_level: str | None = None
+    compatibility_policy: str | None = None
+    compatibility_group: str | None = None
+    normalize: bool | None = None
+    default_metadata: SchemaMetadata | None = None
+    override_metadata: SchemaMetadata | None = None
+    default_rule_set: RuleSet | None = None
+    override_rule_set: RuleSet | None = None
+
+
+class RegistryMode(msgspec.Struct, frozen=True):
+    """READWRITE, READONLY or IMPORT, for the same."""
+
+    subject: str
+    mode: str
+
+
+class HighestIds(msgspec.Struct, frozen=True):
+    """The highest id that each context ever had. It stays when the schemas are deleted for good."""
+
+    highest_ids: dict[str, int] = {}
+
+
+class RegistryRecord(NamedTuple):
+    """A change. ``kind`` is SCHEMA, CONFIG, MODE or NOOP. Without a value, what the key names is deleted."""
+
+    kind: str
+    subject: str
+    version: int = 0
+    value: SchemaVersion | RegistryConfig | RegistryMode | HighestIds | None = None
+
+
+_VALUES: dict[str, Any] = {"SCHEMA": SchemaVersion, "CONFIG": RegistryConfig, "MODE": RegistryMode, "NOOP": HighestIds}
+
+
+class _Key(msgspec.Struct):
+    keytype: str
+    subject: str = ""
+    version: int = 0
+
+
+def digest(schema_type: str, text: str, references: Sequence[SchemaReference]) -> str:
+    """Return what tells a schema without metadata and rules from others."""
+    found = hashlib.md5(text.encode(), usedforsecurity=False)
+    for each in references:
+        found.update(each.name.encode() + each.subject.encode() + each.version.to_bytes(4, "big"))
+    if schema_type != "AVRO":  # since the same text may be a schema of two kinds
+        found.update(schema_type.encode())
+    return base64.b64encode(found.digest()).decode()
+
+
+def identity(md5: str, metadata: SchemaMetadata | None, rule_set: RuleSet | None) -> str:
+    """Return the same for a schema with metadata and rules."""
+    if metadata is None and rule_set is None:
+        return md5
+    more = msgspec.json.encode([metadata, rule_set], order="sorted")
+    return base64.b64encode(hashlib.md5(md5.encode() + more, usedforsecurity=False).digest()).decode()
+
+
+def encode_key(record: RegistryRecord) -> bytes:
+    """Return the key. Its fields have the order that other registries expect."""
+    key: dict[str, Any] = {"keytype": record.kind}
+    if record.subject:
+        key["subject"] = record.subject
+    if record.kind == "SCHEMA":
+        return msgspec.json.encode(key | {"version": record.version, "magic": 1})
+    return msgspec.json.encode(key | {"magic": 0})
+
+
+def encode_value(record: RegistryRecord) -> bytes | None:
+    """Return the value, or None for a deletion."""
+    return None if record.value is None else msgspec.json.encode(record.value)
+
+
+def decode_record(key: bytes, value: bytes | None) -> RegistryRecord | None:
+    """Return a record, or None if this release does not know its kind. Raises BadCoordinatorRecord."""
+    try:
+        found = msgspec.json.decode(key, type=_Key)
+        if found.keytype not in _VALUES or (found.keytype == "NOOP" and value is None):
+            return None
+        decoded = None if value is None else msgspec.json.decode(value, type=_VALUES[found.keytype])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise BadCoordinatorRecord(str(error)) from error
+    return RegistryRecord(found.keytype, found.subject, found.version, decoded)

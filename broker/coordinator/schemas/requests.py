@@ -1,0 +1,107 @@
+"""The parameters of a request to the registry."""
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ottla.protocol.dry_runs import ValidateSchemasRequest
+from ottla.protocol.schemas import DEFAULT_CONTEXT, SchemasRequest, context_of, in_context, split_path, without_context
+
+from .records import RegistryError, SchemaReference
+
+TEXT_MAX = 1 << 20
+BODY_MAX = 4 * TEXT_MAX
+VERSION_MAX = (1 << 31) - 1
+
+
+class RegistryRequest(NamedTuple):
+    """A request. Names in the path are decoded, and have their context."""
+
+    method: str
+    path: tuple[str, ...]
+    query: Mapping[str, str]
+    body: bytes
+    properties: Mapping[str, str]
+    validate_only: bool = False
+
+    def flag(self, name: str) -> bool:
+        """Return whether a parameter says "true", in any letter case."""
+        return self.query.get(name, "").lower() == "true"
+
+    def number(self, name: str, otherwise: int) -> int:
+        """Return a parameter that is a number."""
+        text = self.query.get(name, "")
+        return int(text) if text.isascii() and text.removeprefix("-").isdecimal() and len(text) < 10 else otherwise
+
+    @property
+    def context(self) -> str:
+        """The context of the parameter ``subject``, in which an id has its meaning."""
+        return context_of(self.query.get("subject", ""))
+
+
+def asked_in(request: SchemasRequest) -> RegistryRequest:
+    """Return what a request asks for. A context before its path becomes a part of the subject's name."""
+    context, path = split_path(request.path)
+    query = dict(request.query)
+    match path:
+        case "subjects" | "config" | "mode" as what, subject, *rest:
+            path = (what, in_context(context, subject), *rest)
+        case "compatibility", "subjects", subject, *rest:
+            path = ("compatibility", "subjects", in_context(context, subject), *rest)
+        case ("config" | "mode" as what,) if context != DEFAULT_CONTEXT:
+            path = (what, in_context(context, ""))
+        case ("subjects",) | ("schemas",) if path != request.path:
+            query["subjectPrefix"] = in_context(context, query.get("subjectPrefix", ""))
+        case "schemas", *_:
+            query["subject"] = in_context(context, query.get("subject", ""))
+    return RegistryRequest(
+        request.method, path, query, request.body, request.properties, isinstance(request, ValidateSchemasRequest)
+    )
+
+
+class SchemaBody(msgspec.Struct, rename="camel"):
+    """The body of a request that has a schema."""
+
+    schema: str = ""
+    schema_type: str | None = None
+    references: tuple[SchemaReference, ...] | None = None
+    metadata: Any = None
+    rule_set: Any = None
+    id: int | None = None
+    version: int | None = None
+
+
+def body_of(asked: RegistryRequest, kind: Any, code: int) -> Any:
+    """Return the body as a value of the type ``kind``. Raises RegistryError with ``code``."""
+    try:
+        return msgspec.json.decode(asked.body, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise RegistryError(code, f"the body of the request is not valid: {error}") from error
+
+
+def given_in(asked: RegistryRequest) -> SchemaBody:
+    """Return the schema in the body. Raises RegistryError."""
+    if len(asked.body) > BODY_MAX:
+        raise RegistryError(42209, f"the request has {len(asked.body)} bytes, more than {BODY_MAX}")
+    given: SchemaBody = body_of(asked, SchemaBody, 42201)
+    if len(given.schema) > TEXT_MAX:
+        raise RegistryError(42209, f"the schema has {len(given.schema)} characters, more than {TEXT_MAX}")
+    return given
+
+
+def version_number(text: str) -> int | None:
+    """Return the number of a version, or None for the latest. Raises RegistryError."""
+    if text in ("latest", "-1"):
+        return None
+    if not text.isascii() or not text.isdecimal() or len(text) > 10 or not 1 <= int(text) <= VERSION_MAX:
+        raise RegistryError(42202, f"{text[:50]!r} is no version: use a number from 1, or latest")
+    return int(text)
+
+
+def check_subject(subject: str) -> str:
+    """Return the name. Raises RegistryError if no subject can have it."""
+    name = without_context(subject)
+    if not name or name in ("__GLOBAL", "__EMPTY") or not subject.isprintable():
+        raise RegistryError(42208, f"{subject[:100]!r} cannot be the name of a subject")
+    return subject

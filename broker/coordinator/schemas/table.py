@@ -1,0 +1,339 @@
+"""All subjects with their versions. Only replayed records change them. No I/O."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from sys import intern
+
+import msgspec
+import zstandard
+from msgspec import structs
+
+from ottla.protocol.schemas import DEFAULT_CONTEXT, SchemaOwner, context_of, in_context
+from ottla.schemas.compatibility import DEFAULT
+from ottla.schemas.model import ReferencedSchema
+
+from ..state_machine import CoordinatorResult, Timers
+from .records import (
+    HighestIds,
+    RegistryConfig,
+    RegistryMode,
+    RegistryRecord,
+    RuleSet,
+    SchemaMetadata,
+    SchemaReference,
+    SchemaVersion,
+    identity,
+)
+
+# --- kept -------------------------------------------------------------------------------------------------------------
+# Versions as a node has them in memory, with compressed texts: most schemas resemble each other.
+
+FIRST_BYTES = 64 << 10
+"""The texts of the first schemas, up to this size, are the samples for a dictionary that helps with all later ones."""
+DICTIONARY_BYTES = 16 << 10
+SAMPLES_MIN = 8
+"""The library cannot make a dictionary of fewer."""
+SEGMENT, WORD = 200, 8
+"""Bytes that the dictionary takes from a sample at once, and those by which it compares them."""
+ZSTD_LEVEL = 3
+
+
+class SchemaCompressor:
+    """Compresses texts. Those before the dictionary is made are compressed without it."""
+
+    def __init__(self) -> None:
+        self._first: list[bytes | bytearray | memoryview] = []
+        self._room = FIRST_BYTES
+        self._alone = zstandard.ZstdCompressor(ZSTD_LEVEL, write_checksum=False), zstandard.ZstdDecompressor()
+        self._with_dictionary: tuple[zstandard.ZstdCompressor, zstandard.ZstdDecompressor] | None = None
+
+    def pack(self, text: str) -> bytes:
+        """Return a compressed text. Its first byte says whether the dictionary is needed."""
+        data = text.encode()
+        if self._with_dictionary is None:
+            if self._room > 0 or len(self._first) < SAMPLES_MIN:
+                self._first.append(data)
+                self._room -= len(data)
+                return b"\0" + self._alone[0].compress(data)
+            made = _dictionary(self._first)
+            self._first = []
+            self._with_dictionary = (
+                zstandard.ZstdCompressor(ZSTD_LEVEL, dict_data=made, write_checksum=False, write_dict_id=False),
+                zstandard.ZstdDecompressor(dict_data=made),
+            )
+        return b"\1" + self._with_dictionary[0].compress(data)  # new bytes: the library's own have too much memory
+
+    def unpack(self, packed: bytes) -> str:
+        """Return the text."""
+        _, unpacking = self._with_dictionary if packed[0] and self._with_dictionary is not None else self._alone
+        return unpacking.decompress(memoryview(packed)[1:]).decode()
+
+
+def _dictionary(texts: list[bytes | bytearray | memoryview]) -> zstandard.ZstdCompressionDict:
+    """Return what texts have in common. Besides strings this is how often each letter comes, which saves most time."""
+    try:
+        made = zstandard.train_dictionary(DICTIONARY_BYTES, texts, k=SEGMENT, d=WORD, level=ZSTD_LEVEL)
+    except zstandard.ZstdError:  # they have too little in common
+        made = zstandard.ZstdCompressionDict(b"".join(texts)[-FIRST_BYTES:], dict_type=zstandard.DICT_TYPE_RAWCONTENT)
+    made.precompute_compress(level=ZSTD_LEVEL)
+    return made
+
+
+class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """See SchemaVersion. ``packing`` has compressed the text."""
+
+    subject: str
+    version: int
+    id: int
+    md5: str
+    schema_type: str
+    references: tuple[SchemaReference, ...]
+    metadata: SchemaMetadata | None
+    rule_set: RuleSet | None
+    deleted: bool
+    packed: bytes
+    packing: SchemaCompressor
+
+    @classmethod
+    def of(cls, version: SchemaVersion, subject: str, packing: SchemaCompressor) -> "CompressedVersion":
+        """Return what is kept of a version. All versions of a subject share the text of its name."""
+        return cls(
+            subject=subject,
+            version=version.version,
+            id=version.id,
+            md5=version.md5,
+            schema_type=intern(version.schema_type),
+            references=version.references,
+            metadata=version.metadata,
+            rule_set=version.rule_set,
+            deleted=version.deleted,
+            packed=packing.pack(version.schema),
+            packing=packing,
+        )
+
+    @property
+    def schema(self) -> str:
+        """The text."""
+        return self.packing.unpack(self.packed)
+
+    @property
+    def identity(self) -> str:
+        """See SchemaVersion.identity."""
+        return identity(self.md5, self.metadata, self.rule_set)
+
+    def whole(self, *, deleted: bool) -> SchemaVersion:
+        """Return the version as it is stored."""
+        return SchemaVersion(
+            subject=self.subject,
+            version=self.version,
+            id=self.id,
+            md5=self.md5,
+            schema_type=self.schema_type,
+            references=self.references,
+            metadata=self.metadata,
+            rule_set=self.rule_set,
+            schema=self.schema,
+            deleted=deleted,
+        )
+
+
+AnyVersion = SchemaVersion | CompressedVersion
+
+
+# --- table ------------------------------------------------------------------------------------------------------------
+
+SubjectVersion = tuple[str, int]
+"""A subject and the number of a version."""
+
+
+@dataclass(slots=True)
+class ContextIds:
+    """The ids of one context. An id never gets another meaning."""
+
+    highest: int = 0
+    by_identity: dict[str, int] = field(default_factory=dict)
+    places: dict[int, tuple[SubjectVersion, ...]] = field(default_factory=dict)
+
+
+class SchemaTable:
+    """The registry's state. ``changes`` counts the records, so that a slow decision can see whether it is outdated."""
+
+    def __init__(self) -> None:
+        self.timers: Timers[str] = Timers()
+        self.changes = 0
+        self._packing = SchemaCompressor()
+        self._subjects: dict[str, dict[int, CompressedVersion]] = {}
+        self._ids: defaultdict[str, ContextIds] = defaultdict(ContextIds)  # by context
+        self._users: defaultdict[SubjectVersion, set[SubjectVersion]] = defaultdict(
+            set
+        )  # the versions that refer to one
+        self._configs: dict[str, RegistryConfig] = {}
+        self._modes: dict[str, str] = {}
+
+    def replay(self, record: RegistryRecord, written_ms: int) -> None:
+        """See coordinator.hosted.State."""
+        self.changes += 1
+        match record.value:
+            case SchemaVersion():  # first, since nearly all records are versions
+                versions = self._subjects.get(record.subject)
+                if versions is None:
+                    self._add(CompressedVersion.of(record.value, record.subject, self._packing))
+                    return
+                self._remove(record)
+                beside = next(iter(versions.values()), record.value)
+                self._add(CompressedVersion.of(record.value, beside.subject, self._packing))
+            case HighestIds(highest_ids=ids):
+                for context, highest in ids.items():
+                    self._ids[context].highest = max(self._ids[context].highest, highest)
+            case RegistryConfig():
+                self._configs[record.subject] = record.value
+            case RegistryMode(mode=mode):
+                self._modes[record.subject] = mode
+            case None if record.kind == "SCHEMA":
+                self._remove(record)
+            case None:
+                (self._modes if record.kind == "MODE" else self._configs).pop(record.subject, None)
+
+    def _add(self, version: CompressedVersion) -> None:
+        subject, schema_id = version.subject, version.id
+        ids, place = self._ids[context_of(subject)], (subject, version.version)
+        if schema_id > ids.highest:
+            ids.highest = schema_id
+        ids.by_identity[version.identity] = schema_id
+        ids.places[schema_id] = (*ids.places[schema_id], place) if schema_id in ids.places else (place,)
+        if subject in self._subjects:
+            self._subjects[subject][version.version] = version
+        else:
+            self._subjects[subject] = {version.version: version}
+        for reference in version.references:
+            self._users[place_of(version, reference)].add(place)
+
+    def _remove(self, record: RegistryRecord) -> None:
+        versions = self._subjects.get(record.subject, {})
+        before = versions.pop(record.version, None)
+        if before is None:
+            return
+        place = (record.subject, record.version)
+        places = self._ids[context_of(record.subject)].places
+        places[before.id] = tuple(each for each in places[before.id] if each != place)
+        for reference in before.references:
+            self._users[place_of(before, reference)].discard(place)
+        if not versions:
+            del self._subjects[record.subject]
+
+    def loaded(self, now_s: float, now_ms: int) -> None:
+        """See coordinator.hosted.State. The registry has no timeouts."""
+
+    def expire(self, key: str, now_s: float, now_ms: int) -> CoordinatorResult:  # type: ignore[type-arg]
+        """See coordinator.hosted.State."""
+        raise AssertionError("the registry has no timeouts")
+
+    # --- schemas -----------------------------------------------------------------------------------------------------
+
+    def subjects(self, *, deleted: bool) -> list[str]:
+        """Return the names of all subjects; with ``deleted`` also of those without a version that exists."""
+        return sorted(subject for subject in self._subjects if self.versions(subject, deleted=deleted))
+
+    def contexts(self) -> list[str]:
+        """Return the contexts that have subjects, and the default one."""
+        return sorted({DEFAULT_CONTEXT, *map(context_of, self._subjects)})
+
+    def versions(self, subject: str, *, deleted: bool = False) -> list[CompressedVersion]:
+        """Return a subject's versions, the oldest first."""
+        found = sorted(self._subjects.get(subject, {}).items())
+        return [version for _, version in found if deleted or not version.deleted]
+
+    def at(self, place: SubjectVersion) -> CompressedVersion | None:
+        """Return a version, also a deleted one."""
+        return self._subjects.get(place[0], {}).get(place[1])
+
+    def with_id(self, context: str, schema_id: int) -> list[CompressedVersion]:
+        """Return all versions with this id, also deleted ones."""
+        return self._all_at(self._ids[context].places.get(schema_id, ())) if context in self._ids else []
+
+    def ids_of(self, identity: str) -> dict[str, int]:
+        """Return the ids that a schema has, or had, by context."""
+        return {name: ids.by_identity[identity] for name, ids in self._ids.items() if identity in ids.by_identity}
+
+    @property
+    def highest_ids(self) -> dict[str, int]:
+        """The highest id that each context ever had."""
+        return {name: ids.highest for name, ids in self._ids.items()}
+
+    def referring_to(self, subject: str, version: int) -> list[CompressedVersion]:
+        """Return the versions that use this one and exist."""
+        return [each for each in self._all_at(self._users.get((subject, version), ())) if not each.deleted]
+
+    def is_referenced(self, subject: str, version: int) -> bool:
+        """Return whether any version uses this one. Deleted ones count: they still decode old records."""
+        return bool(self._users.get((subject, version)))
+
+    def owners(self, versions: Iterable[CompressedVersion]) -> list[SchemaOwner]:
+        """Return the subjects of these versions, and of all that refer to them. Deleted versions count."""
+        own = {(version.subject, version.version) for version in versions}
+        referring: set[SubjectVersion] = set()
+        pending = list(own)
+        while pending:
+            new = self._users.get(pending.pop(), set()) - referring
+            referring |= new
+            pending += new
+        places = ((place, refers) for refers, found in ((False, own), (True, referring)) for place in found)
+        return sorted({SchemaOwner(place[0], refers, bool(self._users.get(place))) for place, refers in places})
+
+    def _all_at(self, places: Iterable[SubjectVersion]) -> list[CompressedVersion]:
+        return [self._subjects[subject][number] for subject, number in sorted(places)]
+
+    # --- settings ----------------------------------------------------------------------------------------------------
+
+    def own_config(self, subject: str) -> RegistryConfig | None:
+        """Return the settings of a subject, of a context such as ``:.staging:``, or, for an empty text, of all."""
+        return self._configs.get(subject)
+
+    def config(self, subject: str) -> RegistryConfig:
+        """Return the settings that apply to a subject."""
+        found = RegistryConfig(compatibility_level=DEFAULT)
+        for each in reversed(_scopes(subject)):
+            own = structs.asdict(self._configs.get(each, found))
+            found = structs.replace(found, **{name: value for name, value in own.items() if value is not None})
+        return found
+
+    def own_mode(self, subject: str) -> str | None:
+        """Return the mode of the same."""
+        return self._modes.get(subject)
+
+    def mode(self, subject: str) -> str:
+        """Return the mode that applies to a subject."""
+        return next((self._modes[each] for each in _scopes(subject) if each in self._modes), "READWRITE")
+
+
+def _scopes(subject: str) -> list[str]:
+    """Return the names under which a subject may have settings, the nearest first."""
+    return list(dict.fromkeys((subject, in_context(context_of(subject), ""), "")))
+
+
+def place_of(version: AnyVersion, reference: SchemaReference) -> SubjectVersion:
+    """Return to which version a reference points. Without a context, it is in that of its schema."""
+    return in_context(context_of(version.subject), reference.subject), reference.version
+
+
+def others_of(table: SchemaTable, context: str, references: Iterable[SchemaReference]) -> tuple[ReferencedSchema, ...]:
+    """Return the schemas behind references, each after those that it refers to itself."""
+    found: dict[tuple[SubjectVersion, str], ReferencedSchema] = {}
+    opened = set()
+    pending = _named(context, references)
+    while pending:
+        each = place, name = pending[-1]
+        other = table.at(place)
+        if other is None or each in found:
+            pending.pop()
+        elif each in opened:
+            found[pending.pop()] = ReferencedSchema(name, other.schema)
+        else:
+            opened.add(each)
+            pending += _named(context_of(other.subject), other.references)
+    return tuple(found.values())
+
+
+def _named(context: str, references: Iterable[SchemaReference]) -> list[tuple[SubjectVersion, str]]:
+    return [((in_context(context, each.subject), each.version), each.name) for each in reversed(tuple(references))]

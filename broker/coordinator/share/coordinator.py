@@ -1,0 +1,121 @@
+"""A broker's keeper: stores the progress of share groups in those partitions of `__share_group_state` that it leads."""
+
+from collections.abc import Callable, Coroutine, Iterable
+from functools import partial
+from typing import Any
+
+import structlog
+
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.environment.clock import Clock
+from ottla.log.model import Offset
+from ottla.protocol.error_codes import ErrorCode
+
+from ...errors import ApiError
+from ...peers.share_messages import StateOperation, StateResult
+from ...replication.replica import Replica
+from ...replication.replica_manager import ReplicaManager
+from ..runtime import BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
+from ..state_machine import CoordinatorResult
+from .records import StateRecord, decode_record, encode_record
+from .shard import RecordAtOffset, ShareCoordinatorShard
+
+log = structlog.get_logger(__name__)
+
+STATE_TOPIC = "__share_group_state"
+SHARE_TOPIC_CONFIGS = {
+    "cleanup.policy": "delete",
+    "retention.ms": "-1",
+    "compression.type": "uncompressed",
+    "segment.bytes": str(16 << 20),
+    "unclean.leader.election.enable": "false",
+}
+"""Most records are differences, so compaction would lose some. The keeper deletes what it does not need any more."""
+
+
+class ShareCoordinatorContext(
+    CoordinatorContext[ShareCoordinatorShard, StateRecord, tuple[StateOperation, ...], tuple[StateResult, ...]]
+):
+    """The states of one partition in one leader epoch. ``state`` is valid only after ``loaded``."""
+
+    what = "the progress of the share group"
+
+    def __init__(
+        self, replica: Replica, state: ShareCoordinatorShard, clock: Clock, commit_timeout_s: float, hold: BackupHold
+    ) -> None:
+        super().__init__(replica, state, clock, commit_timeout_s)
+        self._hold = hold
+
+    @staticmethod
+    def encode(records: list[StateRecord], now_ms: int) -> bytes:
+        """See CoordinatorContext.encode."""
+        builder = BatchBuilder()
+        for record in records:
+            key, value = encode_record(record)
+            builder.append(key, value, timestamp_ms=now_ms)
+        return builder.build()
+
+    @staticmethod
+    def decode(data: bytes) -> tuple[list[tuple[RecordAtOffset, int]], Offset]:
+        """See CoordinatorContext.decode. Records of later releases are passed over."""
+        found, end = read_records(data, decode_record, "queues.bad_record")
+        return [((record, offset), time_ms) for record, offset, time_ms in found], end
+
+    def refusal(self, request: tuple[StateOperation, ...], error: ErrorCode, message: str) -> tuple[StateResult, ...]:
+        """See CoordinatorContext.refusal."""
+        return (StateResult(error, message),) * len(request)
+
+    def _append(self, records: list[StateRecord]) -> None:
+        super()._append(records)
+        first = self.end - len(records)
+        for number, record in enumerate(records):
+            self.state.place(record, Offset(first + number))
+
+    def sweep(self) -> None:
+        """Write states anew that have not been written as a whole for long, and delete the log below them."""
+        if not self.leads or not self.loaded or self._hold.keeps:
+            return
+        try:
+            self.carry_out(CoordinatorResult(self.state.old_snapshots(self._clock.now_ms())))
+            needed = self.state.needed_from
+            wanted = min(self.replica.high_watermark, self.end if needed is None else needed)
+            if wanted > self.replica.log.log_start_offset:
+                self.replica.delete_below(wanted)
+        except ApiError as refused:
+            log.warning("queues.not_swept", partition=str(self.replica.name), problem=str(refused))
+
+
+class ShareCoordinator(CoordinatorRuntime[ShareCoordinatorContext]):
+    """Answers operations on the states that this broker keeps. ``create_topic`` is explained at ``CoordinatorRuntime``."""
+
+    topic_name = STATE_TOPIC
+
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        create_topic: Callable[[], Coroutine[Any, Any, None]],
+        commit_timeout_s: float,
+        sweep_s: float,
+        hold: BackupHold,
+    ) -> None:
+        super().__init__(manager, create_topic, sweep_s)
+        self._hold = hold
+        self._commit_timeout_s = commit_timeout_s
+
+    def _host(self, replica: Replica) -> ShareCoordinatorContext:
+        return ShareCoordinatorContext(replica, ShareCoordinatorShard(), self.clock, self._commit_timeout_s, self._hold)
+
+    async def answer(self, number: int, operations: tuple[StateOperation, ...]) -> tuple[StateResult, ...]:
+        """Carry out operations on states in one partition of the topic. Errors are part of the results."""
+        try:
+            hosted = self.hosted_at(number)
+        except ApiError as declined:
+            return (StateResult(declined.error, str(declined)),) * len(operations)
+        decide = partial(hosted.state.decide, operations)
+        return await hosted.answer(operations, lambda waiter: decide(waiter, self.clock.now_ms()))
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the gauges for `/metrics`."""
+        kept = sum(len(shard.state.states) for shard in self._shards.values() if shard.loaded)
+        yield "ottla_queue_states", "Partitions of share groups whose progress this broker stores", kept

@@ -1,0 +1,215 @@
+"""Asks the keepers of share groups' progress, wherever they are. Operations of one turn of the loop share a message."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import lru_cache
+
+from ottla.log.model import BrokerId, LeaderEpoch, Offset
+from ottla.protocol.error_codes import ErrorCode
+
+from ...errors import ApiError
+from ...peers.controller_channel import LinkLost
+from ...peers.share_messages import (
+    DeleteState,
+    InitializeState,
+    ReadState,
+    ReadStateSummary,
+    SharePartitionKey,
+    ShareStateRequest,
+    ShareStateResponse,
+    StateOperation,
+    StateResult,
+    UnloadPartitionRequest,
+    WriteState,
+)
+from ..record_format import BadCoordinatorRecord
+from ..runtime import partition_of
+from .coordinator import ShareCoordinator
+from .interface import ShareStartPosition, ShareSummary, SinceTimestamp
+from .records import ShareSnapshot, StateRecord, decode_record, encode_record
+
+PLACES_MAX = 10_000
+"""Places that are remembered. Each write asks for one here and at the keeper."""
+PAUSES_S = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
+"""Pauses between attempts, for example while the first use of a share group creates the topic of the keepers."""
+SendStateRequest = Callable[[BrokerId, ShareStateRequest], Awaitable[object]]
+"""Asks another broker, or this one. Raises LinkLost."""
+UnloadPartition = Callable[[UnloadPartitionRequest], Awaitable[None]]
+"""Tells the partition's leader that it must forget jobs. Raises ApiError."""
+FindStart = Callable[[SharePartitionKey, str | SinceTimestamp], Awaitable[Offset]]
+"""Returns the present offset of "earliest", "latest" or a time in a partition. Raises ApiError."""
+
+
+@lru_cache(PLACES_MAX)
+def place(key: SharePartitionKey, partitions: int) -> int:
+    """Return the partition of `__share_group_state` that stores the progress, as in Kafka."""
+    return partition_of(f"{key.group}:{key.topic_id}:{key.partition}", partitions)
+
+
+class RemotePersister:
+    """The progress of all share groups, as ``Persister`` describes it, and for the leaders of partitions."""
+
+    def __init__(
+        self, keeper: ShareCoordinator, ask: SendStateRequest, find_start: FindStart, forget: UnloadPartition
+    ) -> None:
+        self._keeper = keeper
+        self._ask = ask
+        self._find_start = find_start
+        self.forget = forget
+        self._next: dict[BrokerId, dict[SharePartitionKey, tuple[StateOperation, asyncio.Future[StateResult]]]] = {}
+        self._sending: set[asyncio.Task[None]] = set()
+
+    async def carry_out(self, operation: StateOperation) -> StateResult:
+        """Return the keeper's result. Errors are part of it. Raises ApiError if no keeper can answer now."""
+        topic = await self._keeper.require_topic()
+        leader = topic.partitions[place(operation.key, len(topic.partitions))].leader
+        if leader is None:
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition with the group's progress has no leader")
+        result: asyncio.Future[StateResult] = asyncio.get_running_loop().create_future()
+        waiting = self._next.get(leader)
+        if waiting is None or operation.key in waiting:
+            waiting = self._next[leader] = {}
+            self._begin(leader, waiting)
+        waiting[operation.key] = operation, result
+        return await result
+
+    def _begin(
+        self, broker: BrokerId, waiting: dict[SharePartitionKey, tuple[StateOperation, "asyncio.Future[StateResult]"]]
+    ) -> None:
+        task = asyncio.create_task(self._send(broker, waiting), name=f"queue-states-{broker}")
+        self._sending.add(task)
+        task.add_done_callback(self._sending.discard)
+
+    async def _send(
+        self, broker: BrokerId, waiting: dict[SharePartitionKey, tuple[StateOperation, "asyncio.Future[StateResult]"]]
+    ) -> None:
+        if self._next.get(broker) is waiting:
+            del self._next[broker]
+        futures = [future for _, future in waiting.values()]
+        try:
+            answer = await self._ask(broker, ShareStateRequest(tuple(operation for operation, _ in waiting.values())))
+        except LinkLost as lost:
+            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)))
+            return
+        except asyncio.CancelledError:
+            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node is stopping"))
+            raise
+        if not isinstance(answer, ShareStateResponse) or len(answer.results) != len(futures):
+            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the keeper answered {answer}"[:300]))
+            return
+        for future, result in zip(futures, answer.results, strict=True):
+            if not future.done():
+                future.set_result(result)
+
+    async def answer(self, asked: ShareStateRequest) -> ShareStateResponse:
+        """Answer another broker, or this one, about the states that this broker keeps."""
+        topic = self._keeper.topic
+        if topic is None:
+            missing = StateResult(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node does not know the topic yet")
+            return ShareStateResponse((missing,) * len(asked.operations))
+        by_partition: dict[int, list[int]] = {}
+        for index, operation in enumerate(asked.operations):
+            by_partition.setdefault(place(operation.key, len(topic.partitions)), []).append(index)
+        if len(by_partition) == 1:  # the usual case, which needs no tasks
+            return ShareStateResponse(await self._keeper.answer(next(iter(by_partition)), asked.operations))
+        answers = await asyncio.gather(
+            *(
+                self._keeper.answer(number, tuple(asked.operations[index] for index in indexes))
+                for number, indexes in by_partition.items()
+            )
+        )
+        results: dict[int, StateResult] = {}
+        for indexes, answer in zip(by_partition.values(), answers, strict=True):
+            results.update(zip(indexes, answer, strict=True))
+        return ShareStateResponse(tuple(results[index] for index in range(len(asked.operations))))
+
+    # --- for the coordinator of a group ------------------------------------------------------------------------------
+
+    async def initialize(self, key: SharePartitionKey, state_epoch: int, start: ShareStartPosition) -> None:
+        """See Persister.initialize."""
+        if not isinstance(start, int):
+            start = await self._find_start(key, start)
+        made = await self.patiently(InitializeState(key, state_epoch, start))
+        _check(made)
+        if made.leader_epoch >= 0:
+            await self.forget(UnloadPartitionRequest(key, state_epoch, made.leader_epoch))
+
+    async def delete(self, key: SharePartitionKey, state_epoch: int) -> None:
+        """See Persister.delete."""
+        dropped = await self.patiently(DeleteState(key, state_epoch))
+        _check(dropped)
+        await self.forget(UnloadPartitionRequest(key, state_epoch + 1, dropped.leader_epoch))
+
+    async def summary(self, key: SharePartitionKey) -> ShareSummary | None:
+        """See Persister.summary."""
+        result = await self.patiently(ReadStateSummary(key))
+        if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
+            return None
+        _check(result)
+        return ShareSummary(result.state_epoch, result.start, result.finished)
+
+    async def patiently(self, operation: StateOperation) -> StateResult:
+        """Carry out an operation, and wait a moment for a keeper that is just beginning. Raises ApiError."""
+        for pause_s in PAUSES_S:
+            try:
+                result = await self.carry_out(operation)
+                if not result.error.retriable:
+                    return result
+            except ApiError:
+                pass
+            await asyncio.sleep(pause_s)
+        return await self.carry_out(operation)
+
+    async def end(self, key: SharePartitionKey) -> Offset:
+        """See Persister.end."""
+        return await self._find_start(key, "latest")
+
+    async def stop(self) -> None:
+        """End all messages that are on their way."""
+        for task in list(self._sending):
+            task.cancel()
+        await asyncio.gather(*self._sending, return_exceptions=True)
+
+
+def _check(result: StateResult) -> None:
+    if result.error is not ErrorCode.NONE:
+        raise ApiError(result.error, result.message)
+
+
+def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None:
+    for future in futures:
+        if not future.done():
+            future.set_exception(error)
+            future.exception()  # the waiting operation may have been cancelled
+
+
+# --- restoring --------------------------------------------------------------------------------------------------------
+# Writes the progress of a share group from a backup.
+
+
+async def restore_progress(
+    states: RemotePersister, key: SharePartitionKey, epoch: LeaderEpoch, progress: bytes
+) -> None:
+    """Replace the group's progress in a partition, as its leader of this epoch would. Raises ApiError.
+
+    All jobs in it must have been stored up to this epoch. ``progress`` is the value of a snapshot's record.
+    """
+    try:
+        record = decode_record(encode_record(StateRecord(key, None))[0], progress)
+    except (BadCoordinatorRecord, ValueError) as error:
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"the progress of {key.group} cannot be read: {error}") from error
+    assert record is not None
+    assert isinstance(record.value, ShareSnapshot)
+    stored = record.value
+    present = await _carry_out(states, ReadState(key, epoch))
+    number = max(present.number, stored.number) + 1
+    write = WriteState(key, present.state_epoch, epoch, number, stored.start, stored.jobs, stored.finished)
+    await _carry_out(states, write)
+    await states.forget(UnloadPartitionRequest(key, present.state_epoch + 1, epoch))
+
+
+async def _carry_out(states: RemotePersister, operation: StateOperation) -> StateResult:
+    result = await states.patiently(operation)
+    if result.error is not ErrorCode.NONE:
+        raise ApiError(result.error, result.message)
+    return result

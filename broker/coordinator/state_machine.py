@@ -1,0 +1,91 @@
+"""The result of a coordinator's decision: records for the log, and answers to send once they are committed. No I/O."""
+
+import heapq
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+
+RecordT = TypeVar("RecordT")
+ResponseT = TypeVar("ResponseT")
+
+ResponseHandle = Any
+"""A waiting request. Only the service that runs the state knows its type."""
+
+
+@dataclass(slots=True)
+class CoordinatorResult(Generic[RecordT, ResponseT]):
+    """The result of a decision.
+
+    First, ``records`` are appended and replayed. Then ``accept`` changes the state that is not in the log. Last,
+    ``replies`` and those that ``accept`` returns are sent, once everything appended is committed.
+    """
+
+    records: list[RecordT] = field(default_factory=list)
+    replies: list[tuple[ResponseHandle, ResponseT]] = field(default_factory=list)
+    accept: Callable[[], list[tuple[ResponseHandle, ResponseT]]] | None = None
+
+
+# --- timers -----------------------------------------------------------------------------------------------------------
+# Timeouts by key, for state machines that do no I/O and get the time as an argument.
+
+K = TypeVar("K", bound=Hashable)
+
+
+class Timers(Generic[K]):
+    """One timeout for each key.
+
+    A timeout that only moves later, like that of a session with every heartbeat, costs one dictionary entry. The heap
+    is corrected when the earlier time comes.
+    """
+
+    def __init__(self) -> None:
+        self._due: dict[K, float] = {}
+        self._queued: dict[K, float] = {}  # each key's earliest entry in the heap
+        self._heap: list[tuple[float, int, K]] = []
+        self._count = 0
+
+    def __len__(self) -> int:
+        """Return the number of timeouts."""
+        return len(self._due)
+
+    def __contains__(self, key: K) -> bool:
+        """Return whether ``key`` has a timeout."""
+        return key in self._due
+
+    def set(self, key: K, due_s: float) -> None:
+        """Set the timeout of ``key`` to ``due_s``, in place of an earlier one."""
+        self._due[key] = due_s
+        if key not in self._queued or due_s < self._queued[key]:
+            self._push(key, due_s)
+
+    def cancel(self, key: K) -> None:
+        """Remove the timeout of ``key``."""
+        self._due.pop(key, None)
+
+    @property
+    def next_s(self) -> float | None:
+        """When to call ``expired`` again: at the first timeout or earlier. None without one."""
+        return self._heap[0][0] if self._heap else None
+
+    def expired(self, now_s: float) -> list[K]:
+        """Remove and return the keys whose time has come, the earliest first."""
+        keys: list[K] = []
+        while self._heap and self._heap[0][0] <= now_s:
+            queued_s, _, key = heapq.heappop(self._heap)
+            if self._queued.get(key) != queued_s:
+                continue  # replaced by an earlier entry
+            del self._queued[key]
+            due_s = self._due.get(key)
+            if due_s is None:
+                continue
+            if due_s > now_s:
+                self._push(key, due_s)
+                continue
+            del self._due[key]
+            keys.append(key)
+        return keys
+
+    def _push(self, key: K, due_s: float) -> None:
+        self._count += 1
+        self._queued[key] = due_s
+        heapq.heappush(self._heap, (due_s, self._count, key))

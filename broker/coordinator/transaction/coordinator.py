@@ -1,0 +1,363 @@
+"""A broker's transaction coordinator.
+
+It coordinates the transactional ids in those partitions of `__transaction_state` that this broker leads.
+"""
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from functools import partial
+from typing import Any
+
+import structlog
+
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.failpoints import failpoint
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.model import Offset, ProducerId, TopicPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.transactions import (
+    AddToTransactionRequest,
+    EndTransactionRequest,
+    TransactionRequest,
+    TransactionResponse,
+)
+
+from ...errors import ApiError
+from ...peers.coordinator_messages import (
+    FindTransactionsRequest,
+    FindTransactionsResponse,
+    KnownTransaction,
+    OpenInPartition,
+)
+from ...replication.replica import Replica
+from ...replication.replica_manager import ReplicaManager
+from ..runtime import RETRY_S, BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
+from ..state_machine import ResponseHandle
+from .records import (
+    EPOCH_MAX,
+    TransactionMetadata,
+    TransactionRecord,
+    TransactionState,
+    decode_record,
+    encode_key,
+    encode_value,
+)
+from .shard import RAISES_EPOCH, ProducerIdentity, TransactionLimits, TransactionResult, TransactionShard
+
+log = structlog.get_logger(__name__)
+
+
+# --- hosted -----------------------------------------------------------------------------------------------------------
+# The transactional ids of one partition of `__transaction_state` on the broker that leads it.
+
+CompleteTransaction = Callable[[str, TransactionMetadata, int, Callable[[], bool]], Awaitable[bool]]
+"""See MarkerSender.end."""
+
+
+class TransactionCoordinatorContext(
+    CoordinatorContext[TransactionShard, TransactionRecord, TransactionRequest, TransactionResponse]
+):
+    """One shard of transactional ids in one leader epoch. ``state`` is valid only after ``loaded``."""
+
+    what = "the transactional id"
+
+    def __init__(
+        self, replica: Replica, state: TransactionShard, clock: Clock, commit_timeout_s: float, end: CompleteTransaction
+    ) -> None:
+        super().__init__(replica, state, clock, commit_timeout_s)
+        self._end_transaction = end
+        self._ending: dict[str, asyncio.Task[None]] = {}
+        self._held: defaultdict[str, dict[ResponseHandle, TransactionRequest]] = defaultdict(dict)
+
+    @staticmethod
+    def encode(records: list[TransactionRecord], now_ms: int) -> bytes:
+        """See CoordinatorContext.encode."""
+        builder = BatchBuilder()
+        for name, transaction in records:
+            value = None if transaction is None else encode_value(transaction)
+            builder.append(encode_key(name), value, timestamp_ms=now_ms)
+        return builder.build()
+
+    @staticmethod
+    def decode(data: bytes) -> tuple[list[tuple[TransactionRecord, int]], Offset]:
+        """See CoordinatorContext.decode. Records of later releases are passed over."""
+        found, end = read_records(data, decode_record, "transactions.bad_record")
+        return [(record, time_ms) for record, _, time_ms in found], end
+
+    def refusal(self, request: TransactionRequest, error: ErrorCode, message: str) -> TransactionResponse:
+        """See CoordinatorContext.refusal."""
+        return TransactionResponse(error, message=message)
+
+    async def load(self, run_blocking: RunBlocking) -> bool:
+        """See CoordinatorContext.load. Transactions that were decided are ended again."""
+        loaded = await super().load(run_blocking)
+        if loaded:
+            self._end_decided(list(self.state.decided))
+        return loaded
+
+    def _append(self, records: list[TransactionRecord]) -> None:
+        super()._append(records)
+        self._end_decided([record.transactional_id for record in records])
+
+    def _end_decided(self, names: list[str]) -> None:
+        """Tell the partitions how these transactions ended, once the decisions are committed."""
+        decided = [name for name in names if name in self.state.decided]
+        if decided:
+            self.replica.when_committed(self.end, _Decided(self._begin_ending, decided))
+
+    @failpoint("transaction.decided")
+    def _begin_ending(self, names: list[str]) -> None:
+        for name in names:
+            if self.leads and name in self.state.decided and name not in self._ending:
+                self._ending[name] = asyncio.create_task(self._finish_one(name), name=f"end-transaction-{name}")
+
+    async def _finish_one(self, name: str) -> None:
+        transaction = self.state.decided[name]
+        try:
+            while self.leads:
+                try:
+                    if await self._end_transaction(name, transaction, self.epoch, lambda: self.leads):
+                        self._complete(name)
+                    return
+                except ApiError as refused:
+                    log.warning("transaction.not_completed", transactional_id=name, problem=str(refused))
+                except Exception:  # a bug; readers wait for the end of this transaction, so it is tried again
+                    log.exception("transaction.not_ended", transactional_id=name)
+                await asyncio.sleep(RETRY_S)
+        finally:
+            self._ending.pop(name, None)
+
+    def _complete(self, name: str) -> None:
+        held = self._held.pop(name, {})
+        waiting = [(request, waiter) for waiter, request in held.items() if not waiter.done()]
+        now_s, now_ms = self._clock.monotonic(), self._clock.now_ms()
+        try:
+            self.carry_out(self.state.completed(name, waiting, now_s, now_ms))
+        finally:
+            for waiter in held:
+                self._ask_again(waiter)
+
+    def decide(self, request: TransactionRequest, until_s: float, waiter: ResponseHandle) -> TransactionResult:
+        """Decide on a request. If the transaction before has not ended, this happens when it has. Raises ApiError.
+
+        If it has not ended at ``until_s``, the answer is CONCURRENT_TRANSACTIONS.
+        """
+        now_s = self._clock.monotonic()
+        try:
+            return self.state.answer(request, waiter, now_s, self._clock.now_ms())
+        except ApiError as declined:
+            if declined.error is not ErrorCode.CONCURRENT_TRANSACTIONS or now_s >= until_s:
+                raise
+        name = request.transactional_id
+        self._held[name][waiter] = request
+        asyncio.get_running_loop().call_later(until_s - now_s, self._stop_holding, name, waiter)
+        return TransactionResult()
+
+    def _stop_holding(self, name: str, waiter: ResponseHandle) -> None:
+        if name in self._held and self._held[name].pop(waiter, None) is not None:
+            self._ask_again(waiter)
+
+    def _ask_again(self, waiter: ResponseHandle) -> None:
+        """Answer CONCURRENT_TRANSACTIONS to a request on which nothing was decided."""
+        if not waiter.done() and waiter not in self._promised:
+            message = "the transaction before has not ended in all partitions yet"
+            waiter.set_result(TransactionResponse(ErrorCode.CONCURRENT_TRANSACTIONS, message=message))
+
+    def sweep(self) -> None:
+        """Forget ids that had no transaction for a long time."""
+        records = self.state.expired_ids(self._clock.now_ms()) if self.leads and self.loaded else []
+        if records:
+            try:
+                self.carry_out(TransactionResult(records))
+            except ApiError as refused:
+                log.warning("transactions.not_swept", problem=str(refused))
+
+    def close(self) -> None:
+        """See CoordinatorContext.close."""
+        super().close()
+        for task in list(self._ending.values()):
+            task.cancel()
+
+
+class _Decided:
+    """Waits until decisions are committed."""
+
+    def __init__(self, begin: Callable[[list[str]], None], names: list[str]) -> None:
+        self._begin = begin
+        self._names = names
+
+    def committed(self, replica: Replica) -> None:
+        self._begin(self._names)
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        pass  # the next coordinator ends them
+
+
+# --- coordinator ------------------------------------------------------------------------------------------------------
+
+TRANSACTION_TOPIC = "__transaction_state"
+TRANSACTION_TOPIC_CONFIGS = {
+    "cleanup.policy": "compact",
+    "compression.type": "uncompressed",
+    "segment.bytes": str(100 << 20),
+    "unclean.leader.election.enable": "false",
+}
+HOLD_S = 0.5
+"""How long a request waits for the end of the transaction before. Kafka's clients ask again after fixed pauses."""
+
+
+class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
+    """Coordinates the transactions of this broker's transactional ids.
+
+    ``end`` writes the markers of a decided transaction. ``new_id`` returns a producer id that nobody has, and raises
+    Refused. ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError.
+    Commits wait while ``hold`` says so.
+    """
+
+    topic_name = TRANSACTION_TOPIC
+
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        limits: TransactionLimits,
+        create_topic: Callable[[], Coroutine[Any, Any, None]],
+        end: CompleteTransaction,
+        new_id: Callable[[], Awaitable[ProducerId]],
+        confirm: Callable[[], Awaitable[None]],
+        commit_timeout_s: float,
+        sweep_s: float,
+        hold: BackupHold | None = None,
+    ) -> None:
+        super().__init__(manager, create_topic, sweep_s)
+        self._hold = BackupHold(manager.clock) if hold is None else hold
+        self._limits = limits
+        self._end = end
+        self._new_id = new_id
+        self._confirm = confirm
+        self._commit_timeout_s = commit_timeout_s
+        self._refilling: asyncio.Task[None] | None = None
+        self._ended: Counter[TransactionState] = Counter()  # transactions that ended here, since this node started
+
+    def _host(self, replica: Replica) -> TransactionCoordinatorContext:
+        state = TransactionShard(self._limits)
+        return TransactionCoordinatorContext(replica, state, self.clock, self._commit_timeout_s, self._end_and_count)
+
+    async def _end_and_count(
+        self, name: str, transaction: TransactionMetadata, epoch: int, leads: Callable[[], bool]
+    ) -> bool:
+        ended = await self._end(name, transaction, epoch, leads)
+        self._ended[transaction.state] += ended
+        return ended
+
+    async def answer(self, request: TransactionRequest) -> TransactionResponse:
+        """Answer a request. If the transaction before has not ended everywhere yet, this waits a moment for it."""
+        name, clock = request.transactional_id, self.clock
+        until_s = clock.monotonic() + HOLD_S
+        while True:
+            try:
+                if isinstance(request, AddToTransactionRequest) and request.verifies:
+                    await self._confirm()  # the answer needs no append, which a deposed coordinator could not commit
+                shard = self.hosted(name)
+                await self._give_spare(shard)
+            except ApiError as refused:
+                return TransactionResponse(refused.error, message=str(refused))
+            if isinstance(request, EndTransactionRequest) and request.commits:
+                await self._hold.may_commit()  # nothing may come between this and the decision
+            response = await shard.answer(request, partial(shard.decide, request, until_s))
+            if response.error is not ErrorCode.CONCURRENT_TRANSACTIONS or clock.monotonic() >= until_s:
+                return response
+
+    async def certain(self, numbers: Iterable[int]) -> list[TransactionShard]:
+        """Return the states of partitions that this broker certainly coordinates at this moment. Raises ApiError."""
+        await self._confirm()
+        return [self.hosted_at(number).state for number in numbers]
+
+    async def _give_spare(self, shard: TransactionCoordinatorContext) -> None:
+        if shard.state.spare_id is None:
+            spare = await self._new_id()
+            if shard.state.spare_id is None:
+                shard.state.spare_id = spare
+
+    def look(self) -> None:
+        """See CoordinatorRuntime.look. Each shard gets a spare producer id, because timeouts may need one too."""
+        super().look()
+        lacking = [shard for shard in self._shards.values() if shard.loaded and shard.state.spare_id is None]
+        if lacking and (self._refilling is None or self._refilling.done()):
+            self._refilling = asyncio.create_task(self._refill(lacking), name="spare-producer-ids")
+
+    async def _refill(self, shards: list[TransactionCoordinatorContext]) -> None:
+        try:
+            for shard in shards:
+                await self._give_spare(shard)
+        except ApiError as refused:
+            log.info("transactions.no_producer_ids", problem=str(refused))
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the gauges for `/metrics`."""
+        shards = [shard.state for shard in self._shards.values() if shard.loaded]
+        started = [
+            transaction.started_ms
+            for state in shards
+            for transaction in state.transactions.values()
+            if transaction.started_ms >= 0
+            and (transaction.state is TransactionState.ONGOING or transaction.state.is_decided)
+        ]
+        oldest_s = (self.clock.now_ms() - min(started)) / 1000 if started else 0.0
+        yield "ottla_transactions_open", "Transactions coordinated here that have not ended", len(started)
+        yield "ottla_transactions_oldest_seconds", "Age of the oldest of them", max(0.0, oldest_s)
+        ending = sum(len(state.decided) for state in shards)
+        yield "ottla_transactions_ending", "Those that are decided, but not all partitions know it yet", ending
+        committed, aborted = self._ended[TransactionState.PREPARE_COMMIT], self._ended[TransactionState.PREPARE_ABORT]
+        yield "ottla_transactions_committed", "Transactions committed by this node since it started", committed
+        yield "ottla_transactions_aborted", "Transactions aborted by this node since it started", aborted
+
+    async def stop(self) -> None:
+        """See CoordinatorRuntime.stop."""
+        if self._refilling is not None:
+            self._refilling.cancel()
+        await super().stop()
+
+
+# --- known transactions -----------------------------------------------------------------------------------------------
+# Tells the leaders of partitions what a coordinator knows of transactions that are open there.
+
+
+async def find_transactions(
+    coordinator: TransactionCoordinator, asked: FindTransactionsRequest
+) -> FindTransactionsResponse:
+    """Return which of the transactions have not ended, or were committed as the last ones of their producers."""
+    try:
+        shards = await coordinator.certain(asked.coordinated)
+    except ApiError as declined:
+        return FindTransactionsResponse(declined.error, message=str(declined))
+    wanted: defaultdict[int, list[int]] = defaultdict(list)
+    for number, each in enumerate(asked.transactions):
+        wanted[each.producer_id].append(number)
+    found: list[KnownTransaction | None] = [None] * len(asked.transactions)
+    for shard in shards:
+        for name, transaction in shard.transactions.items():
+            for producer_id in {transaction.producer_id, transaction.previous_producer_id} & wanted.keys():
+                for number in wanted[producer_id]:
+                    found[number] = _known(name, transaction, asked.transactions[number]) or found[number]
+    return FindTransactionsResponse(ErrorCode.NONE, tuple(found))
+
+
+def _known(name: str, transaction: TransactionMetadata, asked: OpenInPartition) -> KnownTransaction | None:
+    is_open = transaction.state is TransactionState.ONGOING or transaction.state.is_decided
+    if is_open and transaction.producer_id == asked.producer_id:
+        there = TopicPartition(asked.topic, asked.partition) in transaction.partitions
+        return KnownTransaction(name, is_committed=False) if there else None
+    # Only if each transaction has an epoch of its own, the last one is certainly the one that is asked about.
+    is_committed = transaction.state is TransactionState.COMPLETE_COMMIT and transaction.version == RAISES_EPOCH
+    is_last = ProducerIdentity(asked.producer_id, asked.producer_epoch) == _identity_before(transaction)
+    return KnownTransaction(name, is_committed=True) if is_committed and is_last else None
+
+
+def _identity_before(transaction: TransactionMetadata) -> ProducerIdentity:
+    """Return the identity that the producer had in the transaction that has just ended."""
+    if transaction.epoch:
+        return ProducerIdentity(transaction.producer_id, transaction.epoch - 1)
+    return ProducerIdentity(transaction.previous_producer_id, EPOCH_MAX)

@@ -1,0 +1,62 @@
+"""Questions about transactions between brokers. Those to this broker itself need no stream."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from ottla.log.model import BrokerId
+
+from ...peers.controller_channel import LinkLost
+from ...peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse
+from ...peers.node_streams import RpcChannel
+
+CoordinatorChannel = RpcChannel[CoordinatorRequest, CoordinatorResponse]
+
+
+class CoordinatorClient:
+    """``dial`` opens a link to another broker, and raises LinkLost. ``answer`` answers this broker's own questions."""
+
+    def __init__(
+        self,
+        local: BrokerId,
+        dial: Callable[[BrokerId], Awaitable[CoordinatorChannel]],
+        answer: Callable[[CoordinatorRequest], Awaitable[CoordinatorResponse]],
+    ) -> None:
+        self._local = local
+        self._dial = dial
+        self._answer = answer
+        self._links: dict[BrokerId, asyncio.Task[CoordinatorChannel]] = {}
+        self._closed = False
+
+    async def ask(self, broker: BrokerId, question: CoordinatorRequest) -> CoordinatorResponse:
+        """Return a broker's answer. Raises LinkLost."""
+        if broker == self._local:
+            return await self._answer(question)
+        link = await self._link(broker)
+        try:
+            return await link.ask(question)
+        except LinkLost:
+            link.close()  # a stream that carries nothing may stay open for long
+            raise
+
+    async def _link(self, broker: BrokerId) -> CoordinatorChannel:
+        if self._closed:
+            raise LinkLost("this node is stopping")
+        dialing = self._links.get(broker)
+        if dialing is not None and dialing.done() and (dialing.exception() is not None or dialing.result().closed):
+            dialing = None
+        if dialing is None:
+            dialing = self._links[broker] = asyncio.create_task(self._open(broker), name=f"transaction-link-{broker}")
+        return await asyncio.shield(dialing)
+
+    async def _open(self, broker: BrokerId) -> CoordinatorChannel:
+        return await self._dial(broker)
+
+    async def close(self) -> None:
+        """Close all links. Later questions to other brokers fail with LinkLost."""
+        self._closed = True
+        links, self._links = list(self._links.values()), {}
+        for dialing in links:
+            dialing.cancel()
+        for found in await asyncio.gather(*links, return_exceptions=True):
+            if isinstance(found, RpcChannel):
+                found.close()

@@ -1,0 +1,276 @@
+"""Finds and aborts hanging transactions: open in a partition that this broker leads, but unknown to all coordinators.
+
+A coordinator adds a partition to a transaction before the partition gets its first record, and forgets it only after
+the partition has committed the marker. So if a transaction was open before the question and still is after the answers,
+and every coordinator says that it does not know it, nobody will ever end it.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+import structlog
+
+from ottla.log.batch.markers import Marker
+from ottla.log.environment.scheduling import in_turns
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicIdPartition
+from ottla.log.partition.producer_state import OpenTransaction
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.transactions import AbortHangingRequest, HangingTransaction
+
+from ...errors import ApiError
+from ...peers.controller_channel import LinkLost
+from ...peers.coordinator_messages import (
+    FIND_MAX,
+    CoordinatorRequest,
+    CoordinatorResponse,
+    FindTransactionsRequest,
+    FindTransactionsResponse,
+    KnownTransaction,
+    OpenInPartition,
+    PartitionMarker,
+)
+from ...replication.replica import Replica
+from ...replication.replica_manager import ReplicaManager
+from .coordinator import TransactionCoordinator
+from .markers import AppendMarker, write_markers
+
+log = structlog.get_logger(__name__)
+
+
+class OpenPartitionTransaction(NamedTuple):
+    """An open transaction of a partition that this broker leads."""
+
+    replica: Replica
+    leader_epoch: LeaderEpoch
+    transaction: OpenTransaction
+
+    @property
+    def is_unchanged(self) -> bool:
+        """True if, since then, the transaction has not ended here and its producer has sent nothing more.
+
+        Kafka clients may begin the next transaction with the same epoch, and its records would look like this one's.
+        """
+        replica = self.replica
+        leads = replica.leader is not None and replica.leader_epoch == self.leader_epoch
+        return leads and self.transaction in replica.log.open_transactions()
+
+    @property
+    def described(self) -> HangingTransaction:
+        """The transaction as clients see it."""
+        producer_id, epoch, _, first_offset, _ = self.transaction
+        return HangingTransaction(*self.replica.name, producer_id, epoch, first_offset)
+
+
+def open_in(replica: Replica) -> list[OpenPartitionTransaction]:
+    """Return the open transactions of a partition, oldest first."""
+    return [OpenPartitionTransaction(replica, replica.leader_epoch, each) for each in replica.log.open_transactions()]
+
+
+class HangingTransactions:
+    """The hanging transactions of this broker's partitions. ``ask`` asks another broker, and raises LinkLost."""
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        coordinator: TransactionCoordinator,
+        ask: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        append: AppendMarker,
+        commit_timeout_s: float,
+    ) -> None:
+        self._manager = manager
+        self._coordinator = coordinator
+        self._ask = ask
+        self._append = append
+        self._commit_timeout_s = commit_timeout_s
+
+    async def find(self) -> list[HangingTransaction]:
+        """Return all hanging transactions. Raises ApiError if not every coordinator answers."""
+        found = [each for replica in self._manager.led for each in open_in(replica)]
+        known = await self.known(found)
+        hanging = [each for each, name in zip(found, known, strict=True) if name is None and each.is_unchanged]
+        return [each.described for each in hanging]
+
+    async def abort(self, request: AbortHangingRequest) -> HangingTransaction:
+        """Abort one hanging transaction, and return it. Raises ApiError."""
+        found = self._require(request)
+        [known] = await self.known([found])
+        if known is not None:
+            raise ApiError(
+                ErrorCode.INVALID_TXN_STATE,
+                f"the coordinator of the transactional id {known.transactional_id} knows the transaction, and "
+                + ("has committed it" if known.is_committed else "will end it"),
+            )
+        if not request.validate_only:
+            await self.end(found, commits=False, coordinator_epoch=request.coordinator_epoch)
+        return found.described
+
+    def _require(self, request: AbortHangingRequest) -> OpenPartitionTransaction:
+        topic = self._manager.image.topics.get(request.topic)
+        if topic is None or request.partition >= len(topic.partitions):
+            raise ApiError(
+                ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {request.topic}-{request.partition}"
+            )
+        replica = self._manager.find(TopicIdPartition(topic.topic_id, request.partition))
+        if replica is None or replica.leader is None:
+            raise ApiError(
+                ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{request.topic}-{request.partition} is led by another broker"
+            )
+        found = next((each for each in open_in(replica) if each.transaction.producer_id == request.producer_id), None)
+        if found is None:
+            raise ApiError(
+                ErrorCode.UNKNOWN_PRODUCER_ID,
+                f"producer {request.producer_id} has no open transaction in {replica.name}",
+            )
+        if request.producer_epoch not in (None, found.transaction.producer_epoch):
+            raise ApiError(
+                ErrorCode.INVALID_PRODUCER_EPOCH,
+                f"the transaction has producer epoch {found.transaction.producer_epoch}, not {request.producer_epoch}",
+            )
+        return found
+
+    async def known(self, transactions: Sequence[OpenPartitionTransaction]) -> list[KnownTransaction | None]:
+        """Return what the coordinators know of each transaction; None if it is unknown to all.
+
+        Raises ApiError if not every coordinator answers.
+        """
+        known: list[KnownTransaction | None] = []
+        for start in range(0, len(transactions), FIND_MAX):
+            asked = tuple(
+                OpenInPartition(*each.replica.name, each.transaction.producer_id, each.transaction.producer_epoch)
+                for each in transactions[start : start + FIND_MAX]
+            )
+            answers = await asyncio.gather(
+                *(
+                    self._known_at(leader, FindTransactionsRequest(numbers, asked))
+                    for leader, numbers in (await self._coordinators()).items()
+                )
+            )
+            known += (next((each for each in told if each is not None), None) for told in zip(*answers, strict=True))
+        return known
+
+    async def _coordinators(self) -> dict[BrokerId, tuple[int, ...]]:
+        """Return the leaders of all partitions of `__transaction_state`. Raises ApiError if one has none."""
+        topic = await self._coordinator.require_topic()
+        led: defaultdict[BrokerId, tuple[int, ...]] = defaultdict(tuple)
+        for number, partition in enumerate(topic.partitions):
+            if partition.leader is None:
+                raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{topic.name}-{number} has no leader")
+            led[partition.leader] += (number,)
+        return led
+
+    async def _known_at(
+        self, leader: BrokerId, question: FindTransactionsRequest
+    ) -> tuple[KnownTransaction | None, ...]:
+        try:
+            answer = await self._ask(leader, question)
+        except LinkLost as lost:
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
+        if not isinstance(answer, FindTransactionsResponse) or len(answer.transactions) != len(question.transactions):
+            why = answer.message if isinstance(answer, FindTransactionsResponse) else str(answer)[:300]
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"node {leader} cannot tell its transactions: {why}")
+        return answer.transactions
+
+    async def end(
+        self, hanging: OpenPartitionTransaction, *, commits: bool, coordinator_epoch: int | None = None
+    ) -> None:
+        """Write a marker, and return once it is committed. Raises ApiError."""
+        replica, _, transaction = hanging
+        if not hanging.is_unchanged:
+            raise ApiError(
+                ErrorCode.CONCURRENT_TRANSACTIONS,
+                f"producer {transaction.producer_id} has just sent to {replica.name}, or ended its transaction there",
+            )
+        if coordinator_epoch is None:
+            coordinator_epoch = max(0, transaction.coordinator_epoch)
+        marker = Marker(transaction.producer_id, transaction.producer_epoch, commits, coordinator_epoch)
+        marked = PartitionMarker(*replica.name, marker, raises_epoch=False)
+        [error] = await write_markers(self._manager, [marked], self._append, self._commit_timeout_s)
+        if error:
+            raise ApiError(error, f"{replica.name} has not committed the end of the transaction: {error.name}")
+
+
+# --- hanging watch ----------------------------------------------------------------------------------------------------
+# Ends hanging transactions by itself, so that readers of committed records do not wait for ever.
+
+LOOK_S = 5.0
+GRACE_S = 300.0
+"""A transaction is suspicious if it is still open this long after the longest timeout."""
+
+_Key = tuple[Replica, LeaderEpoch, ProducerId, Offset]
+
+
+class HangingTransactionMonitor:
+    """Asks the coordinators about old transactions in the partitions that this broker leads.
+
+    A new leader asks at once about those that began under an earlier one, because an unclean election may have lost
+    their markers. ``timeout_max_s`` is the longest timeout that a producer may ask for.
+    """
+
+    def __init__(self, manager: ReplicaManager, hanging: HangingTransactions, timeout_max_s: float) -> None:
+        self._manager = manager
+        self._hanging = hanging
+        self._patience_s = timeout_max_s + GRACE_S
+        self._ask_at_s: dict[_Key, float] = {}
+
+    async def run(self) -> None:
+        """Look regularly until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            try:
+                await self.look()
+            except ApiError as refused:  # the next look asks again
+                log.info("transactions.not_compared", problem=str(refused))
+            except Exception:  # a bug; the node can do without this
+                log.exception("transactions.not_compared")
+
+    async def look(self) -> None:
+        """End the hanging ones among the transactions that are due. Raises ApiError if a coordinator cannot tell.
+
+        One that is certainly committed has only lost its marker, and gets it again.
+        """
+        due = await self._due()
+        found = list(zip(due, await self._hanging.known(due), strict=True))
+        ask_again_at_s = self._manager.clock.monotonic() + self._patience_s
+        for each, known in found:
+            if known is not None and not known.is_committed:
+                self._ask_at_s[_key(each)] = ask_again_at_s
+        await asyncio.gather(
+            *(
+                self._end(each, commits=known is not None)
+                for each, known in found
+                if known is None or known.is_committed
+            )
+        )
+
+    async def _due(self) -> list[OpenPartitionTransaction]:
+        """Return the transactions about which to ask now."""
+        before, self._ask_at_s = self._ask_at_s, {}
+        now_s = self._manager.clock.monotonic()
+        due = []
+        async for some in in_turns(self._manager.led):
+            for each in (each for replica in some for each in open_in(replica)):
+                key = _key(each)
+                at_s = self._ask_at_s[key] = before.get(key, now_s if _is_inherited(each) else now_s + self._patience_s)
+                if at_s <= now_s:
+                    due.append(each)
+        return due
+
+    async def _end(self, hanging: OpenPartitionTransaction, *, commits: bool) -> None:
+        described = hanging.described
+        place = {"partition": str(hanging.replica.name), "producer": described.producer_id, "commits": commits}
+        try:
+            await self._hanging.end(hanging, commits=commits)
+        except ApiError as refused:
+            log.warning("transaction.hanging", **place, problem=str(refused))
+        else:
+            log.warning("transaction.hanging.ended", **place, first_offset=described.first_offset)
+
+
+def _key(each: OpenPartitionTransaction) -> _Key:
+    return each.replica, each.leader_epoch, each.transaction.producer_id, each.transaction.first_offset
+
+
+def _is_inherited(each: OpenPartitionTransaction) -> bool:
+    return each.replica.log.epoch_of(each.transaction.first_offset) != each.leader_epoch

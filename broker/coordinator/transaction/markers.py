@@ -1,0 +1,202 @@
+"""Tells the partitions of a decided transaction how it ended, again and again until all of them have committed it."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+import structlog
+
+from ottla.log.batch.markers import Marker
+from ottla.log.model import BrokerId, Offset, ProducerEpoch, TopicIdPartition, TopicPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.image import MetadataImage
+
+from ...errors import ApiError
+from ...peers.controller_channel import LinkLost
+from ...peers.coordinator_messages import MARKERS_MAX, PartitionMarker, WriteMarkersRequest, WriteMarkersResponse
+from ...replication.replica import Replica
+from ...replication.replica_manager import ReplicaManager
+from .coordinator_client import CoordinatorClient
+from .records import TransactionMetadata, TransactionState
+from .shard import RAISES_EPOCH
+
+log = structlog.get_logger(__name__)
+
+PAUSE_FIRST_S, PAUSE_MAX_S = 0.02, 1.0
+REPORT_EVERY = 10
+"""After so many rounds without success, a warning names the partitions."""
+
+Written = asyncio.Future[ErrorCode]
+
+
+class MarkerSender:
+    """Sends markers to the leaders of partitions, with one message per broker and turn of the event loop.
+
+    ``count`` asks the quorum how many partitions a topic has. That is 0 if it was deleted, and None without an answer.
+    """
+
+    def __init__(
+        self,
+        image: Callable[[], MetadataImage],
+        peers: CoordinatorClient,
+        count: Callable[[str], Awaitable[int | None]],
+    ) -> None:
+        self._image = image
+        self._peers = peers
+        self._count = count
+        self._outbox: defaultdict[BrokerId, list[tuple[PartitionMarker, Written]]] = defaultdict(list)
+        self._sending: set[asyncio.Task[None]] = set()
+
+    async def end(
+        self, name: str, transaction: TransactionMetadata, coordinator_epoch: int, leads: Callable[[], bool]
+    ) -> bool:
+        """Write the markers of one transaction. Returns False if this broker is no longer its coordinator."""
+        commits = transaction.state is TransactionState.PREPARE_COMMIT
+        marker = Marker(transaction.producer_id, ProducerEpoch(transaction.epoch), commits, coordinator_epoch)
+        raises = transaction.version == RAISES_EPOCH
+        left, pause_s, rounds = set(transaction.partitions), PAUSE_FIRST_S, 0
+        while left:
+            if rounds:
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+            if not leads():
+                return False
+            errors = await self._write(sorted(left), marker, raises)
+            if ErrorCode.TRANSACTION_COORDINATOR_FENCED in errors.values():
+                return False
+            left -= {partition for partition, error in errors.items() if error is ErrorCode.NONE}
+            left -= await self._deleted(left)
+            rounds += 1
+            if left and rounds % REPORT_EVERY == 0:
+                unfinished = {str(partition): errors[partition].name for partition in sorted(left)[:10]}
+                log.warning("transaction.unfinished", transactional_id=name, partitions=unfinished)
+        return leads()
+
+    async def _write(
+        self, partitions: Iterable[TopicPartition], marker: Marker, raises: bool
+    ) -> dict[TopicPartition, ErrorCode]:
+        found: dict[TopicPartition, ErrorCode] = {}
+        written: dict[TopicPartition, Written] = {}
+        image = self._image()
+        for partition in partitions:
+            leader = _leader(image, partition)
+            if leader is None:
+                found[partition] = ErrorCode.LEADER_NOT_AVAILABLE
+                continue
+            written[partition] = self._post(leader, PartitionMarker(*partition, marker, raises))
+        for partition, result in written.items():
+            found[partition] = await result
+        return found
+
+    def _post(self, leader: BrokerId, marker: PartitionMarker) -> Written:
+        loop = asyncio.get_running_loop()
+        written: Written = loop.create_future()
+        if not self._outbox[leader]:
+            loop.call_soon(self._flush, leader)
+        self._outbox[leader].append((marker, written))
+        return written
+
+    def _flush(self, leader: BrokerId) -> None:
+        posted = self._outbox.pop(leader, [])
+        for start in range(0, len(posted), MARKERS_MAX):
+            task = asyncio.create_task(self._send(leader, posted[start : start + MARKERS_MAX]), name="send-markers")
+            self._sending.add(task)
+            task.add_done_callback(self._sending.discard)
+
+    async def _send(self, leader: BrokerId, posted: list[tuple[PartitionMarker, Written]]) -> None:
+        errors: tuple[ErrorCode, ...] = ()
+        try:
+            answer = await self._peers.ask(leader, WriteMarkersRequest(tuple(marker for marker, _ in posted)))
+            if isinstance(answer, WriteMarkersResponse) and len(answer.errors) == len(posted):
+                errors = answer.errors
+        except LinkLost as lost:
+            log.info("transaction.leader_unreachable", broker=leader, problem=str(lost))
+        finally:
+            for number, (_, written) in enumerate(posted):
+                if not written.done():
+                    written.set_result(errors[number] if errors else ErrorCode.BROKER_NOT_AVAILABLE)
+
+    async def _deleted(self, partitions: Iterable[TopicPartition]) -> set[TopicPartition]:
+        """Return the partitions that were deleted with their topic, which may exist again with fewer partitions.
+
+        This node's metadata may only lag, so the quorum is asked.
+        """
+        image = self._image()
+        missing = [each for each in partitions if not _exists(image, each)]
+        counts = {topic: await self._count(topic) for topic in sorted({each.topic for each in missing})}
+        return {each for each in missing if (count := counts[each.topic]) is not None and each.partition >= count}
+
+    async def stop(self) -> None:
+        """Stop sending."""
+        for task in self._sending:
+            task.cancel()
+        await asyncio.gather(*self._sending, return_exceptions=True)
+
+
+def _exists(image: MetadataImage, partition: TopicPartition) -> bool:
+    topic = image.topics.get(partition.topic)
+    return topic is not None and partition.partition < len(topic.partitions)
+
+
+def _leader(image: MetadataImage, partition: TopicPartition) -> BrokerId | None:
+    return image.topics[partition.topic].partitions[partition.partition].leader if _exists(image, partition) else None
+
+
+# --- marker writer ----------------------------------------------------------------------------------------------------
+# Writes the markers that end transactions into the partitions that this broker leads.
+
+AppendMarker = Callable[[Replica, PartitionMarker], Offset]
+"""Appends a marker and returns the log's end. Raises ApiError or ApiError."""
+
+
+class _Commit:
+    """Waits until a partition has committed a marker."""
+
+    def __init__(self) -> None:
+        self.error: asyncio.Future[ErrorCode] = asyncio.get_running_loop().create_future()
+
+    def committed(self, replica: Replica) -> None:
+        self._tell(ErrorCode.NONE)
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        self._tell(error)
+
+    def _tell(self, error: ErrorCode) -> None:
+        if not self.error.done():
+            self.error.set_result(error)
+
+
+async def write_markers(
+    manager: ReplicaManager, markers: Sequence[PartitionMarker], append: AppendMarker, timeout_s: float
+) -> list[ErrorCode]:
+    """Append all markers, and return the result of each once it is committed, in order."""
+    waiting = [_begin(manager, marker, append) for marker in markers]
+    pending = [found[2].error for found in waiting if not isinstance(found, ErrorCode)]
+    if pending:
+        await asyncio.wait(pending, timeout=timeout_s)
+    return [found if isinstance(found, ErrorCode) else _result(*found) for found in waiting]
+
+
+def _begin(
+    manager: ReplicaManager, asked: PartitionMarker, append: AppendMarker
+) -> ErrorCode | tuple[Replica, Offset, _Commit]:
+    topic = manager.image.topics.get(asked.topic)
+    if topic is None:
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    replica = manager.find(TopicIdPartition(topic.topic_id, asked.partition))
+    if replica is None:
+        return ErrorCode.NOT_LEADER_OR_FOLLOWER
+    try:
+        end = append(replica, asked)
+    except ApiError as refused:
+        return refused.error
+    commit = _Commit()
+    replica.when_committed(end, commit)
+    return replica, end, commit
+
+
+def _result(replica: Replica, end: Offset, commit: _Commit) -> ErrorCode:
+    if commit.error.done():
+        return commit.error.result()
+    replica.stop_waiting(commit)
+    return ErrorCode.REQUEST_TIMED_OUT

@@ -1,0 +1,434 @@
+"""The transactional ids in one partition of `__transaction_state`: decides on requests and handles timeouts. No I/O."""
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple, NoReturn
+
+from ottla.log.model import ProducerId, TopicPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.transactions import (
+    EndTransactionRequest,
+    InitTransactionsRequest,
+    TransactionRequest,
+    TransactionResponse,
+)
+
+from ...errors import ApiError
+from .. import state_machine
+from ..state_machine import ResponseHandle, Timers
+from .records import EPOCH_MAX, NO_EPOCH, NO_PRODUCER, TransactionMetadata, TransactionRecord, TransactionState
+
+# --- table ------------------------------------------------------------------------------------------------------------
+# The decisions about one transactional id: its state and a request give its next state and the answer. No I/O.
+#
+# ``new_id`` is a producer id that nobody has, or None while there is none. The decisions follow Kafka's, except where a
+# comment says so. ``ApiError`` has the error for the client:
+#
+#     INVALID_PRODUCER_ID_MAPPING   the producer id does not belong to the transactional id
+#     PRODUCER_FENCED               another producer has taken over the transactional id
+#     CONCURRENT_TRANSACTIONS       the transaction before is decided, but not all partitions know it yet
+#     INVALID_TXN_STATE             there is no transaction that could end so
+#     TRANSACTION_ABORTABLE         the transaction was aborted, or lacks the partition: abort it, then go on
+
+RAISES_EPOCH = 2
+"""Version of a transaction whose end raises the producer's epoch (KIP-890)."""
+
+
+class ProducerIdentity(NamedTuple):
+    """A producer id with its epoch."""
+
+    producer_id: ProducerId
+    epoch: int
+
+
+class Transition(NamedTuple):
+    """The next state, or None if nothing must be written, and the answer.
+
+    An unchanged state is written again if the answer rests on it alone and a producer's epoch would not show that it
+    is outdated. A broker that was replaced as coordinator, and does not know this yet, cannot commit that record. So it
+    cannot confirm a transaction with the end of the one before.
+
+    Without an identity the request must be decided again once the transaction has ended.
+    """
+
+    transaction: TransactionMetadata | None
+    identity: ProducerIdentity | None
+
+
+def init(
+    known: TransactionMetadata | None,
+    asker: ProducerIdentity | None,
+    timeout_ms: int,
+    new_id: ProducerId | None,
+    now_ms: int,
+) -> Transition:
+    """Give the transactional id to a producer. ``asker`` is the identity that it already had, or None."""
+    if known is None:
+        made = TransactionMetadata(_needed(new_id), 0, timeout_ms, updated_ms=now_ms)
+        return Transition(made, identity_of(made))
+    if known.state.is_decided:
+        _wait()
+    is_current = asker == identity_of(known)
+    if asker is not None and not is_current:
+        # Kafka compares only the producer id while a transaction is open, and so lets a fenced producer abort it.
+        if known.state is not TransactionState.ONGOING and _had(known, asker):
+            return Transition(None, identity_of(known))  # it did not get the answer
+        _fenced(known, asker)
+    if known.state is TransactionState.ONGOING:
+        # If the present producer asks, it must recognise itself when the request is decided again.
+        had = known.epoch if is_current else NO_EPOCH
+        return Transition(aborted(known, new_id, now_ms)._replace(last_epoch=had), None)
+    raised = _with_next_epoch(known, new_id)._replace(
+        timeout_ms=timeout_ms,
+        state=TransactionState.EMPTY,
+        updated_ms=now_ms,
+        started_ms=-1,
+        version=0,
+        last_epoch=known.epoch if is_current else NO_EPOCH,
+    )
+    return Transition(raised, identity_of(raised))
+
+
+def add(
+    known: TransactionMetadata | None,
+    asker: ProducerIdentity,
+    partitions: Collection[TopicPartition],
+    version: int,
+    now_ms: int,
+) -> Transition:
+    """Add partitions to the transaction, and begin one if none is open."""
+    known = _checked(known, asker)
+    if known.state is TransactionState.ONGOING:
+        if known.partitions.issuperset(partitions):
+            return Transition(known, asker)  # written again, see Step
+        return Transition(known._replace(partitions=known.partitions.union(partitions), updated_ms=now_ms), asker)
+    begun = known._replace(
+        state=TransactionState.ONGOING,
+        partitions=frozenset(partitions),
+        updated_ms=now_ms,
+        started_ms=now_ms,
+        version=version,
+        last_epoch=NO_EPOCH,
+    )
+    return Transition(begun, asker)
+
+
+def missing_partitions(
+    known: TransactionMetadata | None, asker: ProducerIdentity, partitions: Collection[TopicPartition]
+) -> list[TopicPartition]:
+    """Return the partitions that are not in the producer's open transaction."""
+    known = _checked(known, asker)
+    present = known.partitions if known.state is TransactionState.ONGOING else ()
+    return [each for each in partitions if each not in present]
+
+
+def end(
+    known: TransactionMetadata | None,
+    asker: ProducerIdentity,
+    *,
+    commits: bool,
+    version: int,
+    new_id: ProducerId | None,
+    now_ms: int,
+) -> Transition:
+    """Commit or abort the transaction, as its producer asks."""
+    if version == RAISES_EPOCH:
+        return _end_and_raise(known, asker, commits=commits, new_id=new_id, now_ms=now_ms)
+    known = _checked(known, asker)
+    wanted = TransactionState.PREPARE_COMMIT if commits else TransactionState.PREPARE_ABORT
+    if known.state is TransactionState.ONGOING:
+        return Transition(known._replace(state=wanted, updated_ms=now_ms, version=version), asker)
+    # Kafka declines to abort if nothing was begun, which ends librdkafka's producer.
+    done = TransactionState.COMPLETE_COMMIT if commits else TransactionState.COMPLETE_ABORT
+    if known.state is done or (known.state is TransactionState.EMPTY and not commits):
+        return Transition(known, asker)  # written again, see Step
+    _no_transaction(known, commits)
+
+
+def _end_and_raise(
+    known: TransactionMetadata | None, asker: ProducerIdentity, *, commits: bool, new_id: ProducerId | None, now_ms: int
+) -> Transition:
+    if known is not None and _asks_again(known, asker):
+        return Transition(None, _identity_after(known, commits))
+    known = _checked(known, asker)
+    if known.state is TransactionState.ONGOING and commits:
+        ended = _ending(known, TransactionState.PREPARE_COMMIT, new_id, now_ms)
+    elif not commits:  # also without a transaction, because the producer cannot know whether one was begun
+        ended = aborted(known, new_id, now_ms)
+    else:
+        _no_transaction(known, commits)
+    return Transition(ended, next_identity(ended))
+
+
+def _identity_after(known: TransactionMetadata, commits: bool) -> ProducerIdentity:
+    """Return the answer that a producer did not get, if its transaction ended as it now asks."""
+    if known.state in (TransactionState.EMPTY, TransactionState.ONGOING):
+        raise ApiError(ErrorCode.PRODUCER_FENCED, "another producer has taken over this transactional id")
+    committed = known.state in (TransactionState.PREPARE_COMMIT, TransactionState.COMPLETE_COMMIT)
+    if committed == commits:
+        return next_identity(known)
+    if commits:  # Kafka answers that the state is invalid, which producers take as final
+        raise ApiError(ErrorCode.TRANSACTION_ABORTABLE, "the transaction was aborted; abort it here too, then go on")
+    raise ApiError(ErrorCode.INVALID_TXN_STATE, "the transaction is committed")
+
+
+def aborted(known: TransactionMetadata, new_id: ProducerId | None, now_ms: int) -> TransactionMetadata:
+    """Abort what is open, and raise the epoch, so that nothing of the present producer is stored any more."""
+    return _ending(known, TransactionState.PREPARE_ABORT, new_id, now_ms)
+
+
+def completed(known: TransactionMetadata, now_ms: int) -> TransactionMetadata:
+    """Return the state after all partitions have learned how the transaction ended."""
+    done = (
+        TransactionState.COMPLETE_COMMIT
+        if known.state is TransactionState.PREPARE_COMMIT
+        else TransactionState.COMPLETE_ABORT
+    )
+    ended = known._replace(state=done, partitions=frozenset(), updated_ms=now_ms)
+    if known.next_producer_id == NO_PRODUCER:
+        return ended
+    return ended._replace(
+        producer_id=known.next_producer_id,
+        epoch=0,
+        previous_producer_id=known.producer_id,
+        next_producer_id=NO_PRODUCER,
+    )
+
+
+def identity_of(known: TransactionMetadata) -> ProducerIdentity:
+    """Return the identity of the id's present producer."""
+    return ProducerIdentity(known.producer_id, known.epoch)
+
+
+def next_identity(known: TransactionMetadata) -> ProducerIdentity:
+    """Return the identity with which the producer goes on after this transaction."""
+    return identity_of(known) if known.next_producer_id == NO_PRODUCER else ProducerIdentity(known.next_producer_id, 0)
+
+
+def _ending(
+    known: TransactionMetadata, state: TransactionState, new_id: ProducerId | None, now_ms: int
+) -> TransactionMetadata:
+    next_id = _needed(new_id) if known.epoch >= EPOCH_MAX else NO_PRODUCER
+    partitions = known.partitions if known.state is TransactionState.ONGOING else frozenset()
+    return known._replace(
+        epoch=known.epoch + 1,
+        state=state,
+        partitions=partitions,
+        updated_ms=now_ms,
+        version=RAISES_EPOCH,
+        next_producer_id=next_id,
+        last_epoch=NO_EPOCH,
+    )
+
+
+def _with_next_epoch(known: TransactionMetadata, new_id: ProducerId | None) -> TransactionMetadata:
+    if known.epoch < EPOCH_MAX:
+        return known._replace(epoch=known.epoch + 1, previous_producer_id=NO_PRODUCER)
+    return known._replace(producer_id=_needed(new_id), epoch=0, previous_producer_id=known.producer_id)
+
+
+def _needed(new_id: ProducerId | None) -> ProducerId:
+    if new_id is None:
+        raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "no producer id is available yet; try again")
+    return new_id
+
+
+def _checked(known: TransactionMetadata | None, asker: ProducerIdentity) -> TransactionMetadata:
+    """Return the state if ``asker`` is the present producer and no end is under way. Raises ApiError."""
+    if known is None:
+        raise ApiError(ErrorCode.INVALID_PRODUCER_ID_MAPPING, "this transactional id has no producer")
+    if known.state.is_decided and asker in (identity_of(known), next_identity(known)):
+        _wait()
+    if asker != identity_of(known):
+        if asker.producer_id != known.producer_id:
+            raise ApiError(
+                ErrorCode.INVALID_PRODUCER_ID_MAPPING,
+                f"producer {asker.producer_id} does not belong to this transactional id",
+            )
+        _fenced(known, asker)
+    return known
+
+
+def _had(known: TransactionMetadata, asker: ProducerIdentity) -> bool:
+    """Return whether ``asker`` is the identity with which the present producer asked for its present one."""
+    before = known.producer_id if known.previous_producer_id == NO_PRODUCER else known.previous_producer_id
+    return known.last_epoch != NO_EPOCH and asker == ProducerIdentity(before, known.last_epoch)
+
+
+def _asks_again(known: TransactionMetadata, asker: ProducerIdentity) -> bool:
+    """Return whether ``asker`` is the identity before the present one, whose last request may have had no answer."""
+    if known.version != RAISES_EPOCH:
+        return False  # the transaction's end has not raised the epoch, so another producer has
+    if known.epoch:
+        return asker == ProducerIdentity(known.producer_id, known.epoch - 1)
+    return known.previous_producer_id != NO_PRODUCER and asker == ProducerIdentity(
+        known.previous_producer_id, EPOCH_MAX
+    )
+
+
+def _wait() -> NoReturn:
+    raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, "the transaction before has not ended in all partitions yet")
+
+
+def _fenced(known: TransactionMetadata, asker: ProducerIdentity) -> NoReturn:
+    raise ApiError(
+        ErrorCode.PRODUCER_FENCED,
+        f"another producer has taken over this transactional id: it has epoch {known.epoch}, not {asker.epoch}",
+    )
+
+
+def _no_transaction(known: TransactionMetadata, commits: bool) -> NoReturn:
+    wanted = "commit" if commits else "abort"
+    raise ApiError(
+        ErrorCode.INVALID_TXN_STATE, f"there is no transaction to {wanted}: the last one is {known.state.name}"
+    )
+
+
+# --- shard ------------------------------------------------------------------------------------------------------------
+
+TransactionResult = state_machine.CoordinatorResult[TransactionRecord, TransactionResponse]
+"""The result of a decision about a transactional id."""
+
+
+class TransactionLimits(NamedTuple):
+    """The longest transaction that a producer may ask for, and how long an id without one is remembered."""
+
+    timeout_max_ms: int = 15 * 60_000
+    retention_ms: int = 7 * 24 * 3_600_000
+
+
+class TransactionShard:
+    """Decides on the requests to all transactional ids of one partition.
+
+    ``spare_id`` is a producer id that nobody has. Its owner replaces it after it was used.
+    """
+
+    def __init__(self, limits: TransactionLimits) -> None:
+        self._limits = limits
+        self.transactions: dict[str, TransactionMetadata] = {}
+        self.decided: dict[str, TransactionMetadata] = {}  # ended, but not all partitions know it yet
+        self.timers: Timers[str] = Timers()  # of open transactions
+        self.spare_id: ProducerId | None = None
+
+    def replay(self, record: TransactionRecord, written_ms: int) -> None:
+        """Apply a record that is in the log."""
+        name, transaction = record
+        self.decided.pop(name, None)
+        if transaction is None:
+            self.transactions.pop(name, None)
+        else:
+            self.transactions[name] = transaction
+            if transaction.state.is_decided:
+                self.decided[name] = transaction
+            if transaction.producer_id == self.spare_id or transaction.next_producer_id == self.spare_id:
+                self.spare_id = None
+
+    def loaded(self, now_s: float, now_ms: int) -> None:
+        """Begin the timeouts of all open transactions. They count from the transactions' start."""
+        for name, transaction in self.transactions.items():
+            if transaction.state is TransactionState.ONGOING:
+                self._watch(name, transaction, now_s, now_ms)
+
+    def expire(self, key: str, now_s: float, now_ms: int) -> TransactionResult:
+        """Abort a transaction that took too long. Raises ApiError if that is impossible now."""
+        transaction = self.transactions.get(key)
+        if transaction is None or transaction.state is not TransactionState.ONGOING:
+            return TransactionResult()
+        return TransactionResult([TransactionRecord(key, aborted(transaction, self.spare_id, now_ms))])
+
+    def answer(
+        self, request: TransactionRequest, waiter: ResponseHandle, now_s: float, now_ms: int
+    ) -> TransactionResult:
+        """Decide on a request. Raises ApiError."""
+        name = request.transactional_id
+        if not name:
+            raise ApiError(ErrorCode.INVALID_REQUEST, "the transactional id is empty")
+        changed, response = self._decide(self.transactions.get(name), request, now_ms)
+        return self._outcome(name, changed, [(waiter, response)], now_s, now_ms)
+
+    def completed(
+        self, name: str, waiting: Iterable[tuple[TransactionRequest, ResponseHandle]], now_s: float, now_ms: int
+    ) -> TransactionResult:
+        """Note that all partitions know how the transaction ended, and decide on the requests that waited for this.
+
+        Only one record is written, which has the state after all of them. If a request ends the next transaction, it
+        and those behind it get no answer yet.
+        """
+        known = completed(self.decided[name], now_ms)
+        replies: list[tuple[ResponseHandle, TransactionResponse]] = []
+        for request, waiter in waiting:
+            try:
+                changed, response = self._decide(known, request, now_ms)
+            except ApiError as declined:
+                changed, response = None, TransactionResponse(declined.error, message=str(declined))
+            if changed is not None:
+                if changed.state.is_decided:
+                    break
+                known = changed
+            replies.append((waiter, response))
+        return self._outcome(name, known, replies, now_s, now_ms)
+
+    def expired_ids(self, now_ms: int) -> list[TransactionRecord]:
+        """Return the records that remove the ids without a transaction for a long time."""
+        return [
+            TransactionRecord(name, None)
+            for name, transaction in self.transactions.items()
+            if transaction.state is not TransactionState.ONGOING
+            and not transaction.state.is_decided
+            and now_ms - transaction.updated_ms > self._limits.retention_ms
+        ]
+
+    def _init(self, known: TransactionMetadata | None, request: InitTransactionsRequest, now_ms: int) -> Transition:
+        if not 0 < request.timeout_ms <= self._limits.timeout_max_ms:
+            raise ApiError(
+                ErrorCode.INVALID_TRANSACTION_TIMEOUT,
+                f"the timeout is {request.timeout_ms} ms, not 1 to {self._limits.timeout_max_ms}; the setting is "
+                "transaction.max.timeout.ms",
+            )
+        asker = None
+        if request.producer_id is not None and request.producer_epoch is not None:
+            asker = ProducerIdentity(request.producer_id, request.producer_epoch)
+        return init(known, asker, request.timeout_ms, self.spare_id, now_ms)
+
+    def _decide(
+        self, known: TransactionMetadata | None, request: TransactionRequest, now_ms: int
+    ) -> tuple[TransactionMetadata | None, TransactionResponse]:
+        """Return the next state, or None if nothing changes, and the response. Raises ApiError."""
+        if isinstance(request, InitTransactionsRequest):
+            return _answered(self._init(known, request, now_ms))
+        asker = ProducerIdentity(request.producer_id, request.producer_epoch)
+        if isinstance(request, EndTransactionRequest):
+            commits, version = request.commits, request.version
+            return _answered(end(known, asker, commits=commits, version=version, new_id=self.spare_id, now_ms=now_ms))
+        partitions = [TopicPartition(*each) for each in request.partitions]
+        if request.verifies:
+            missing = tuple((each.topic, each.partition) for each in missing_partitions(known, asker, partitions))
+            return None, TransactionResponse(ErrorCode.NONE, *asker, missing)
+        return _answered(add(known, asker, partitions, request.version, now_ms))
+
+    def _outcome(
+        self,
+        name: str,
+        changed: TransactionMetadata | None,
+        replies: list[tuple[ResponseHandle, TransactionResponse]],
+        now_s: float,
+        now_ms: int,
+    ) -> TransactionResult:
+        def accept() -> list[tuple[ResponseHandle, TransactionResponse]]:
+            if changed is not None and changed.state is TransactionState.ONGOING:
+                self._watch(name, changed, now_s, now_ms)
+            elif changed is not None:
+                self.timers.cancel(name)
+            return []
+
+        return TransactionResult([] if changed is None else [TransactionRecord(name, changed)], replies, accept)
+
+    def _watch(self, name: str, transaction: TransactionMetadata, now_s: float, now_ms: int) -> None:
+        left_ms = min(transaction.timeout_ms, transaction.started_ms + transaction.timeout_ms - now_ms)
+        self.timers.set(name, now_s + max(0, left_ms) / 1000)
+
+
+def _answered(step: Transition) -> tuple[TransactionMetadata | None, TransactionResponse]:
+    if step.identity is None:
+        message = "the open transaction is being aborted"
+        return step.transaction, TransactionResponse(ErrorCode.CONCURRENT_TRANSACTIONS, message=message)
+    return step.transaction, TransactionResponse(ErrorCode.NONE, *step.identity)

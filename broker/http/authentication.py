@@ -1,0 +1,351 @@
+"""Finds out who sends each HTTP request, and refuses what the caller may not do."""
+
+import asyncio
+import ipaddress
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from functools import partial
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.errors import OttlaError
+from ottla.protocol.security.refusals import refusal_text
+from ottla.protocol.security.requests import CLUSTER
+from ottla.raft.metadata.security.state import Operation, ResourceType
+from ottla.raft.peers.session import BodyTooLarge, read_body
+from ottla.wire.tls import certified_user
+
+from ..api.security.authorization import ERRORS
+from ..metrics.clients import OpenConnection
+from ..metrics.request_metrics import current_timing
+from ..network.sdk_connection import STREAM_PATH
+from ..security.access import ANONYMOUS, SDK, Caller
+from ..security.accounts import LoginFailed
+from ..security.http_logins import HINT, HttpLogins
+from ..security.plain import TooManyLogins
+from ..security.tokens import CONSOLE_LIFE_MS
+from ..security.trial import TEXT_MAX
+from .permissions import CHANGE_ACCESS, DELIVERING, ROUTES, RouteProtection
+from .problem import problem
+
+# --- web pages --------------------------------------------------------------------------------------------------------
+# Refuses what a web page of somebody else makes a browser send here.
+#
+# A browser runs the pages of all sites. Such a page can send requests to a node that only this browser can reach, and
+# it can give the node's address to a name of its own, so that the browser takes the answers for its own.
+
+_SAFE = ("GET", "HEAD", "OPTIONS")
+_PRIVATE = (".localhost", ".local", ".internal", ".lan", ".home.arpa", ".svc", ".test")
+"""Names with these endings exist in local networks only."""
+
+
+def refuse_other_pages(request: web.Request) -> web.Response | None:
+    """Return an error if the page of another address sends a request that could change something."""
+    if request.method in _SAFE:
+        return None
+    site = request.headers.get("Sec-Fetch-Site")
+    if site is None:  # browsers send it only to TLS and to their own machine
+        origin = request.headers.get("Origin")
+        is_own = origin is None or origin.partition("://")[2].lower() == request.host.lower()
+    else:
+        is_own = site in ("same-origin", "none")
+    if is_own:
+        return None
+    detail = "a web page of another address sent this request"
+    return problem(403, "OTTLA-FOREIGN-PAGE", detail, hint="Send it from a program, or use the node's own console.")
+
+
+def refuse_other_names(request: web.Request, advertised: str) -> web.Response | None:
+    """Return an error if a browser without a login reached this node by a name that could belong to anybody."""
+    if not request.headers.get("User-Agent", "").startswith("Mozilla/") or "Authorization" in request.headers:
+        return None
+    host = request.url.host or ""
+    if host.lower() == advertised.lower() or _is_local(host.lower().rstrip(".")):
+        return None
+    return problem(
+        421,
+        "OTTLA-UNKNOWN-HOST",
+        f"browsers that have not logged in cannot reach this node as {host}",
+        hint="Open it by its IP address or its advertised name, or turn security on: ottla secure on.",
+    )
+
+
+def _is_local(host: str) -> bool:
+    if "." not in host or host.endswith(_PRIVATE):
+        return True
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+# --- entrance ---------------------------------------------------------------------------------------------------------
+
+_caller: ContextVar[Caller] = ContextVar("caller")
+EndStream = Callable[[OttlaError], Awaitable[web.StreamResponse]]
+_end_stream: ContextVar[EndStream | None] = ContextVar("end_stream", default=None)
+TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
+FAILED = "OTTLA-AUTHENTICATION-FAILED"
+NOT_LOGGED_IN = "this cluster serves only clients that log in"
+SDK_HEADER = "Ottla-Client"
+"""The SDK sends it with each stream. Without it, the client is of the first release, which does not know status 401."""
+
+LOGIN_BYTES_MAX = 64 << 10
+"""Limit for the body of a client that has not logged in yet."""
+
+_Text = Annotated[str, msgspec.Meta(max_length=8_000)]
+
+
+class _Login(msgspec.Struct, forbid_unknown_fields=True):
+    """A message of a client that logs in by SCRAM: the first one, or the last one with the first repeated."""
+
+    first: _Text
+    made_ms: Annotated[int, msgspec.Meta(ge=0, le=2**62)] = 0
+    last: _Text = ""
+
+
+def current_caller() -> Caller:
+    """Return who sent the request that is being handled."""
+    return _caller.get()
+
+
+def when_revoked(end: EndStream) -> None:
+    """Let ``end`` complete the response that has begun if the current request loses its permission."""
+    _end_stream.set(end)
+
+
+class _Revoked(OttlaError):
+    """A request has lost its permission."""
+
+
+def _authorize(request: web.Request, caller: Caller, resources: tuple[ResourceType, ...]) -> None:
+    for resource in resources:
+        if not caller.is_permitted("read", resource, name := request.match_info[resource]):
+            why = refusal_text(caller.principal, "read", resource, name)
+            raise _Revoked(f"{why}.", code=ERRORS[resource].stable_code)
+
+
+async def _deliver(
+    handler: Handler, caller: Caller, resources: tuple[ResourceType, ...], request: web.Request
+) -> web.StreamResponse:
+    """Handle a request that delivers records, for as long as the caller may read them."""
+    _end_stream.set(None)
+    try:
+        with caller.while_authorized(partial(_authorize, request, caller, resources)):
+            return await handler(request)
+    except _Revoked as error:
+        if (end := _end_stream.get()) is not None:
+            return await end(error)
+        if request.writer.output_size and request.transport is not None:
+            request.transport.abort()  # the response has begun
+        raise
+
+
+class _Open(NamedTuple):
+    """A request that is being handled."""
+
+    request: web.Request
+    caller: Caller
+    was_checked: bool
+    begun_s: float
+
+
+class AuthMiddleware:
+    """Lets requests in as far as their callers have the permissions. The body of a login must come in ``login_s``.
+
+    ``host`` is the node's advertised name.
+    """
+
+    def __init__(self, logins: HttpLogins, login_s: float, host: str) -> None:
+        self._logins = logins
+        self._host = host
+        self._login_s = login_s
+        self._open: dict[int, _Open] = {}  # by the request's id
+
+    @web.middleware
+    async def handle(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Handle one request, as a middleware."""
+        resource = request.match_info.route.resource
+        if resource is None:  # there is no such path, or no such method
+            return await handler(request)
+        method = "GET" if request.method == "HEAD" else request.method
+        rule = ROUTES.get((method, resource.canonical))
+        if rule is RouteProtection.PUBLIC or rule is RouteProtection.FORMING:
+            return await handler(request)
+        if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
+            return _tls_required()
+        if rule is RouteProtection.PROOF:
+            return await self._handle_node(request, handler)
+        foreign = refuse_other_pages(request)
+        if foreign is not None:
+            return foreign
+        try:
+            caller = await self._logins.caller(
+                request.headers.get("Authorization"),
+                request.remote or "",
+                _program(request),
+                has_tls=request.secure,
+                certified=certified_user(request.transport),
+            )
+        except TooManyLogins as busy:
+            return problem(503, "OTTLA-TOO-MANY-LOGINS", str(busy), retriable=True)
+        except LoginFailed as failed:
+            return _unauthorized(request, str(failed))
+        if (timing := current_timing()) is not None:
+            timing.client = caller
+        if caller.must_log_in and SDK_HEADER not in request.headers and resource.canonical == STREAM_PATH:
+            pass  # the stream is opened to say so
+        elif caller.must_log_in:
+            return _unauthorized(request, NOT_LOGGED_IN)
+        elif not caller.is_checked:
+            unknown = refuse_other_names(request, self._host)
+            if unknown is not None:
+                return unknown
+        if not isinstance(rule, RouteProtection):
+            operation = "all" if rule is None else rule.operation
+            if caller.mode == "trial":
+                caller.note_login()
+            if not caller.is_permitted(operation, "cluster", CLUSTER):
+                code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code
+                return problem(403, code, refusal_text(caller.principal, operation, "cluster", CLUSTER))
+        _caller.set(caller)
+        if resources := DELIVERING.get((method, resource.canonical)):
+            handler = partial(_deliver, handler, caller, resources)
+        return await self._handle(request, caller, handler)
+
+    async def _handle_node(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Handle a request that must come from another node, which the handler makes sure of."""
+        return await self._handle(
+            request, self._logins.node(host=request.remote or "", has_tls=request.secure), handler
+        )
+
+    async def _handle(self, request: web.Request, caller: Caller, handler: Handler) -> web.StreamResponse:
+        self._open[id(request)] = _Open(request, caller, caller.is_checked, asyncio.get_running_loop().time())
+        timer = self._when_expired(request, caller)
+        try:
+            return await handler(request)
+        finally:
+            if timer is not None:
+                timer.cancel()
+            del self._open[id(request)]
+
+    def _when_expired(self, request: web.Request, caller: Caller) -> asyncio.TimerHandle | None:
+        """End a request, such as one that follows a topic, when the token expires with which it came."""
+        left_s = self._logins.left_s(caller.login)
+        if left_s is None or request.path == STREAM_PATH or request.transport is None:
+            return None
+        return asyncio.get_running_loop().call_later(left_s, request.transport.abort)
+
+    def connections(self) -> list[OpenConnection]:
+        """Return the connections on which a request of an HTTP client is being answered now."""
+        return [
+            OpenConnection(caller.port, caller.principal, "", caller.program, request.transport, begun_s)
+            for request, caller, _, begun_s in self._open.values()
+            if request.transport is not None and caller.port == "http" and not request.path.startswith("/internal/")
+        ]
+
+    def security_changed(self) -> None:
+        """End the requests of callers who must log in again. Call this when users, ACLs, tokens or the mode change."""
+        for request, caller, was_checked, _ in list(self._open.values()):
+            if request.method != "GET" and request.path.startswith(CHANGE_ACCESS) and request.content.is_eof():
+                continue  # it may have made the change, and needs its answer
+            ended = caller.has_ended or (caller.is_checked and not was_checked)
+            if ended and request.path != STREAM_PATH and request.transport is not None:
+                request.transport.abort()
+
+    async def open_session(self, request: web.Request) -> web.Response:
+        """Return a token for the console to a client that has sent its password."""
+        login = current_caller().login
+        if login is None or not login.by_password:
+            return _unauthorized(request, "the user or the password is missing or wrong")
+        answer = {"token": self._logins.console_token(login), "expires_s": CONSOLE_LIFE_MS // 1000}
+        return web.json_response(answer, headers={"Cache-Control": "no-store"})
+
+    async def log_in(self, request: web.Request) -> web.Response:
+        """Answer a message of a client that logs in."""
+        if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
+            return _tls_required()
+        try:
+            async with asyncio.timeout(self._login_s):
+                body = await read_body(request.content, LOGIN_BYTES_MAX)
+            sent = msgspec.json.decode(body, type=_Login)
+        except (BodyTooLarge, TimeoutError) as error:
+            response = problem(
+                400, "OTTLA-INVALID-REQUEST", f"the body is no login: {str(error) or 'it came too slowly'}"
+            )
+            response.force_close()
+            return response
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            return problem(400, "OTTLA-INVALID-REQUEST", f"the body is no login: {error}", hint="See docs/http.md.")
+        try:
+            if sent.last:
+                proved = await self._logins.prove(sent.first, sent.made_ms, sent.last, request.remote or "")
+                answer: dict[str, str | int] = {"last": proved.text, "token": proved.token}
+            else:
+                challenge = self._logins.challenge(sent.first)
+                answer = {"first": challenge.text, "made_ms": challenge.made_ms}
+        except TooManyLogins as busy:
+            return problem(503, "OTTLA-TOO-MANY-LOGINS", str(busy), retriable=True)
+        except LoginFailed as failed:
+            return _unauthorized(request, str(failed))
+        headers = {"Cache-Control": "no-store"}
+        return web.Response(body=msgspec.json.encode(answer), content_type="application/json", headers=headers)
+
+
+def _tls_required() -> web.Response:
+    why = "this cluster accepts only TLS from other machines"
+    response = problem(403, TLS_REQUIRED, why, hint="Use https, and the cluster's CA: ottla cert ca")
+    response.headers["Ottla-Problem"] = why
+    response.force_close()
+    return response
+
+
+def _program(request: web.Request) -> str:
+    """Return how the sender calls itself."""
+    version = request.headers.get(SDK_HEADER)
+    return (request.headers.get("User-Agent", "") if version is None else SDK + version)[:TEXT_MAX]
+
+
+def _unauthorized(request: web.Request, why: str) -> web.Response:
+    response = problem(401, FAILED, why, hint=HINT)
+    response.headers["Ottla-Problem"] = why  # for the SDK, which reads no body
+    asks_browser = "Sec-Fetch-Mode" not in request.headers  # otherwise a page shows its own form
+    response.headers["WWW-Authenticate"] = 'Basic realm="ottla"' if asks_browser else 'Bearer realm="ottla"'
+    return response
+
+
+# --- session ----------------------------------------------------------------------------------------------------------
+# Tells a client who it is, and whether it may do something. Other programs ask this about their own callers.
+
+
+def show_session(caller: Caller, request: web.Request) -> web.Response:
+    """Return the caller's user and roles, and the cluster's mode.
+
+    With ``operation`` and ``resource`` in the query, such as ``read`` and ``topic:orders``, also whether that is
+    allowed. ``host`` is the address from which the user does it. With ``any=true``, some resource of that type is
+    enough. ``tls_required`` tells whether the cluster refuses plain text from other machines.
+    """
+    user = None if caller.principal == ANONYMOUS else caller.principal.removeprefix("User:")
+    found: dict[str, Any] = {"user": user, "roles": sorted(caller.roles), "mode": caller.mode}
+    if caller.cluster_needs_tls:
+        found["tls_required"] = True
+    if "operation" in request.query:
+        kind, _, name = request.query.get("resource", "").partition(":")
+        try:
+            operation: Any = msgspec.convert(request.query["operation"], Operation)
+            resource: Any = msgspec.convert(kind, ResourceType)
+        except msgspec.ValidationError as error:
+            return problem(
+                400, "OTTLA-INVALID-REQUEST", f"the permission is not valid: {error}", hint="See docs/http.md."
+            )
+        host = request.query.get("host", caller.host)
+        if request.query.get("any") == "true":
+            found["allowed"] = caller.is_allowed_with_any(operation, resource)
+        else:
+            found["allowed"] = caller.is_allowed(operation, resource, CLUSTER if kind == "cluster" else name, host)
+    return web.json_response(found, headers={"Cache-Control": "no-store"})

@@ -1,1 +1,0 @@
-"""Identifies the sender of an HTTP request, and checks the sender's permissions."""

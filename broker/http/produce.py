@@ -1,0 +1,283 @@
+"""Writes the records in the body of an HTTP request. The response is sent after they are acknowledged."""
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+from aiohttp import web
+
+from ottla.client.client import Client
+from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAborted
+from ottla.client.expiry import why_expired
+from ottla.client.producer import Producer, RecordMetadata
+from ottla.protocol.json_text import documents, plain_words
+from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.text_files import read_text
+from ottla.raft.metadata.topic_decisions import why_illegal_name
+
+from .authentication import current_caller
+from .memory import parse_body
+from .middleware import count_errors
+from .problem import document_for, problem, problem_for, status_for
+from .record_json import RECORDS_MAX, Outgoing, RecordBody, outgoing, read_records
+
+JSON = "application/json"
+JSON_TYPES = (JSON, "application/x-ndjson", "application/jsonl", "application/jsonlines", "application/json-lines")
+"""Content types that a page of another origin cannot send without being allowed to."""
+
+SendResult = RecordMetadata | OttlaError
+
+
+class RecordWriter:
+    """Answers the requests that write records."""
+
+    def __init__(
+        self,
+        get_client: Callable[[], Awaitable[Client]],
+        get_producer: Callable[[], Awaitable[Producer]],
+        cluster_id: str,
+    ) -> None:
+        self._get_client = get_client
+        self._get_producer = get_producer
+        self._cluster_id = cluster_id
+
+    async def produce(self, request: web.Request) -> web.Response:
+        """Write records as Confluent's REST API v3 does. Several records follow each other in the body.
+
+        One record has one result, or the response is a problem. Several have a result each, in the same order.
+        """
+        cluster = request.match_info["cluster"]
+        if cluster not in ("-", self._cluster_id):
+            return problem(
+                404,
+                "OTTLA-WRONG-CLUSTER",
+                f"this node belongs to cluster {self._cluster_id}, not to {cluster}",
+                hint="Use - as the cluster id.",
+            )
+        records = await _read(request)
+        if isinstance(records, web.Response):
+            return records
+        results = await self._send(request.match_info["topic"], records)
+        if len(results) == 1 and isinstance(results[0], OttlaError):
+            raise results[0]
+        shown = await self._with_warning([self._result(result) for result in results], results)
+        return web.Response(body=b"\n".join(map(msgspec.json.encode, shown)), content_type=JSON)
+
+    def _result(self, result: SendResult) -> dict[str, Any]:
+        if isinstance(result, OttlaError):
+            return {"error_code": status_for(result), "message": str(result)}
+        return {
+            "error_code": 200,
+            "cluster_id": self._cluster_id,
+            "topic_name": result.topic,
+            "partition_id": result.partition,
+            "offset": result.offset,
+            "timestamp": result.timestamp_ms,
+        }
+
+    async def produce_all(self, request: web.Request) -> web.Response:
+        """Write records, and return the position of each. If some fail, return a problem that has all results."""
+        records = await _read(request)
+        if isinstance(records, web.Response):
+            return records
+        results = await self._send(request.match_info["topic"], records)
+        shown = await self._with_warning([position(result) for result in results], results)
+        errors = [result for result in results if isinstance(result, OttlaError)]
+        if errors:
+            return problem_for(errors[0], failed=len(errors), records=shown)
+        return web.Response(body=msgspec.json.encode(shown), content_type=JSON)
+
+    async def _with_warning(self, shown: list[dict[str, Any]], results: Sequence[SendResult]) -> list[dict[str, Any]]:
+        """Add a warning to the oldest record if its topic deletes records of that age."""
+        stored = [
+            (result.timestamp_ms, place) for place, result in enumerate(results) if not isinstance(result, OttlaError)
+        ]
+        if stored:
+            oldest_ms, place = min(stored)
+            topic = shown[place].get("topic") or shown[place]["topic_name"]
+            client = await self._get_client()
+            if warning := await why_expired(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
+                shown[place]["warning"] = warning
+        return shown
+
+    async def _send(self, topic: str, records: Sequence[Outgoing]) -> list[SendResult]:
+        producer = await self._get_producer()
+        sending = (producer.send(topic, *record) for record in records)
+        results = await asyncio.gather(*sending, return_exceptions=True)
+        for result in results:
+            if isinstance(result, BaseException) and not isinstance(result, OttlaError):
+                raise result
+            if isinstance(result, OttlaError):
+                current_caller().note_refusal(result)
+        count_errors(result.code for result in results if isinstance(result, OttlaError))
+        return [result for result in results if isinstance(result, RecordMetadata | OttlaError)]
+
+
+def position(result: SendResult) -> dict[str, Any]:
+    """Return where a record is stored, or the error if it is not."""
+    if isinstance(result, OttlaError):
+        return document_for(result)
+    return {
+        "topic": result.topic,
+        "partition": result.partition,
+        "offset": result.offset,
+        "timestamp": result.timestamp_ms,
+    }
+
+
+def refuse_other_types(request: web.Request) -> web.Response | None:
+    """Return a problem unless the body is JSON. Pages of another origin can send other types without being allowed."""
+    if request.content_type in JSON_TYPES:
+        return None
+    return problem(
+        415,
+        "OTTLA-UNSUPPORTED-MEDIA-TYPE",
+        f"the body is {request.content_type}, not {JSON}",
+        hint=f"Send -H 'content-type: {JSON}'.",
+    )
+
+
+async def _read(request: web.Request) -> list[Outgoing] | web.Response:
+    """Return the records in the body, or a problem."""
+    if (refused := refuse_other_types(request)) is not None:
+        return refused
+    hint = 'Send a record, such as {"value":{"data":1}}. See docs/http.md.'
+    try:
+        records = await parse_body(request, read_records)
+    except ValueError as error:
+        return problem(400, "OTTLA-INVALID-REQUEST", f"the body is not a record: {error}", hint=hint)
+    if not records:
+        return problem(400, "OTTLA-INVALID-REQUEST", "the body is empty", hint=hint)
+    return records
+
+
+# --- transaction json -------------------------------------------------------------------------------------------------
+# The records of a transaction, in the body of a request.
+
+
+class TransactionBody(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of a request. Each record must have a topic."""
+
+    records: Annotated[list[RecordBody], msgspec.Meta(min_length=1, max_length=RECORDS_MAX)]
+
+
+class TopicRecord(NamedTuple):
+    """A record with its topic. ``place`` is where the body has it, for messages."""
+
+    place: str
+    topic: str
+    record: Outgoing
+
+
+def read_transaction(body: bytes) -> list[TopicRecord]:
+    """Read all records. Raises ValueError, which names the place of the first mistake."""
+    found = list(islice(documents(read_text(body)), 2))
+    if len(found) != 1:
+        raise ValueError("it must be one object")
+    try:
+        records = msgspec.json.decode(found[0].text, type=TransactionBody).records
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise ValueError(plain_words(error)) from error
+    return [_placed(f"records[{number}]", record) for number, record in enumerate(records)]
+
+
+def _placed(place: str, body: RecordBody) -> TopicRecord:
+    why = "topic is missing" if body.topic is None else why_illegal_name(body.topic)
+    if body.topic in INTERNAL_TOPICS:
+        why = f"{body.topic} is an internal topic"
+    if why is not None or body.topic is None:
+        raise ValueError(f"{place}: {why}")
+    try:
+        return TopicRecord(place, body.topic, outgoing(body, f"{place}: "))
+    except OttlaError as error:  # of its timestamp
+        raise ValueError(str(error.args[0])) from error
+
+
+# --- write transaction ------------------------------------------------------------------------------------------------
+# Writes the records in the body of an HTTP request as one transaction, over any topics.
+
+HINT = 'Send {"records": [{"topic": "orders", "value": {"data": 1}}]}. See docs/http.md.'
+AT_ONCE = 16
+"""Transactions that a node writes at the same time. Each needs a transactional id of its own, and others wait."""
+TIMEOUT_S = 30.0
+
+
+class TransactionWriter:
+    """Writes transactions. ``name`` begins their transactional ids, and must be this node's own.
+
+    ``timeout_s_max`` is the longest timeout that a transaction may have.
+    """
+
+    def __init__(self, client: Callable[[], Awaitable[Client]], name: str, timeout_s_max: float) -> None:
+        self._client = client
+        self._timeout_s = min(TIMEOUT_S, timeout_s_max)
+        self._names = (f"{name}-{number}" for number in itertools.count())
+        self._free: list[str] = []  # used before, and again as soon as possible: the cluster remembers each for days
+        self._room = asyncio.Semaphore(AT_ONCE)
+
+    async def write(self, request: web.Request) -> web.Response:
+        """Write all records of the body or none, and return their positions once the transaction is committed."""
+        if (refused := refuse_other_types(request)) is not None:
+            return refused
+        try:
+            records = await parse_body(request, read_transaction)
+        except ValueError as error:
+            return problem(400, "OTTLA-INVALID-REQUEST", f"the body is not a transaction: {error}", hint=HINT)
+        client = await self._client()
+        if (missing := await _missing_partition(client, records)) is not None:
+            return problem(404, "OTTLA-UNKNOWN-TOPIC-OR-PARTITION", missing, hint="Nothing was written.")
+        async with self._room:
+            stored = await self._send(client, records)
+        if isinstance(stored, web.Response):
+            return stored
+        return web.Response(body=msgspec.json.encode([position(each) for each in stored]), content_type=JSON)
+
+    async def _send(self, client: Client, records: Sequence[TopicRecord]) -> list[RecordMetadata] | web.Response:
+        """Return the positions of the records, or a problem that names the record that was refused."""
+        name = self._free.pop() if self._free else next(self._names)
+        refused = ""
+        is_fenced = False
+        try:
+            async with client.transaction(
+                name, timeout_s=self._timeout_s, linger_ms=0, wait_for_space=False
+            ) as transaction:
+                sending = (transaction.send(each.topic, *each.record) for each in records)
+                results = await asyncio.gather(*sending, return_exceptions=True)
+                if (failed := _first_failure(results)) is not None:
+                    number, error = failed
+                    refused = f"{records[number].place}: "
+                    raise error
+                return [result for result in results if isinstance(result, RecordMetadata)]
+        except OttlaError as error:
+            is_fenced = isinstance(error, Fenced)
+            if isinstance(error.__cause__, NotAuthorized):  # this is why it was aborted
+                error = error.__cause__
+            current_caller().note_refusal(error)
+            described = document_for(error)
+            return problem(status_for(error), **{**described, "detail": f"{refused}{described['detail']}"})
+        finally:
+            if not is_fenced:  # by an operator who aborted the transaction; this client cannot use the id any more
+                self._free.append(name)
+
+
+def _first_failure(results: Sequence[RecordMetadata | BaseException]) -> tuple[int, BaseException] | None:
+    """Return the number of the record that made the transaction fail, and its error.
+
+    Afterwards, all others that were not stored yet fail with TransactionAborted.
+    """
+    failed = [(number, result) for number, result in enumerate(results) if isinstance(result, BaseException)]
+    return min(failed, key=lambda each: isinstance(each[1], TransactionAborted), default=None)
+
+
+async def _missing_partition(client: Client, records: Sequence[TopicRecord]) -> str | None:
+    """Return what is wrong if a record names a partition that its topic lacks. Topics may be created later."""
+    await client.cluster.refresh({each.topic for each in records})
+    for place, topic, record in records:
+        known = client.cluster.known_topic(topic)
+        count = 0 if known is None else len(known.partitions)
+        if record.partition is not None and 0 < count <= record.partition:
+            return f"{place}: {topic} has partitions 0 to {count - 1}, not {record.partition}"
+    return None

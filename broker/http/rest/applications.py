@@ -1,0 +1,175 @@
+"""Streams applications: their workers and tasks, and what they read, keep and write."""
+
+import asyncio
+
+import msgspec
+
+from ottla.client.administration.group_descriptions import GroupDescription
+from ottla.client.errors import OttlaError, RequestFailed
+from ottla.protocol.error_codes import ErrorCode
+from ottla.streams.registry.entries import LOADING, SUFFIX, WorkerEntry
+from ottla.streams.registry.reader import WorkerRegistry
+
+from .cluster import NoQuery
+from .context import PartQuery, RestContext, part_of
+from .dead_letters import waiting_letters
+
+
+class ApplicationRow(msgspec.Struct, kw_only=True):
+    """An application in the list. ``state`` is running, loading (a task still reads its stores) or stopped.
+
+    ``lag`` is the number of records that it has still to read. ``dead_letters`` are those that a step could not handle.
+    """
+
+    application: str
+    state: str
+    workers: int
+    tasks: int
+    lag: int | None
+    dead_letters: int
+
+
+class ApplicationList(msgspec.Struct):
+    """A part of the applications."""
+
+    applications: list[ApplicationRow]
+    total: int
+    next: str | None
+
+
+class StreamsTask(msgspec.Struct, kw_only=True):
+    """A task: one partition of the topics whose records meet. A standby copies the stores of another worker."""
+
+    topic: str
+    partition: int
+    state: str
+    lag: int
+
+
+class StreamsWorker(msgspec.Struct, kw_only=True):
+    """A running worker. ``address`` is that of its HTTP port, if it has one."""
+
+    worker: str
+    host: str
+    address: str | None
+    tasks: list[StreamsTask]
+
+
+class StreamsPart(msgspec.Struct, kw_only=True):
+    """A part of the program: the topics whose records meet, the stores that it keeps, and the topics that it writes."""
+
+    reads: list[str]
+    stores: list[str]
+    writes: list[str]
+
+
+class ApplicationState(msgspec.Struct, kw_only=True):
+    """An application with its workers and its newest program."""
+
+    application: str
+    state: str
+    lag: int | None
+    dead_letters: int
+    workers: list[StreamsWorker]
+    parts: list[StreamsPart]
+
+
+def _load() -> None:
+    """Import what reads the rosters. Nodes do not need it before somebody looks."""
+
+
+async def list_applications(door: RestContext, query: PartQuery) -> ApplicationList:
+    """List the streams applications that have run on the cluster."""
+    await asyncio.to_thread(_load)
+
+    rows = [
+        ApplicationRow(
+            application=each.application,
+            state=each.state,
+            workers=len(each.workers),
+            tasks=sum(task.state != "standby" for worker in each.workers for task in worker.tasks),
+            lag=each.lag,
+            dead_letters=each.dead_letters,
+        )
+        for each in await all_applications(door)
+    ]
+    return ApplicationList(*part_of(rows, query, lambda row: row.application, ApplicationRow.__struct_fields__))
+
+
+async def show_application(door: RestContext, query: NoQuery, *, application: str) -> ApplicationState:
+    """Return a streams application with its workers, their tasks, and what it reads, keeps and writes."""
+    await asyncio.to_thread(_load)
+
+    return await one_application(door, application)
+
+
+# --- rosters ----------------------------------------------------------------------------------------------------------
+# Reads the rosters, in which the workers of streams applications describe themselves.
+
+AT_ONCE = 8
+
+
+async def all_applications(door: RestContext) -> list[ApplicationState]:
+    """Return all applications that the caller may see. A topic with such a name may be something else."""
+    names = [name.removesuffix(SUFFIX) for name in door.around.image().topics if name.endswith(SUFFIX)]
+    visible = [name for name in names if door.may_see("topic", name + SUFFIX, "read") and door.may_see("group", name)]
+    room = asyncio.Semaphore(AT_ONCE)
+
+    async def look(name: str) -> ApplicationState | None:
+        async with room:
+            return await _look(door, name)
+
+    found = await asyncio.gather(*map(look, visible))
+    return [each for each in found if each is not None]
+
+
+async def one_application(door: RestContext, name: str) -> ApplicationState:
+    """Return one application. Raises RequestFailed if there is none."""
+    found = await _look(door, name)
+    if found is None:
+        error = RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"no application {name:.100} has run here")
+        error.hint = "List them: GET /v1/streams"
+        raise error
+    return found
+
+
+async def _look(door: RestContext, name: str) -> ApplicationState | None:
+    roster = await door.follow(name + SUFFIX, WorkerRegistry, WorkerRegistry.take)
+    if not roster.program and not roster.entries:
+        return None
+    group, now = await _group(door, name), await door.around.figures.now()
+    members = set() if group is None else {member.member_id for member in group.members}
+    running = [entry for entry in roster.entries.values() if entry.member in members]  # a killed one has left its entry
+    is_loading = any(task.state == LOADING for entry in running for task in entry.tasks)
+    return ApplicationState(
+        application=name,
+        state="stopped" if not running else "loading" if is_loading else "running",
+        lag=None if group is None else group.lag,
+        dead_letters=await waiting_letters(door, now, f"dlq.streams-{name}", f"{name}-retried"),
+        workers=[_worker(entry) for entry in running],
+        parts=[
+            StreamsPart(reads=list(part.topics), stores=list(part.stores), writes=list(part.outputs))
+            for part in roster.program
+        ],
+    )
+
+
+async def _group(door: RestContext, name: str) -> GroupDescription | None:
+    try:
+        return await (await door.admin()).describe_group(name)
+    except OttlaError as error:
+        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
+            raise
+        return None
+
+
+def _worker(entry: WorkerEntry) -> StreamsWorker:
+    return StreamsWorker(
+        worker=entry.worker,
+        host=entry.host,
+        address=entry.address,
+        tasks=[
+            StreamsTask(topic=task.topic, partition=task.partition, state=task.state, lag=task.lag)
+            for task in entry.tasks
+        ],
+    )

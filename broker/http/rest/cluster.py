@@ -1,0 +1,179 @@
+"""The state of the cluster: its nodes, its busiest figures, and what is wrong."""
+
+from collections.abc import Iterable, Iterator
+from typing import Annotated
+
+import msgspec
+
+from ottla.client.admin import ClusterDescription, NodeDescription
+from ottla.log.model import BrokerId
+from ottla.protocol.nodes import HistoryRequest, HistoryResponse
+from ottla.raft.metadata.image import MetadataImage
+
+from ..authentication import current_caller
+from .context import RestContext, ask_all
+from .documents import ClusterState, Done, Finding, NodeRow, PartitionCounts, QuorumState, Unanswered
+
+PROBLEMS_MAX = 50
+
+
+class NoQuery(msgspec.Struct, forbid_unknown_fields=True):
+    """A request without parameters."""
+
+
+async def show_cluster(door: RestContext, query: NoQuery) -> ClusterState:
+    """Return the state of the cluster as this node sees it."""
+    around = door.around
+    described, now = await (await door.admin()).describe_cluster(), await around.figures.now()
+    image, rate = around.image(), around.figures.rate
+    states = [state for topic in image.topics.values() for state in topic.partitions]
+    nodes = [_row(described, node, around.voters()) for node in described.nodes]
+    return ClusterState(
+        cluster_id=around.cluster_id,
+        version=next((node.version for node in nodes if node.node == described.answered_by), None),
+        security=current_caller().mode,
+        answered_by=described.answered_by,
+        quorum=QuorumState(described.quorum_leader, described.quorum_term),
+        nodes=nodes,
+        partitions=PartitionCounts(
+            len(states),
+            sum(len(state.isr) < len(state.replicas) for state in states),
+            sum(state.leader is None for state in states),
+        ),
+        bytes_in_per_s=rate(now, lambda look: sum(topic.bytes_in for topic in look.topics.values())),
+        bytes_out_per_s=rate(now, lambda look: look.bytes_out),
+        records_per_s=rate(now, lambda look: sum(topic.records_in for topic in look.topics.values())),
+        lag=sum(lag for topic in now.topics.values() for lag in topic.groups.values()),
+        problems=[*_node_problems(described), *_problems(nodes, image)][:PROBLEMS_MAX],
+        unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
+    )
+
+
+def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[int]) -> NodeRow:
+    endpoint, details = node.endpoint, node.details
+    leader = next((each.details for each in cluster.nodes if each.endpoint.broker_id == cluster.quorum_leader), None)
+    lag = None
+    if details is not None and leader is not None:
+        lag = max(0, leader.commit_index - details.applied_index)
+    return NodeRow(
+        node=endpoint.broker_id,
+        address=f"{endpoint.host}:{endpoint.port}",
+        state="silent" if details is None else details.state,
+        version=None if details is None else details.version,
+        rack=endpoint.rack,
+        machine=endpoint.machine or None,
+        voter=endpoint.broker_id in voters,
+        leads_quorum=endpoint.broker_id == cluster.quorum_leader,
+        drained=endpoint.drained,
+        leads=None if details is None else details.partitions_led,
+        holds=None if details is None else details.partitions_held,
+        log_bytes=None if details is None else details.log_bytes,
+        free_bytes=None if details is None else details.free_bytes,
+        uptime_s=None if details is None else details.uptime_s,
+        quorum_lag=lag,
+    )
+
+
+def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
+    for details in (node.details for node in cluster.nodes if node.details is not None):
+        name = f"n{details.node_id}"
+        if details.files_problem:
+            hint = "Raise its limit of open files, and restart it."
+            yield Finding("OTTLA-FILE-LIMIT", f"{name}: {details.files_problem}.", hint, name)
+        if details.offline_replicas:
+            text = f"{name} has offline replicas ({details.offline_replicas}): {details.offline_reason.rstrip('.')}."
+            yield Finding("OTTLA-REPLICAS-OFFLINE", text, "Read its log.", name)
+
+
+def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
+    for node in nodes:
+        if node.state == "silent":
+            text = f"n{node.node} does not answer at {node.address}."
+            yield Finding("OTTLA-NODE-SILENT", text, "Start it, or read its log.", f"n{node.node}")
+    if not any(node.leads_quorum for node in nodes):
+        hint = "Start voters until a majority runs: ottla quorum ls"
+        yield Finding("OTTLA-NO-QUORUM-LEADER", "The metadata quorum has no leader.", hint, "quorum")
+    for topic in image.topics.values():
+        for number, state in enumerate(topic.partitions):
+            place = f"{topic.name}-{number}"
+            if state.leader is None:
+                hint = f"Start one of its nodes: {', '.join(f'n{replica}' for replica in state.replicas)}"
+                yield Finding("OTTLA-NO-LEADER", f"{place} has no leader: nobody can use it.", hint, place)
+            elif missing := [replica for replica in state.replicas if replica not in state.isr]:
+                behind = ", ".join(f"n{replica}" for replica in missing)
+                yield Finding("OTTLA-BEHIND", f"{place}: {behind} is not in sync.", "Wait, or start the node.", place)
+
+
+# --- nodes ------------------------------------------------------------------------------------------------------------
+# Changes of nodes: whether one leads partitions.
+
+NODE_MAX = (1 << 31) - 1
+
+
+async def drain(door: RestContext, query: NoQuery, *, node: str) -> Done:
+    """Move all leaderships off a node, for example before it is stopped for long."""
+    await (await door.admin()).drain_node(_number(node))
+    return Done(True)
+
+
+async def undrain(door: RestContext, query: NoQuery, *, node: str) -> Done:
+    """Let a drained node lead again."""
+    await (await door.admin()).undrain_node(_number(node))
+    return Done(True)
+
+
+def _number(text: str) -> int:
+    digits = text.removeprefix("n")
+    if not digits.isascii() or not digits.isdigit() or len(digits) > 10 or not 1 <= int(digits) <= NODE_MAX:
+        raise ValueError(f"{text[:20]!r} is no number of a node")
+    return int(digits)
+
+
+# --- history ----------------------------------------------------------------------------------------------------------
+# The figures of the last 15 minutes, which each node remembers, summed over all nodes.
+
+STEPS_A_MINUTE = 12
+HIGHEST = frozenset({"produce_p99_ms", "cpu", "under_replicated"})
+"""Of these, the highest value of all nodes is shown. All others are summed."""
+
+
+class HistoryQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """``topic`` or ``node`` have their own figures."""
+
+    minutes: Annotated[int, msgspec.Meta(ge=1, le=15)] = 15
+    topic: str = ""
+    node: BrokerId | None = None
+
+
+class Figures(msgspec.Struct, kw_only=True):
+    """Each of ``series`` has a value for every ``step_s`` seconds, the newest last. Null: it is not known.
+
+    bytes_in, records_in, bytes_out and requests are a second. cpu counts processor cores. Nodes know the lag while
+    somebody looks at the console or the metrics. A topic that is not one of the 200 busiest has no series.
+    """
+
+    step_s: float
+    series: dict[str, list[float | None]]
+    unanswered: list[Unanswered]
+
+
+async def show_history(door: RestContext, query: HistoryQuery) -> Figures:
+    """Return the figures of the last minutes: of the cluster, a node or a topic."""
+    asked = HistoryRequest(query.topic, query.minutes * STEPS_A_MINUTE)
+    answers, silent = await ask_all(door, asked, HistoryResponse, query.node)
+    of_nodes = [answer.series for answer in answers.values()]
+    names = dict.fromkeys(name for series in of_nodes for name in series)
+    return Figures(
+        step_s=next((answer.step_s for answer in answers.values()), 0.0),
+        series={name: _merged(name, [series[name] for series in of_nodes if name in series]) for name in names},
+        unanswered=silent,
+    )
+
+
+def _merged(name: str, series: Iterable[list[float | None]]) -> list[float | None]:
+    merge = max if name in HIGHEST else sum
+    merged: list[float | None] = []
+    for values in zip(*series, strict=True):
+        known = [value for value in values if value is not None]
+        merged.append(round(merge(known), 3) if known else None)
+    return merged

@@ -1,0 +1,247 @@
+"""The tools of the REST API's handlers: the caller's own client of the cluster, and this node's knowledge."""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from ottla.client.admin import Admin
+from ottla.client.client import Client
+from ottla.client.cluster.metadata import Cluster
+from ottla.client.errors import NotAuthorized, RequestFailed, TopicNotFound, error_for
+from ottla.client.records import ConsumerRecord
+from ottla.log.model import BrokerId, TopicId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.errors import OttlaError
+from ottla.protocol.features import NODE_REQUESTS_LEVEL
+from ottla.protocol.requests import ErrorResponse, Request, Response
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.security.state import Operation, ResourceType
+
+from ..authentication import current_caller
+from .cluster_metrics import ClusterMetrics, TrafficSamples
+from .documents import Unanswered
+
+# --- followed ---------------------------------------------------------------------------------------------------------
+# Small compacted topics that describe something, of which each look reads only what is new.
+
+KEPT_MAX = 200
+KEPT_S = 600.0
+"""A topic that nobody has looked at for so long is read from its beginning again."""
+READING: dict[str, Any] = {"max_wait_ms": 20}
+
+StateT = TypeVar("StateT")
+
+
+class _Seen(Generic[StateT]):
+    """The state that follows from the records before ``ends``."""
+
+    def __init__(self, topic_id: TopicId | None, state: StateT) -> None:
+        self.topic_id = topic_id
+        self.state = state
+        self.ends: dict[int, int] = {}
+        self.at_s = 0.0
+        self.reading = asyncio.Lock()
+
+
+class FollowedTopics:
+    """The topics that somebody looks at now."""
+
+    def __init__(self) -> None:
+        self._seen: OrderedDict[str, _Seen[Any]] = OrderedDict()
+
+    async def read(
+        self,
+        client: Client,
+        topic: str,
+        begin: Callable[[], StateT],
+        take: Callable[[StateT, ConsumerRecord[bytes, bytes]], None],
+    ) -> StateT:
+        """Return what a topic says now: ``begin()``, changed by ``take`` for each record. Raises OttlaError.
+
+        A topic that does not exist has no records.
+        """
+        try:
+            topic_id = (await client.cluster.current_topic(topic)).topic_id
+        except TopicNotFound:
+            self.forget(topic)
+            return begin()
+        seen, now_s = self._seen.get(topic), asyncio.get_running_loop().time()
+        if seen is None or seen.topic_id != topic_id or now_s - seen.at_s > KEPT_S:
+            seen = self._seen[topic] = _Seen(topic_id, begin())
+        seen.at_s = now_s
+        self._seen.move_to_end(topic)
+        if len(self._seen) > KEPT_MAX:
+            self._seen.popitem(last=False)
+        async with seen.reading, client.consumer(topic, **READING) as consumer:
+            for partition, offset in seen.ends.items():
+                await consumer.seek(topic, partition, offset)
+            async for record in consumer.read_to_end():
+                take(seen.state, record)
+                seen.ends[record.partition] = record.offset + 1
+        state: StateT = seen.state
+        return state
+
+    def forget(self, topic: str) -> None:
+        """Read a topic from its beginning the next time."""
+        self._seen.pop(topic, None)
+
+
+# --- door -------------------------------------------------------------------------------------------------------------
+
+
+class NodeContext(NamedTuple):
+    """The parts of the node that do not depend on the caller."""
+
+    cluster_id: str
+    image: Callable[[], MetadataImage]
+    voters: Callable[[], frozenset[int]]
+    figures: ClusterMetrics
+
+
+class RestContext:
+    """``client`` returns a client that sends requests in the caller's name, so that the nodes check permissions.
+
+    ``new_client`` makes another one of this kind, which must be closed after its use.
+    """
+
+    def __init__(
+        self,
+        client: Callable[[], Awaitable[Client]],
+        new_client: Callable[[], Client],
+        surroundings: NodeContext,
+    ) -> None:
+        self._client = client
+        self.new_client = new_client
+        self.around = surroundings
+        self.traffic = TrafficSamples()
+        self._followed = FollowedTopics()
+
+    async def admin(self) -> Admin:
+        """Return the caller's admin client."""
+        return (await self._client()).admin
+
+    async def client(self) -> Client:
+        """Return the caller's client."""
+        return await self._client()
+
+    async def follow(
+        self,
+        topic: str,
+        begin: Callable[[], StateT],
+        take: Callable[[StateT, ConsumerRecord[bytes, bytes]], None],
+    ) -> StateT:
+        """Return what the records of a small topic say. See FollowedTopics.read."""
+        if not self.may_see("topic", topic, "read"):
+            self._followed.forget(topic)  # so that the nodes refuse to show it
+        return await self._followed.read(await self._client(), topic, begin, take)
+
+    @staticmethod
+    def may_see(resource: ResourceType, name: str, operation: Operation = "describe") -> bool:
+        """Return whether the caller may see this in a list."""
+        return current_caller().may(operation, resource, name)
+
+
+# --- all nodes --------------------------------------------------------------------------------------------------------
+# Asks all nodes the same in the caller's name, since a browser can only ask the one that it has opened.
+
+TIMEOUT_S = 2.0
+AnswerT = TypeVar("AnswerT", bound=Response)
+
+
+async def ask_all(
+    door: RestContext, request: Request, answer: type[AnswerT], only: BrokerId | None = None
+) -> tuple[dict[BrokerId, AnswerT], list[Unanswered]]:
+    """Return the answer of each node, or with ``only`` that of this one, and the nodes that did not answer.
+
+    Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the cluster's level is too low.
+    """
+    if level_to_use(door.around.image()) < NODE_REQUESTS_LEVEL:
+        why = f"nodes tell each other this from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
+        raise RequestFailed(ErrorCode.UNSUPPORTED_VERSION, why)
+    cluster = (await door.client()).cluster
+    await cluster.refresh()
+    brokers = [
+        each.broker_id for each in cluster.brokers.values() if not each.fenced and only in (None, each.broker_id)
+    ]
+    found = dict(zip(brokers, await asyncio.gather(*(_ask(cluster, each, request) for each in brokers)), strict=True))
+    silent = [Unanswered(broker, _why(each)) for broker, each in found.items() if not isinstance(each, answer)]
+    return {broker: each for broker, each in found.items() if isinstance(each, answer)}, silent
+
+
+def _why(given: Response | str) -> str:
+    """Return why this is no answer. Raises NotAuthorized."""
+    if isinstance(given, ErrorResponse):
+        error = error_for(given.error, given.message)
+        if isinstance(error, NotAuthorized):
+            raise error
+        return str(error)
+    return given if isinstance(given, str) else "it has answered something else"
+
+
+async def _ask(cluster: Cluster, broker: BrokerId, request: Request) -> Response | str:
+    """Return a node's answer, or why there is none."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            connection = await cluster.connection(broker, "main")
+            return (await connection.request(request, timeout_s=TIMEOUT_S)).message
+    except (OttlaError, TimeoutError) as error:
+        return str(error) or "it did not answer in time"
+
+
+# --- lists ------------------------------------------------------------------------------------------------------------
+# Lists in parts: sorted, filtered, and continued behind the last row.
+
+LIMIT_MAX = 1_000
+RowT = TypeVar("RowT")
+
+
+class PartQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """``match`` is text in the name. ``sort`` is a field, with a minus for the highest first.
+
+    ``after`` is the ``next`` of the part that the caller has.
+    """
+
+    match: str = ""
+    sort: str = ""
+    limit: int = 50
+    after: str = ""
+
+
+class ListQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
+    """With ``internal``, also topics of the cluster itself."""
+
+    internal: bool = False
+
+
+def part_of(
+    rows: Sequence[RowT], query: PartQuery, name: Callable[[RowT], str], fields: Sequence[str]
+) -> tuple[list[RowT], int, str | None]:
+    """Return the rows that are asked for, the number of all that match, and where the next part begins.
+
+    Rows whose field is not known are last. Raises ValueError.
+    """
+    field = query.sort.removeprefix("-")
+    if field and field not in fields:
+        raise ValueError(f"sort={query.sort}: use one of {', '.join(fields)}, with a minus for the highest first")
+    if not 1 <= query.limit <= LIMIT_MAX:
+        raise ValueError(f"limit={query.limit}: use 1 to {LIMIT_MAX}")
+    found = [row for row in rows if query.match.casefold() in name(row).casefold()]
+    found.sort(key=name)
+    if field:
+        known = [row for row in found if getattr(row, field) is not None]
+        known.sort(key=lambda row: _comparable(getattr(row, field)), reverse=query.sort.startswith("-"))
+        found = known + [row for row in found if getattr(row, field) is None]
+    begin = 0
+    if query.after:
+        begin = next((at + 1 for at, row in enumerate(found) if name(row) == query.after), 0)
+    part = found[begin : begin + query.limit]
+    is_last = begin + query.limit >= len(found)
+    return part, len(found), None if is_last or not part else name(part[-1])
+
+
+def _comparable(value: Any) -> Any:
+    return len(value) if isinstance(value, list) else value

@@ -1,0 +1,203 @@
+"""All requests of the REST API. Routing, the checks of input, and the OpenAPI document come from this table."""
+
+from collections.abc import Awaitable, Callable
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+import msgspec
+from aiohttp import web
+
+from ..memory import read_body
+from ..problem import problem
+from . import applications, clients, cluster, connectors, search, security, topics
+from .applications import ApplicationList, ApplicationState
+from .clients import ClientList, MetricsOfClient, ReportingList
+from .cluster import Figures, HistoryQuery, NoQuery
+from .connectors import ConnectorList, ConnectorQuery, ConnectorState, OfWorkers, SourcePositions
+from .context import ListQuery, PartQuery, RestContext
+from .documents import (
+    ClusterState,
+    Done,
+    MorePartitions,
+    NewTopic,
+    OffsetMoves,
+    SeekTo,
+    SettingChanges,
+    TopicList,
+    TopicState,
+)
+from .search import Found, SearchQuery
+from .security_documents import (
+    AclDecision,
+    AclList,
+    Entries,
+    Mode,
+    NewAcls,
+    NewSecret,
+    NewToken,
+    NewUser,
+    QuotaLimits,
+    QuotaList,
+    RefusalList,
+    SecurityState,
+    TokenList,
+    UserChanges,
+    UserList,
+)
+from .topics import DryRun
+
+
+class Route(NamedTuple):
+    """A request. ``handler`` gets the door, the query, the body if there is one, and the names in the path."""
+
+    method: str
+    path: str
+    handler: Callable[..., Awaitable[msgspec.Struct]]
+    query: type[msgspec.Struct]
+    body: type[msgspec.Struct] | None
+    answer: type[msgspec.Struct]
+
+    @property
+    def summary(self) -> str:
+        """The first line of the handler's docstring."""
+        return (self.handler.__doc__ or "").partition("\n")[0]
+
+
+TOPIC, GROUP, CONNECTOR = "/v1/topics/{topic}", "/v1/groups/{group}", "/v1/connectors/{connector}"
+TABLE: tuple[Route, ...] = (
+    Route("GET", "/v1/cluster", cluster.show_cluster, NoQuery, None, ClusterState),
+    Route("GET", "/v1/history", cluster.show_history, HistoryQuery, None, Figures),
+    Route("POST", "/v1/nodes/{node}/drain", cluster.drain, NoQuery, None, Done),
+    Route("POST", "/v1/nodes/{node}/undrain", cluster.undrain, NoQuery, None, Done),
+    Route("GET", "/v1/topics", topics.list_topics, ListQuery, None, TopicList),
+    Route("POST", "/v1/topics", topics.create_topic, NoQuery, NewTopic, TopicState),
+    Route("GET", TOPIC, topics.show_topic, NoQuery, None, TopicState),
+    Route("DELETE", TOPIC, topics.delete_topic, DryRun, None, Done),
+    Route("PATCH", f"{TOPIC}/configs", topics.change_settings, DryRun, SettingChanges, Done),
+    Route("POST", f"{TOPIC}/partitions", topics.add_partitions, NoQuery, MorePartitions, TopicState),
+    Route("GET", f"{TOPIC}/search", search.search, SearchQuery, None, Found),
+    Route("DELETE", GROUP, topics.delete_group, DryRun, None, Done),
+    Route("POST", f"{GROUP}/offsets", topics.seek, DryRun, SeekTo, OffsetMoves),
+    Route("GET", "/v1/connectors", connectors.list_connectors, ConnectorQuery, None, ConnectorList),
+    Route("GET", CONNECTOR, connectors.show_connector, OfWorkers, None, ConnectorState),
+    Route("DELETE", CONNECTOR, connectors.remove, OfWorkers, None, Done),
+    Route("GET", f"{CONNECTOR}/offsets", connectors.list_positions, ConnectorQuery, None, SourcePositions),
+    Route("POST", f"{CONNECTOR}/pause", connectors.pause, OfWorkers, None, Done),
+    Route("POST", f"{CONNECTOR}/resume", connectors.resume, OfWorkers, None, Done),
+    Route("POST", f"{CONNECTOR}/stop", connectors.stop, OfWorkers, None, Done),
+    Route("POST", f"{CONNECTOR}/restart", connectors.restart, OfWorkers, None, Done),
+    Route("GET", "/v1/streams", applications.list_applications, PartQuery, None, ApplicationList),
+    Route("GET", "/v1/streams/{application}", applications.show_application, NoQuery, None, ApplicationState),
+    Route("GET", "/v1/clients", clients.list_clients, PartQuery, None, ClientList),
+    Route("GET", "/v1/client-metrics", clients.list_reporting, PartQuery, None, ReportingList),
+    Route("GET", "/v1/client-metrics/{instance}", clients.show_metrics, NoQuery, None, MetricsOfClient),
+    Route("GET", "/v1/security", security.show_security, NoQuery, None, SecurityState),
+    Route("POST", "/v1/security", security.set_mode, NoQuery, Mode, Done),
+    Route("GET", "/v1/refusals", security.list_refusals, NoQuery, None, RefusalList),
+    Route("DELETE", "/v1/refusals", security.forget_refusals, NoQuery, None, Done),
+    Route("GET", "/v1/users", security.list_users, PartQuery, None, UserList),
+    Route("POST", "/v1/users", security.add_user, NoQuery, NewUser, Done),
+    Route("PATCH", "/v1/users/{user}", security.change_user, NoQuery, UserChanges, Done),
+    Route("DELETE", "/v1/users/{user}", security.remove_user, NoQuery, None, Done),
+    Route("GET", "/v1/tokens", security.list_tokens, PartQuery, None, TokenList),
+    Route("POST", "/v1/tokens", security.add_token, NoQuery, NewToken, NewSecret),
+    Route("DELETE", "/v1/tokens/{token}", security.remove_token, NoQuery, None, Done),
+    Route("GET", "/v1/acls", security.list_acls, security.AclQuery, None, AclList),
+    Route("POST", "/v1/acls", security.grant, NoQuery, NewAcls, Entries),
+    Route("DELETE", "/v1/acls", security.revoke, security.Revoked, None, Entries),
+    Route("GET", "/v1/acls/test", security.test_acl, security.Question, None, AclDecision),
+    Route("GET", "/v1/quotas", security.list_quotas, PartQuery, None, QuotaList),
+    Route("POST", "/v1/quotas", security.set_quota, NoQuery, QuotaLimits, Done),
+    Route("DELETE", "/v1/quotas", security.remove_quota, security.QuotaEntityQuery, None, Done),
+)
+BY_ROUTE = {(route.method, route.path): route for route in TABLE}
+
+
+def document() -> dict[str, Any]:
+    """Return the OpenAPI document."""
+    from .documents import Problem
+
+    types: set[type[msgspec.Struct]] = {Problem}
+    for route in TABLE:
+        types |= {each for each in (route.query, route.body, route.answer) if each is not None}
+    ordered = sorted(types, key=lambda each: each.__name__)
+    schemas, components = msgspec.json.schema_components(ordered, ref_template="#/components/schemas/{name}")
+    reference = dict(zip(ordered, schemas, strict=True))
+    failed = {"description": "An error", "content": {"application/problem+json": {"schema": reference[Problem]}}}
+    paths: dict[str, dict[str, Any]] = {}
+    for route in TABLE:
+        named = [part[1:-1] for part in route.path.split("/") if part.startswith("{")]
+        parameters = [{"name": name, "in": "path", "required": True, "schema": {"type": "string"}} for name in named]
+        query = components[route.query.__name__].get("properties", {})
+        parameters += [{"name": name, "in": "query", "schema": schema} for name, schema in query.items()]
+        operation: dict[str, Any] = {
+            "summary": route.summary,
+            "operationId": route.handler.__name__,
+            "parameters": parameters,
+            "responses": {
+                "200": {
+                    "description": "The answer",
+                    "content": {"application/json": {"schema": reference[route.answer]}},
+                },
+                "default": failed,
+            },
+        }
+        if route.body is not None:
+            body = {"required": True, "content": {"application/json": {"schema": reference[route.body]}}}
+            operation["requestBody"] = body
+        paths.setdefault(route.path, {})[route.method.lower()] = operation
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "Ottla", "version": "1"},
+        "paths": paths,
+        "components": {"schemas": components},
+    }
+
+
+# --- requests ---------------------------------------------------------------------------------------------------------
+# Checks the input of a request by the table, calls its handler, and encodes the answer.
+
+BODY_BYTES_MAX = 1 << 20
+PLAIN_BYTES_MAX = 500
+COMPRESSED_AT_ONCE = 64 << 10
+"""Longer answers are compressed in an executor."""
+_OPENAPI = "/openapi.json"
+
+
+async def answer(door: RestContext, request: web.Request) -> web.Response:
+    """Answer any request of the table."""
+    resource = request.match_info.route.resource
+    assert resource is not None
+    if resource.canonical == _OPENAPI:
+        return _json(request, msgspec.json.encode(document()))
+    route = BY_ROUTE["GET" if request.method == "HEAD" else request.method, resource.canonical]
+    try:
+        repeated = next((name for name in request.query if len(request.query.getall(name)) > 1), None)
+        if repeated is not None:
+            raise ValueError(f"the parameter {repeated[:50]} is given twice")
+        query = msgspec.convert(dict(request.query), route.query, strict=False)
+        given: list[msgspec.Struct] = [query]
+        if route.body is not None:
+            if (request.content_length or 0) > BODY_BYTES_MAX:
+                return problem(413, "OTTLA-INVALID-REQUEST", f"the body has more than {BODY_BYTES_MAX} bytes")
+            given.append(msgspec.json.decode(await read_body(request), type=route.body))
+        found = await route.handler(door, *given, **request.match_info)
+    except (ValueError, msgspec.MsgspecError) as error:
+        return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md, or GET /openapi.json.")
+    return _json(request, msgspec.json.encode(found))
+
+
+def _json(request: web.Request, body: bytes) -> web.Response:
+    """Return an answer. If the client has it already, it is not sent again, and long ones are compressed."""
+    headers = {"Cache-Control": "no-store"}
+    is_read = request.method in ("GET", "HEAD")
+    if is_read:
+        headers["ETag"] = f'"{blake2b(body, digest_size=12).hexdigest()}"'
+        if request.headers.get("If-None-Match") == headers["ETag"]:
+            return web.Response(status=304, headers=headers)
+    answer = web.Response(
+        body=body, content_type="application/json", headers=headers, zlib_executor_size=COMPRESSED_AT_ONCE
+    )
+    if is_read and len(body) > PLAIN_BYTES_MAX:
+        answer.enable_compression()
+    return answer

@@ -1,0 +1,237 @@
+"""Loads the SDK, and the handlers that need it (records, groups and transactions), at the first request for them.
+
+The SDK takes 5 MB and a tenth of a second to load. A node that serves only programs and other nodes does not need it.
+It is loaded in an executor.
+
+If the cluster checks permissions, each user has handlers of its own, with a client that sends requests in the user's
+name. The nodes then check them as if the user had sent them.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+from ottla.log.environment.clock import Clock
+from ottla.log.model import BrokerId, Offset
+from ottla.protocol.addresses import Address
+from ottla.protocol.errors import OttlaError
+from ottla.protocol.requests import Request, Response
+from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.wire.stream import WebSocketStream
+
+from ..security.access import Caller, own_transactions
+from ..security.accounts import NO_ROLES
+
+if TYPE_CHECKING:
+    from ottla.client.producer import Producer
+
+    from ..share.share_partition import SharePartition
+    from .dead_letters import DeadLetterWriter
+    from .groups import GroupHandlers
+    from .queues import QueueHandlers
+    from .records import RecordHandlers
+    from .rest.context import NodeContext, RestContext
+    from .schemas import SchemaHandlers
+    from .transactions import TransactionHandlers
+
+USERS_MAX = 200
+"""Limit for the users whose handlers are open at the same time."""
+
+Dial = Callable[[Address], Awaitable[WebSocketStream | None]]
+
+
+class LocalNode(NamedTuple):
+    """This node, and where its client connects first."""
+
+    node_id: BrokerId
+    cluster_id: str
+    address: str
+
+
+class Principal(NamedTuple):
+    """For whom requests are sent: an ACL principal, its IP address and its roles. All are empty for the node itself."""
+
+    principal: str = ""
+    host: str = ""
+    roles: frozenset[str] = NO_ROLES
+
+
+NODE = Principal()
+
+
+@dataclass(slots=True, eq=False)
+class UserHandlers:
+    """The handlers of one user, or of the node itself. ``uses`` is the number of requests that use them now."""
+
+    records: "RecordHandlers"
+    groups: "GroupHandlers"
+    transactions: "TransactionHandlers"
+    queues: "QueueHandlers"
+    rest: "RestContext"
+    schemas: "SchemaHandlers"
+    dead_letters: "DeadLetterWriter"
+    uses: int = 0
+
+    async def close(self) -> None:
+        """Close the client."""
+        await self.dead_letters.close()
+        await self.records.close()
+
+
+class SdkHandlers:
+    """The HTTP handlers for records, groups and transactions.
+
+    ``transaction_s_max`` is the longest timeout that a transaction may have. ``dial`` returns how a client connects
+    that sends requests for somebody. ``users_max`` lowers USERS_MAX.
+    """
+
+    def __init__(
+        self,
+        own: LocalNode,
+        clock: Clock,
+        run_blocking: Callable[[Callable[[], None]], Awaitable[None]],
+        transaction_s_max: float,
+        dial: Callable[[Principal], Dial],
+        users_max: int = USERS_MAX,
+    ) -> None:
+        self._users_max = users_max
+        self._own = own
+        self._transaction_s_max = transaction_s_max
+        self._clock = clock
+        self._run_blocking = run_blocking
+        self._dial = dial
+        self._loading = asyncio.Lock()
+        self._open: OrderedDict[Principal, UserHandlers] = OrderedDict()  # those that were used last are at the end
+        self._addresses_are_old = False
+        self._preparing: asyncio.Task[None] | None = None
+        self.surroundings: Callable[[], NodeContext]  # of the REST API; set once all parts exist
+        self.known_schema: Callable[[SchemasRequest], SchemasResponse | None]  # the same
+
+    @asynccontextmanager
+    async def acting_for(self, caller: Caller) -> AsyncIterator[UserHandlers]:
+        """Return the handlers for a request of this caller. Raises OttlaError if too many users send requests now."""
+        who = NODE if caller.mode == "open" else Principal(caller.principal, caller.relevant_host, caller.roles)
+        handlers = await self._opened(who)
+        handlers.uses += 1
+        try:
+            yield handlers
+        finally:
+            handlers.uses -= 1
+
+    def prepare(self) -> None:
+        """Load the handlers, and look at the figures of all nodes, because somebody opens the console."""
+        if self._preparing is None or self._preparing.done():
+            self._preparing = asyncio.create_task(self._prepare(), name="prepare-console")
+
+    async def _prepare(self) -> None:
+        with suppress(OttlaError):  # whoever asks for the figures gets the error
+            await (await self._opened(NODE)).rest.around.figures.now()
+
+    async def bury(self, served: "SharePartition", offset: Offset) -> None:
+        """See DeadLetterWriter.bury."""
+        await (await self._opened(NODE)).dead_letters.bury(served, offset)
+
+    async def producer(self) -> "Producer":
+        """Return the producer with which this node writes for itself."""
+        return await (await self._opened(NODE)).records.producer()
+
+    async def ask(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | None:
+        """Send a request to another node. Returns None if the node does not answer in time."""
+        answer = await self.ask_or_say_why(broker, request, timeout_s)
+        return None if isinstance(answer, str) else answer
+
+    async def ask_or_say_why(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | str:
+        """Send a request to another node. Returns its answer, or the reason why there is none."""
+        client = await (await self._opened(NODE)).records.client()
+        try:
+            async with asyncio.timeout(timeout_s):
+                if self._addresses_are_old or broker not in client.cluster.brokers:
+                    await client.cluster.refresh()
+                    self._addresses_are_old = False
+                connection = await client.cluster.connection(broker, "main")
+                return (await connection.request(request, timeout_s=timeout_s)).message
+        except (OttlaError, TimeoutError) as error:
+            self._addresses_are_old = True  # the node may have started again at another one
+            return str(error) or "it did not answer in time"
+
+    async def close(self) -> None:
+        """Close all clients."""
+        if self._preparing is not None:
+            self._preparing.cancel()
+            await asyncio.wait({self._preparing})
+        while self._open:
+            await self._open.popitem()[1].close()
+
+    async def _opened(self, who: Principal) -> UserHandlers:
+        async with self._loading:
+            if not self._open:
+                await self._run_blocking(_load)
+            if who not in self._open:
+                await self._make_room()
+                self._open[who] = self._make(who)
+            self._open.move_to_end(who)
+            return self._open[who]
+
+    async def _make_room(self) -> None:
+        """Close the client of the user who has sent nothing for the longest time, if there are too many."""
+        if len(self._open) < min(self._users_max, USERS_MAX):
+            return
+        for who, handlers in self._open.items():
+            if not handlers.uses and who != NODE:
+                del self._open[who]
+                await handlers.close()
+                return
+        raise OttlaError("too many users send requests to this node.", code="OTTLA-TOO-MANY-USERS", retriable=True)
+
+    def _make(self, who: Principal) -> UserHandlers:
+        from ottla.client.client import Client
+        from ottla.client.cluster.connect_options import parse_servers
+        from ottla.client.cluster.metadata import Cluster
+
+        from .dead_letters import DeadLetterWriter
+        from .groups import GroupHandlers
+        from .produce import TransactionWriter
+        from .queues import QueueHandlers
+        from .records import RecordHandlers
+        from .rest.context import RestContext
+        from .schemas import SchemaHandlers
+        from .transactions import TransactionHandlers
+
+        own, dial = self._own, self._dial(who)
+
+        def connect() -> Client:
+            return Client(Cluster(parse_servers([own.address]), dial=dial))
+
+        around = self.surroundings()
+        records = RecordHandlers(connect, own.cluster_id, self._clock, lambda: level_to_use(around.image()))
+        name = f"{'http-' if who == NODE else own_transactions(who.principal)}n{own.node_id}"
+        writer = TransactionWriter(records.client, name, self._transaction_s_max)
+        transactions = TransactionHandlers(records.client, writer, self._clock)
+        queues = QueueHandlers(records.client, records.producer, self._clock)
+        rest = RestContext(records.client, connect, around)
+        return UserHandlers(
+            records,
+            GroupHandlers(records.client),
+            transactions,
+            queues,
+            rest,
+            SchemaHandlers(records.client, own.cluster_id, self.known_schema),
+            DeadLetterWriter(records.client),
+        )
+
+
+def _load() -> None:
+    """Import the modules."""
+    from . import (
+        dead_letters,  # noqa: F401
+        groups,  # noqa: F401
+        queues,  # noqa: F401
+        records,  # noqa: F401
+        schemas,  # noqa: F401
+        transactions,  # noqa: F401
+    )
+    from .rest.routes import answer  # noqa: F401

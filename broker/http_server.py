@@ -1,0 +1,430 @@
+"""The node's HTTP listener. One port serves clients, operators and other nodes."""
+
+import asyncio
+import contextlib
+import ssl
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+
+import msgspec
+import structlog
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from ottla.protocol.errors import OttlaError
+from ottla.protocol.nodes import PlainClient
+from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
+from ottla.raft.consensus.transport import RAFT_PATH
+from ottla.raft.membership.bootstrap import BootstrapHandler
+from ottla.raft.membership.joining import JOIN_PATH, JoinHandler
+from ottla.raft.membership.observer_fetch import TAIL_PATH
+from ottla.raft.membership.unsafe_recovery import RECOVERY_PATH, RecoveryHandler
+
+from .http.authentication import AuthMiddleware, current_caller, show_session
+from .http.console_pages import ConsolePages
+from .http.event_format import retry_reconnects
+from .http.memory import within_budget
+from .http.middleware import measuring, within_quota
+from .http.permissions import (
+    CA_PATH,
+    LOGIN_PATH,
+    REGISTRY_PATH,
+    REST,
+    SCHEMA_METHODS,
+    SCHEMA_PATHS,
+    WORKER_CERTIFICATES_PATH,
+)
+from .http.problem import problem, problems
+from .http.worker_certificates import WorkerCertificates
+from .metrics.clients import OpenConnection
+from .metrics.node_metrics import CONTENT_TYPE, Metrics
+from .network.http_listener import HttpListener, note_speech
+from .network.sdk_connection import STREAM_PATH
+from .network.sdk_handshake import SdkAcceptor
+from .peers.node_streams import CLIENT_PATH, CONTROL_PATH, REPLICA_PATH, TRANSACTION_PATH
+from .resources.file_budget import Budgets
+from .security.http_logins import HttpLogins
+from .server.components import Components
+from .server.node_report import NodeReporter
+from .settings import Settings
+from .tls.certificates import Certificates
+
+if TYPE_CHECKING:
+    from .http.sdk_handlers import UserHandlers
+
+CLOSE_WAIT_S = 1.0
+KAFKA_NOTE_INTERVAL_S = 60.0
+
+log = structlog.get_logger(__name__)
+
+
+class NodeView(Protocol):
+    """The facts about a node that its HTTP listener needs.
+
+    ``parts`` and ``report`` are None until the node is in a cluster.
+    """
+
+    state: str
+    parts: Components | None
+    report: NodeReporter | None
+    version: str
+    certificates: Certificates | None
+
+    @property
+    def kafka_port(self) -> int | None:
+        """The port of the Kafka listener, or None if it is off."""
+
+    @property
+    def ready(self) -> bool:
+        """Whether the node serves clients."""
+
+
+def _by_the_table(handlers: "UserHandlers") -> Handler:
+    """Return the handler of all requests that the table of the REST API describes."""
+    from .http.rest.routes import answer
+
+    return partial(answer, handlers.rest)
+
+
+@web.middleware
+async def _refuse_dry_runs(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Refuse a change with ``dry_run`` that would be made anyway. The table of the REST API checks its own requests."""
+    if request.method not in ("GET", "HEAD") and (resource := request.match_info.route.resource) is not None:
+        is_dry = any(value.lower() not in ("false", "0") for value in request.query.getall("dry_run", ()))
+        if is_dry and (request.method, resource.canonical) not in REST:
+            detail = f"{request.method} {request.path} does not support dry_run; nothing was changed"
+            return problem(400, "OTTLA-INVALID-REQUEST", detail, hint="See docs/http.md.")
+    return await handler(request)
+
+
+class HttpServer:
+    """The HTTP listener.
+
+    It opens early, so that nodes can form a cluster; clients get NOT_READY until the node is ready.
+    """
+
+    def __init__(
+        self,
+        node: NodeView,
+        settings: Settings,
+        metrics: Metrics,
+        budgets: Budgets,
+        desk: BootstrapHandler,
+        joining: JoinHandler,
+        recovery: RecoveryHandler,
+        logins: HttpLogins,
+    ) -> None:
+        self._node = node
+        self._settings = settings
+        self._metrics = metrics
+        self._budgets = budgets
+        self._listener = HttpListener(settings, budgets, self._note_kafka_client, self._over_quota_s)
+        self._registry: HttpListener | None = None
+        self._quiet_until_s = 0.0
+        self._logins = logins
+        self._entrance = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.advertised_host)
+        self._streams = SdkAcceptor(settings, metrics, budgets.memory, logins)
+        self._app = self._make_app(desk, joining, recovery)
+
+    def _listeners(self) -> list[HttpListener]:
+        return [self._listener, *([self._registry] if self._registry is not None else [])]
+
+    def _empty_app(self, listener: HttpListener) -> web.Application:
+        return web.Application(
+            middlewares=[
+                within_budget(self._budgets.memory, self._settings.stream_send_timeout_ms / 1000),
+                retry_reconnects,
+                measuring(self._metrics.by_request),
+                note_speech(lambda: listener.guard),
+                problems,
+                self._entrance.handle,
+                _refuse_dry_runs,
+            ],
+            client_max_size=self._settings.frame_bytes_max,
+        )
+
+    def _add_registry(self, app: web.Application) -> None:
+        app.router.add_get(REGISTRY_PATH, self._through_sdk(lambda to: to.schemas.describe))
+        for path in SCHEMA_PATHS:
+            for method in SCHEMA_METHODS:
+                pattern = path.replace("{rest}", "{rest:(?:/.*)?}")
+                app.router.add_route(method, pattern, self._through_sdk(lambda to: to.schemas.answer))
+
+    def _make_app(self, desk: BootstrapHandler, joining: JoinHandler, recovery: RecoveryHandler) -> web.Application:
+        app = self._empty_app(self._listener)
+        desk.add_routes(app)
+        app.router.add_post(JOIN_PATH, joining.handle)
+        app.router.add_post(RECOVERY_PATH, recovery.handle)
+        app.router.add_get(RAFT_PATH, self._raft)
+        app.router.add_get(SNAPSHOT_PATH, self._snapshot)
+        app.router.add_get(TAIL_PATH, self._tail)
+        app.router.add_get(CONTROL_PATH, self._control)
+        app.router.add_get(TRANSACTION_PATH, self._transaction)
+        app.router.add_get(REPLICA_PATH, self._replica)
+        app.router.add_get(CLIENT_PATH, self._node_stream)
+        app.router.add_get(STREAM_PATH, self._stream)
+        app.router.add_post(LOGIN_PATH, self._log_in)
+        app.router.add_get(CA_PATH, self._ca)
+        app.router.add_post(WORKER_CERTIFICATES_PATH, partial(self._certify_worker, WorkerCertificates()))
+        pages = ConsolePages(lambda read: asyncio.to_thread(read))
+        app.router.add_get("/", partial(self._console, pages))
+        app.router.add_get("/console/{version}/{name:.+}", pages.file)
+        app.router.add_get("/health/live", self._live)
+        app.router.add_get("/health/ready", self._ready)
+        app.router.add_get("/health/settled", self._settled)
+        app.router.add_get("/v1/session", self._session)
+        app.router.add_post("/v1/session", self._entrance.open_session)
+        app.router.add_get("/metrics", self._scrape)
+        app.router.add_get("/metrics/kafka", self._scrape_kafka)
+        app.router.add_get("/metrics/clients", self._scrape_clients)
+        app.router.add_get("/v1/node", self._describe)
+        through = self._through_sdk
+        app.router.add_post(
+            "/v3/clusters/{cluster}/topics/{topic}/records", through(lambda to: to.records.writer.produce)
+        )
+        app.router.add_get("/v1/topics/{topic}/records", through(lambda to: to.records.consume))
+        value = "/v1/topics/{topic}/records/{partition}/{offset}/value"
+        app.router.add_get(value, through(lambda to: to.records.value))
+        app.router.add_post("/v1/topics/{topic}/records", through(lambda to: to.records.writer.produce_all))
+        for method, path in REST:
+            app.router.add_route(method, path, through(_by_the_table))
+        self._add_registry(app)
+        app.router.add_get("/v1/groups", through(lambda to: to.groups.list))
+        app.router.add_get("/v1/groups/{group}", through(lambda to: to.groups.show))
+        app.router.add_get("/v1/transactions", through(lambda to: to.transactions.list))
+        app.router.add_post("/v1/transactions", through(lambda to: to.transactions.writer.write))
+        app.router.add_get("/v1/transactions/{id}", through(lambda to: to.transactions.show))
+        app.router.add_post("/v1/transactions/{id}/abort", through(lambda to: to.transactions.abort))
+        app.router.add_get("/v1/hanging-transactions", through(lambda to: to.transactions.list_hanging))
+        hanging = r"/v1/hanging-transactions/{topic}/{partition:[0-9]{1,9}}/{producer:[0-9]{1,18}}/abort"
+        app.router.add_post(hanging, through(lambda to: to.transactions.abort_hanging))
+        queue = "/v1/queues/{topic}/groups/{group}"
+        app.router.add_post("/v1/queues/{topic}", through(lambda to: to.queues.put))
+        app.router.add_get(queue, through(lambda to: to.queues.show))
+        app.router.add_post(f"{queue}/leases", through(lambda to: to.queues.lease))
+        app.router.add_post(f"{queue}/leases/settle", through(lambda to: to.queues.settle))
+        return app
+
+    async def open(self, host: str, port: int) -> int:
+        """Start to listen. Returns the port, which the system chooses if ``port`` is 0. Raises OSError."""
+        return await self._listener.open(self._app, host, port)
+
+    async def open_registry(self, host: str, port: int) -> int:
+        """Listen on a second port, which has only the schema registry. The rest is as for ``open``."""
+        self._registry = HttpListener(self._settings, self._budgets, over_quota_s=self._over_quota_s)
+        app = self._empty_app(self._registry)
+        app.router.add_get("/", self._greet)
+        self._add_registry(app)
+        return await self._registry.open(app, host, port)
+
+    def answer_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
+        """Answer TLS at the same port from now on. ``context`` returns the newest context."""
+        for listener in self._listeners():
+            listener.answer_tls(context)
+
+    def _over_quota_s(self, host: str) -> float:
+        """Return how many seconds a new client of this address must wait. If it need not wait, it is counted."""
+        parts = self._node.parts
+        if parts is None or not parts.api.meter.is_set:
+            return 0.0
+        connect, now_s = parts.api.meter.connect, parts.api.now_s()
+        if wait_s := connect(host, now_s, 0):
+            return wait_s
+        connect(host, now_s)
+        return 0.0
+
+    def _note_kafka_client(self, host: str) -> None:
+        """Log where Kafka clients must connect to, since they report only an invalid response. Once a minute."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s < self._quiet_until_s:
+            return
+        self._quiet_until_s = now_s + KAFKA_NOTE_INTERVAL_S
+        port = self._node.kafka_port
+        hint = "The Kafka listener is off on this node." if port is None else f"Kafka clients connect to port {port}."
+        log.warning("http.kafka_client", host=host, hint=hint)
+
+    def stop_listening(self) -> None:
+        """Accept no new connections. The controller's probe then finds out that this node is gone."""
+        for listener in self._listeners():
+            listener.stop()
+
+    def finish(self) -> None:
+        """Start no more requests of client streams. Long polls are answered with the data available now."""
+        self._streams.finish()
+        if self._node.parts is not None:
+            self._node.parts.api.polls.end()
+
+    async def answered(self) -> None:
+        """Wait until every request has been answered."""
+        await self._budgets.memory.idle()
+
+    async def close(self) -> None:
+        """Close every connection."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CLOSE_WAIT_S):
+                await self._streams.leave()
+        for listener in self._listeners():
+            await listener.close()
+        self._logins.close()
+
+    def connections(self) -> list[OpenConnection]:
+        """Return the connections of all clients."""
+        return [*self._streams.connections(), *self._entrance.connections()]
+
+    def plain_clients(self) -> list[PlainClient]:
+        """Return the clients of the SDK on other machines that do not use TLS."""
+        return self._streams.plain_clients()
+
+    def security_changed(self) -> None:
+        """End the requests and streams of clients who must log in again."""
+        self._entrance.security_changed()
+        self._streams.security_changed()
+
+    # --- requests of other nodes -------------------------------------------------------------------------------------
+
+    async def _raft(self, request: web.Request) -> web.StreamResponse:
+        parts = self._node.parts
+        return self._not_ready() if parts is None else await parts.quorum.raft_handler(request)
+
+    async def _snapshot(self, request: web.Request) -> web.StreamResponse:
+        parts = self._node.parts
+        return self._not_ready() if parts is None else await parts.quorum.snapshot_handler(request)
+
+    async def _tail(self, request: web.Request) -> web.StreamResponse:
+        parts = self._node.parts
+        return self._not_ready() if parts is None else await parts.quorum.tail_handler(request)
+
+    async def _control(self, request: web.Request) -> web.StreamResponse:
+        parts = self._node.parts
+        return self._not_ready() if parts is None else await parts.internal.control(request)
+
+    async def _replica(self, request: web.Request) -> web.StreamResponse:
+        parts = self._node.parts
+        return self._not_ready() if parts is None else await parts.internal.replica(request)
+
+    async def _transaction(self, request: web.Request) -> web.StreamResponse:
+        parts = self._node.parts
+        return self._not_ready() if parts is None else await parts.internal.transaction(request)
+
+    # --- requests of clients -----------------------------------------------------------------------------------------
+
+    def _ready_parts(self) -> Components | None:
+        return self._node.parts if self._node.ready else None
+
+    async def _stream(self, request: web.Request) -> web.StreamResponse:
+        parts = self._ready_parts()
+        return self._not_ready() if parts is None else await self._streams.serve(request, parts)
+
+    async def _node_stream(self, request: web.Request) -> web.StreamResponse:
+        parts = self._ready_parts()
+        return self._not_ready() if parts is None else await self._streams.serve_node(request, parts)
+
+    async def _log_in(self, request: web.Request) -> web.StreamResponse:
+        return self._not_ready() if self._ready_parts() is None else await self._entrance.log_in(request)
+
+    async def _console(self, pages: ConsolePages, request: web.Request) -> web.StreamResponse:
+        """Return the console's page. While the browser loads it, this node prepares what it will ask for."""
+        if (parts := self._ready_parts()) is not None:
+            parts.sdk_doors.prepare()
+        return await pages.index(request)
+
+    async def _certify_worker(self, issuer: WorkerCertificates, request: web.Request) -> web.StreamResponse:
+        if (parts := self._ready_parts()) is None:
+            return self._not_ready()
+        certificates = self._node.certificates
+        return await issuer.issue(request, current_caller(), certificates, parts.manager.image, parts.sdk_doors.ask)
+
+    async def _session(self, request: web.Request) -> web.StreamResponse:
+        return self._not_ready() if self._ready_parts() is None else show_session(current_caller(), request)
+
+    def _through_sdk(self, choose: "Callable[[UserHandlers], Handler]") -> Handler:
+        """Return a handler that passes requests to one that uses the SDK, which is loaded at first use."""
+
+        async def handle(request: web.Request) -> web.StreamResponse:
+            parts = self._ready_parts()
+            if parts is None:
+                return self._not_ready()
+            caller = current_caller()
+            try:
+                async with parts.sdk_doors.acting_for(caller) as handlers:
+                    return await within_quota(parts.api, caller, request, lambda: choose(handlers)(request))
+            except OttlaError as error:
+                caller.note_refusal(error)
+                raise
+
+        return handle
+
+    # --- requests of operators ---------------------------------------------------------------------------------------
+
+    async def _greet(self, request: web.Request) -> web.Response:
+        return web.json_response({})
+
+    async def _live(self, request: web.Request) -> web.Response:
+        return web.json_response({"status": "live", "state": self._node.state})
+
+    async def _ready(self, request: web.Request) -> web.Response:
+        if self._node.state != "ready":  # a draining node still serves its clients, but should get no new ones
+            return self._not_ready()
+        return web.json_response({"status": "ready", "state": self._node.state})
+
+    async def _settled(self, request: web.Request) -> web.Response:
+        """Answer 200 if the node is ready, and each replica that it had then was in sync once.
+
+        A ready node has applied all metadata that were committed at its start, so a voter has caught up, too.
+        """
+        parts = self._node.parts
+        if self._node.state != "ready" or parts is None:
+            return self._not_ready()
+        if (missing := parts.settling.missing) is not None:
+            return problem(503, "OTTLA-NOT-SETTLED", missing, hint="Stop no other node before.", retriable=True)
+        return web.json_response({"status": "settled", "state": self._node.state})
+
+    async def _ca(self, request: web.Request) -> web.Response:
+        certificates = self._node.certificates
+        ca = None if certificates is None or certificates.now is None else certificates.now.ca
+        if ca is None:
+            hint = "A cluster has a CA of its own after: ottla secure"
+            return problem(404, "OTTLA-NO-CA", "this node has no certificate of a CA to show", hint=hint)
+        return web.Response(body=ca, content_type="application/x-pem-file")
+
+    async def _scrape(self, request: web.Request) -> web.Response:
+        if (parts := self._ready_parts()) is not None:
+            await parts.group_metrics.renew()
+        if self._node.report is not None:
+            await self._node.report.renew()
+        return web.Response(body=self._metrics.exposition(), headers={"Content-Type": CONTENT_TYPE})
+
+    async def _scrape_kafka(self, request: web.Request) -> web.Response:
+        """Answer with the names of dashboards for Kafka. `?scope=cluster` asks all nodes."""
+        parts, scope = self._ready_parts(), request.query.get("scope", "node")
+        if request.query.keys() - {"scope"} or scope not in ("node", "cluster"):
+            return problem(400, "OTTLA-INVALID-REQUEST", "the only parameter is scope=node or scope=cluster")
+        if parts is None:
+            return self._not_ready()
+        page = await parts.kafka_metrics.page(of_cluster=scope == "cluster")
+        return web.Response(body=page, headers={"Content-Type": CONTENT_TYPE})
+
+    async def _scrape_clients(self, request: web.Request) -> web.Response:
+        """Answer with the metrics that Kafka clients have reported to this node."""
+        parts = self._ready_parts()
+        if parts is None:
+            return self._not_ready()
+        kept = parts.api.client_metrics
+        return web.Response(body=b"" if kept is None else kept.page(), headers={"Content-Type": CONTENT_TYPE})
+
+    async def _describe(self, request: web.Request) -> web.Response:
+        report = self._node.report
+        described: dict[str, object] = {"state": self._node.state, "version": self._node.version}
+        if report is not None:
+            answer = await report.describe(self._node.state)
+            described = {name: getattr(answer, name) for name in answer.__struct_fields__}
+            if self._node.parts is not None:
+                described["cluster_id"] = self._node.parts.manager.image.cluster_id
+        return web.Response(body=msgspec.json.encode(described), content_type="application/json")
+
+    def _not_ready(self) -> web.Response:
+        detail = f"this node is {self._node.state}"
+        if self._node.parts is not None and (left := self._node.parts.manager.recovering):
+            detail += f" ({left} partition logs are not open yet)"
+        return problem(503, "OTTLA-NOT-READY", detail, hint="Try again soon, or use another node.", retriable=True)

@@ -1,0 +1,1 @@
+"""The handlers of Kafka's requests. Each module is named after the main request of its family."""

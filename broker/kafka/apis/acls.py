@@ -1,0 +1,106 @@
+"""The requests DescribeAcls, CreateAcls and DeleteAcls (KIP-140, KIP-290)."""
+
+from itertools import groupby
+from typing import Any
+
+from ottla.protocol.admin import ConfigsAltered
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.security.requests import (
+    AT_ONCE,
+    AclEntry,
+    AclFilter,
+    CreateAclsRequest,
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+    ListAclsRequest,
+    ListAclsResponse,
+)
+from ottla.raft.metadata.security.state import selected
+
+from ...api.security.handlers import stored_entry, stored_filter, told_entry
+from ...errors import ApiError
+from ..codec.acls import entry_of, fields_of, filter_of
+from ..codec.frames import RequestHeader
+from ..codec.messages import KafkaMessage, ResponseFields, in_turns, pieces
+from ..request_context import BrokerView, KafkaClient, failed
+from ..versions import ApiKey
+
+_DONE: ResponseFields = {"error_code": ErrorCode.NONE, "error_message": None}
+
+
+async def describe_acls(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DescribeAcls: the entries of each pattern together."""
+    try:
+        found = await view.ask(ListAclsRequest(filter_of(request)), ListAclsResponse)
+    except ApiError as refused:
+        return {**_refused(refused), "resources": []}
+    patterns = groupby(map(fields_of, found.entries), lambda entry: [entry[name] for name in _PATTERN])
+    resources = [{**dict(zip(_PATTERN, pattern, strict=True)), "acls": list(entries)} for pattern, entries in patterns]
+    return {**_DONE, "resources": resources}
+
+
+_PATTERN = ("resource_type", "resource_name", "pattern_type")
+
+
+async def create_acls(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer CreateAcls. An entry that is not valid prevents no other."""
+    results: list[ResponseFields] = [_DONE] * len(request.creations)
+    valid: list[tuple[int, AclEntry]] = []
+    async for number, creation in in_turns(enumerate(request.creations)):
+        try:
+            valid.append((number, told_entry(stored_entry(entry_of(creation)))))
+        except ApiError as refused:
+            results[number] = _refused(refused)
+    for piece in pieces(valid, AT_ONCE):
+        try:
+            await view.ask(CreateAclsRequest(tuple(entry for _, entry in piece)), ConfigsAltered)
+        except ApiError as refused:
+            for number, _ in piece:
+                results[number] = _refused(refused)
+    return {"results": results}
+
+
+async def delete_acls(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DeleteAcls. An entry that several filters select is in the result of each."""
+    results: list[Any] = [None] * len(request.filters)
+    valid: list[tuple[int, AclFilter]] = []
+    for number, wanted in enumerate(request.filters):
+        try:
+            found = filter_of(wanted)
+            stored_filter(found)
+            valid.append((number, found))
+        except ApiError as refused:
+            results[number] = {**_refused(refused), "matching_acls": []}
+    for piece in pieces(valid, AT_ONCE):
+        try:
+            deleted = await view.ask(DeleteAclsRequest(tuple(wanted for _, wanted in piece)), DeleteAclsResponse)
+        except ApiError as refused:
+            for number, _ in piece:
+                results[number] = {**_refused(refused), "matching_acls": []}
+            continue
+        entries = frozenset(map(stored_entry, deleted.entries))
+        async for number, wanted in in_turns(piece):
+            matching = sorted(selected(entries, stored_filter(wanted)))
+            results[number] = {
+                **_DONE,
+                "matching_acls": [{**_DONE, **fields_of(told_entry(each))} for each in matching],
+            }
+    return {"filter_results": results}
+
+
+def _refused(refused: ApiError) -> ResponseFields:
+    error, message = failed(refused)
+    return {"error_code": error, "error_message": message}
+
+
+HANDLERS = {
+    ApiKey.DESCRIBE_ACLS: describe_acls,
+    ApiKey.CREATE_ACLS: create_acls,
+    ApiKey.DELETE_ACLS: delete_acls,
+}

@@ -1,0 +1,112 @@
+"""The request ApiVersions: reports the served requests and their versions (KIP-35, KIP-511). Encoded by hand.
+
+request    | software name: string (3+) | software version: string (3+) | tags |
+response   | error: i16 | keys: array of | key: i16 | oldest: i16 | newest: i16 | tags | | throttle ms: i32 (1+) |
+             tags (3+): 0 supported features: array of | name | lowest: i16 | highest: i16 | tags |,
+             1 epoch of the finalized ones: i64, 2 finalized features: array of | name | highest | lowest | tags | |
+"""
+
+import contextlib
+import struct
+from collections.abc import Collection
+from functools import cache
+
+import structlog
+
+from ottla.log.model import BrokerId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
+
+from ..codec.frames import RequestHeader, response_header
+from ..codec.primitives import INT16, INT32, INT64, NO_TAGS, Cursor, Malformed, count, string, uvarint, with_errors
+from ..request_context import BrokerView, KafkaClient, ResponseBuffers
+from ..versions import OF_TELEMETRY, SINCE_LEVEL_2, SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
+
+log = structlog.get_logger(__name__)
+
+NAME_CHARS_MAX = 100
+TELEMETRY = "telemetry.clients"
+UNKNOWN_VERSION = 0
+"""The response version for clients that ask in an unsupported version. Every client can read it."""
+FEATURES = {
+    "metadata.version": (1, 25),
+    "group.version": (0, 1),
+    "transaction.version": (0, 2),
+    "streams.version": (0, 1),
+    "share.version": (0, 1),
+}
+"""Features that clients look for before they use them. All are finalized at their highest level.
+
+Level 1 of group.version is the consumer protocol (KIP-848). With level 2 of transaction.version, the requests of a
+producer add partitions to its transaction by themselves, and each transaction has an epoch of its own (KIP-890). Level
+1 of streams.version is the streams protocol (KIP-1071), and level 1 of share.version are share groups (KIP-932).
+"""
+LATER_FEATURES = frozenset({"transaction.version", "streams.version", "share.version"})
+"""The features that a cluster has from level 2 on."""
+FEATURES_FROM_ZERO_SINCE = 4
+"""Java clients before 3.9 ask in version 3 and fail on a feature whose lowest level is 0 (KAFKA-17011)."""
+_KEY = struct.Struct(">hhh")
+
+
+def answer_api_versions(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview
+) -> ResponseBuffers:
+    """Return the whole response."""
+    if header.served and not caller.software:
+        caller.software = _software(header, frame)
+        log.debug("kafka.client", software=caller.software, client=caller.client_id, host=caller.host)
+    version = header.version if header.served else UNKNOWN_VERSION
+    error = ErrorCode.NONE if header.served else ErrorCode.UNSUPPORTED_VERSION
+    head = response_header(header.key, version, header.correlation_id)
+    left_out = frozenset() if wants_telemetry(view.image, view.local) else OF_TELEMETRY
+    return (head, encode_api_versions(version, error, view.image.index, level_to_use(view.image) >= 2, left_out))
+
+
+def wants_telemetry(image: MetadataImage, node: BrokerId) -> bool:
+    """Return whether a node asks its clients for their metrics (KIP-714)."""
+    configs = image.broker_configs
+    return configs.get(str(node), {}).get(TELEMETRY, configs.get(ALL_BROKERS, {}).get(TELEMETRY)) == "on"
+
+
+def _software(header: RequestHeader, frame: memoryview) -> str:
+    """Return the client's software name and version. Invalid ones are ignored, so that no client fails for them."""
+    if not is_flexible(ApiKey.API_VERSIONS, header.version):
+        return ""
+    with contextlib.suppress(Malformed):
+        cursor = Cursor(frame, header.body_at)
+        return "/".join((cursor.string(True) or "")[:NAME_CHARS_MAX] for _ in range(2))
+    return ""
+
+
+def encode_api_versions(
+    version: int, error: ErrorCode, epoch: int, at_level_2: bool = True, left_out: Collection[ApiKey] = ()
+) -> bytes:
+    """Encode the response's body. ``epoch`` rises with every change of the finalized features."""
+    flexible = is_flexible(ApiKey.API_VERSIONS, version)
+    pieces = [INT16.pack(error), _keys(flexible, at_level_2, frozenset(left_out))]
+    if version >= 1:
+        pieces.append(INT32.pack(0))
+    if flexible:
+        from_zero = version >= FEATURES_FROM_ZERO_SINCE
+        features = {name: levels for name, levels in FEATURES.items() if at_level_2 or name not in LATER_FEATURES}
+        supported = [(name, low, high) for name, (low, high) in features.items() if low or from_zero]
+        finalized = [(name, high, high) for name, (_, high) in features.items()]
+        values = (_features(supported), INT64.pack(epoch), _features(finalized))
+        tagged = (uvarint(tag) + uvarint(len(value)) + value for tag, value in enumerate(values))
+        pieces += (uvarint(len(values)), *tagged)
+    return with_errors(b"".join(pieces), [error] if error else ())
+
+
+@cache
+def _keys(flexible: bool, at_level_2: bool, left_out: frozenset[ApiKey]) -> bytes:
+    """Encode the served requests with their versions. Each new connection asks for them."""
+    tags = NO_TAGS if flexible else b""
+    served = [key for key in SUPPORTED_VERSIONS if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
+    keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in served)
+    return count(len(served), flexible) + b"".join(keys)
+
+
+def _features(features: list[tuple[str, int, int]]) -> bytes:
+    each = (string(name, True) + INT16.pack(one) + INT16.pack(other) + NO_TAGS for name, one, other in features)
+    return count(len(features), True) + b"".join(each)

@@ -1,0 +1,213 @@
+"""The requests CreateTopics, DeleteTopics and CreatePartitions."""
+
+from collections.abc import Mapping
+from uuid import UUID
+
+from ottla.log.model import BrokerId
+from ottla.protocol.admin import (
+    CreatePartitionsRequest,
+    CreateTopicRequest,
+    DeleteTopicRequest,
+    DescribeConfigsRequest,
+    DescribeConfigsResponse,
+    TopicChanged,
+)
+from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.security.state import MUTATIONS
+
+from ...errors import ApiError
+from ..codec.frames import RequestHeader
+from ..codec.messages import KafkaMessage, ResponseFields, field, id_of, repeated, uuid_of
+from ..request_context import BrokerView, KafkaClient, failed
+from ..throttling import charge, check_mutations
+from ..versions import ApiKey
+from .configs import config_source
+from .describe_cluster import METADATA_TOPIC
+
+
+async def create_topics(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer CreateTopics."""
+    twice = repeated(topic.name for topic in request.topics)
+    results = []
+    for topic in request.topics:
+        try:
+            if topic.name in twice:
+                raise _named_twice()
+            _refuse_name(topic.name, view.image.topics)
+            wanted = _creation(topic, validate_only=request.validate_only)
+            check_mutations(view, caller, header)
+            made = await view.ask(wanted, TopicChanged)
+            charge(view, caller, MUTATIONS, 0 if request.validate_only else made.partitions)
+            results.append(await _created(view, made, wanted))
+        except ApiError as refused:
+            results.append(_not_created(topic.name, refused))
+    return {"topics": [result for result in results if result["name"] not in twice] + _once(results, twice)}
+
+
+def _refuse_name(name: str, topics: Mapping[str, object]) -> None:
+    """Raise Refused for a name that only Kafka refuses.
+
+    Kafka's metrics have "_" for "." in names, so a cluster with both ``a.b`` and ``a_b`` cannot be copied to Kafka.
+    """
+    if name == METADATA_TOPIC:
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"{name} is the name of the metadata log")
+    if name in topics or ("." not in name and "_" not in name):
+        return
+    for other in topics:
+        if other.replace(".", "_") == name.replace(".", "_"):
+            raise ApiError(
+                ErrorCode.INVALID_TOPIC_EXCEPTION, f"{name} collides with the topic {other} in Kafka's metrics"
+            )
+
+
+def _named_twice() -> ApiError:
+    return ApiError(ErrorCode.INVALID_REQUEST, "the topic is in the request twice")
+
+
+def _once(results: list[ResponseFields], twice: set[str]) -> list[ResponseFields]:
+    """Return one result for each name that was requested more than once."""
+    return list({result["name"]: result for result in results if result["name"] in twice}.values())
+
+
+def _creation(topic: KafkaMessage, *, validate_only: bool) -> CreateTopicRequest:
+    """Convert one topic of the request. Raises ApiError."""
+    assignments = None
+    if topic.assignments:
+        if topic.num_partitions != -1 or topic.replication_factor != -1:
+            raise ApiError(ErrorCode.INVALID_REQUEST, "use either assignments or a number of partitions, not both")
+        given = {each.partition_index: tuple(map(BrokerId, each.broker_ids)) for each in topic.assignments}
+        if sorted(given) != list(range(len(topic.assignments))):
+            raise ApiError(
+                ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+                "the partitions of an assignment must be numbered from 0 without gaps or repetition",
+            )
+        assignments = tuple(given[number] for number in range(len(given)))
+    return CreateTopicRequest(
+        name=topic.name,
+        partitions=None if topic.num_partitions == -1 else topic.num_partitions,
+        replication_factor=None if topic.replication_factor == -1 else topic.replication_factor,
+        configs=_configs(topic.configs),
+        assignments=assignments,
+        validate_only=validate_only,
+    )
+
+
+def _configs(configs: tuple[KafkaMessage, ...]) -> dict[str, str]:
+    missing = [config.name for config in configs if config.value is None]
+    if missing:
+        raise ApiError(ErrorCode.INVALID_CONFIG, f"{', '.join(missing)} has no value")
+    return {config.name: config.value for config in configs}
+
+
+async def _created(view: BrokerView, made: TopicChanged, wanted: CreateTopicRequest) -> ResponseFields:
+    configs: list[ResponseFields] = []  # never null, because some clients fail on that
+    if not wanted.validate_only:
+        described = await view.ask(DescribeConfigsRequest(made.name), DescribeConfigsResponse)
+        configs = [
+            {
+                "name": config.name,
+                "value": config.value,
+                "read_only": config.read_only,
+                "config_source": config_source(config.source),
+                "is_sensitive": False,
+            }
+            for config in described.configs
+        ]
+    return {
+        "name": made.name,
+        "topic_id": None if wanted.validate_only else uuid_of(made.topic_id),
+        "error_code": ErrorCode.NONE,
+        "error_message": None,
+        "num_partitions": made.partitions,
+        "replication_factor": made.replication_factor,
+        "configs": configs,
+    }
+
+
+def _not_created(name: str, refused: ApiError) -> ResponseFields:
+    error, message = failed(refused)
+    return {
+        "name": name,
+        "topic_id": None,
+        "error_code": error,
+        "error_message": message,
+        "num_partitions": -1,
+        "replication_factor": -1,
+        "configs": [],
+    }
+
+
+async def delete_topics(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DeleteTopics. Topics are named or, from version 6 on, given by id."""
+    asked = field(request, "topics")
+    places = [(name, None) for name in request.topic_names] if asked is None else [(t.name, t.topic_id) for t in asked]
+    named = {place: _topic_name(view, *place) for place in places}
+    twice = repeated(named[place] for place in places)
+    results = []
+    for name, uuid in named:
+        known = named[name, uuid]
+        try:
+            if known is not None and known in twice:
+                raise _named_twice()
+            if (name is None) == (uuid is None):
+                raise ApiError(ErrorCode.INVALID_REQUEST, "use either a topic's name or its id")
+            if known is None:
+                raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "there is no topic with this id")
+            check_mutations(view, caller, header)
+            before = view.image.topics.get(known)
+            gone = await view.ask(DeleteTopicRequest(known), TopicChanged)
+            charge(view, caller, MUTATIONS, 0 if before is None else len(before.partitions))
+            results.append(_deleted(gone.name, uuid_of(gone.topic_id), ErrorCode.NONE, None))
+        except ApiError as refused:
+            results.append(_deleted(name, uuid, *failed(refused)))
+    return {"responses": results}
+
+
+def _topic_name(view: BrokerView, name: str | None, uuid: UUID | None) -> str | None:
+    """Return the name of a topic that is given by name or by id, or None if no topic has this id."""
+    topic_id = id_of(uuid)
+    topic = None if topic_id is None else view.image.topic_by_id(topic_id)
+    return name if topic is None else topic.name
+
+
+def _deleted(name: str | None, uuid: object, error: ErrorCode, message: str | None) -> ResponseFields:
+    return {"name": name, "topic_id": uuid, "error_code": error, "error_message": message}
+
+
+async def create_partitions(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer CreatePartitions."""
+    twice = repeated(topic.name for topic in request.topics)
+    results: list[ResponseFields] = []
+    for topic in request.topics:
+        assignments = None
+        if topic.assignments is not None:
+            assignments = tuple(tuple(map(BrokerId, each.broker_ids)) for each in topic.assignments)
+        wanted = CreatePartitionsRequest(
+            topic.name, topic.count, assignments=assignments, validate_only=request.validate_only
+        )
+        error, message = ErrorCode.NONE, None
+        try:
+            if topic.name in twice:
+                raise _named_twice()
+            before = view.image.topics.get(topic.name)
+            check_mutations(view, caller, header)
+            await view.ask(wanted, TopicChanged)
+            if before is not None and not request.validate_only:
+                charge(view, caller, MUTATIONS, topic.count - len(before.partitions))
+        except ApiError as refused:
+            error, message = failed(refused)
+        results.append({"name": topic.name, "error_code": error, "error_message": message})
+    return {"results": [result for result in results if result["name"] not in twice] + _once(results, twice)}
+
+
+HANDLERS = {
+    ApiKey.CREATE_TOPICS: create_topics,
+    ApiKey.DELETE_TOPICS: delete_topics,
+    ApiKey.CREATE_PARTITIONS: create_partitions,
+}

@@ -1,0 +1,183 @@
+"""The requests ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups."""
+
+from ottla.protocol.consumer_groups import TopicPartitions
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.group_admin import (
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupDescribeResponse,
+    DeletedGroup,
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+    DescribedConsumer,
+    DescribedConsumerGroup,
+    DescribedGroup,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    ListGroupsRequest,
+    ListGroupsResponse,
+)
+from ottla.protocol.message import CLASSIC, FEW_MAX
+
+from ...errors import ApiError
+from ..codec.frames import RequestHeader
+from ..codec.messages import KafkaMessage, ResponseFields, field, pieces, uuid_of
+from ..request_context import BrokerView, KafkaClient
+from ..versions import ApiKey
+
+GROUP_ID_NOT_FOUND_SINCE = 6
+ALL_GROUP_OPERATIONS = sum(1 << operation for operation in (3, 6, 8))
+UNKNOWN_OPERATIONS = -(2**31)
+
+
+async def list_groups(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ListGroups."""
+    listing = ListGroupsRequest(field(request, "states_filter", ()), field(request, "types_filter", ()))
+    try:
+        response = await view.ask(listing, ListGroupsResponse, checked=True)
+    except ApiError as refused:
+        response = ListGroupsResponse(refused.error)
+    groups = [
+        {
+            "group_id": group.group_id,
+            "protocol_type": group.protocol_type,
+            "group_state": group.state,
+            "group_type": group.group_type,
+        }
+        for group in response.groups
+    ]
+    return {"error_code": response.error, "groups": groups}
+
+
+async def describe_groups(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DescribeGroups."""
+    groups: list[DescribedGroup] = []
+    for some in pieces(request.groups, FEW_MAX):
+        try:
+            groups += (await view.ask(DescribeGroupsRequest(some), DescribeGroupsResponse, checked=True)).groups
+        except ApiError as refused:
+            groups += (DescribedGroup(group, refused.error, message=str(refused)) for group in some)
+    operations = group_operations(field(request, "include_authorized_operations", False))
+    return {"groups": [_classic(group, header.version, operations) for group in groups]}
+
+
+def group_operations(wanted: bool) -> int:
+    """Return the operations that a client may do with a group, as Kafka's bits, if it wants to know them."""
+    return ALL_GROUP_OPERATIONS if wanted else UNKNOWN_OPERATIONS
+
+
+def _classic(group: DescribedGroup, version: int, operations: int) -> ResponseFields:
+    """Return a group's description.
+
+    Versions below 6 get the state Dead, and no error, for an unknown group (KIP-1043).
+    """
+    error, state = group.error, group.state
+    if error is ErrorCode.GROUP_ID_NOT_FOUND:
+        state = "Dead"
+        error = error if version >= GROUP_ID_NOT_FOUND_SINCE else ErrorCode.NONE
+    return {
+        "error_code": error,
+        "error_message": group.message or None,
+        "group_id": group.group_id,
+        "group_state": state,
+        "protocol_type": group.protocol_type,
+        "protocol_data": group.protocol_data,
+        "members": [
+            {
+                "member_id": member.member_id,
+                "group_instance_id": member.group_instance_id,
+                "client_id": member.client_id,
+                "client_host": java_host(member.client_host),
+                "member_metadata": member.metadata,
+                "member_assignment": member.assignment,
+            }
+            for member in group.members
+        ],
+        "authorized_operations": operations,
+    }
+
+
+async def delete_groups(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DeleteGroups."""
+    deleted: list[DeletedGroup] = []
+    for some in pieces(request.groups_names, FEW_MAX):
+        try:
+            deleted += (await view.ask(DeleteGroupsRequest(some), DeleteGroupsResponse, checked=True)).groups
+        except ApiError as refused:
+            deleted += (DeletedGroup(name, refused.error) for name in some)
+    return {"results": [{"group_id": each.group_id, "error_code": each.error} for each in deleted]}
+
+
+async def consumer_group_describe(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ConsumerGroupDescribe (KIP-848)."""
+    groups: list[DescribedConsumerGroup] = []
+    for some in pieces(request.group_ids, FEW_MAX):
+        try:
+            described = await view.ask(ConsumerGroupDescribeRequest(some), ConsumerGroupDescribeResponse, checked=True)
+            groups += described.groups
+        except ApiError as refused:
+            groups += (DescribedConsumerGroup(group, refused.error, message=str(refused)) for group in some)
+    operations = group_operations(request.include_authorized_operations)
+    return {"groups": [_consumer_group(view, group, operations) for group in groups]}
+
+
+def _consumer_group(view: BrokerView, group: DescribedConsumerGroup, operations: int) -> ResponseFields:
+    return {
+        "error_code": group.error,
+        "error_message": group.message or None,
+        "group_id": group.group_id,
+        "group_state": group.state,
+        "group_epoch": group.group_epoch,
+        "assignment_epoch": group.assignment_epoch,
+        "assignor_name": group.assignor,
+        "members": [_consumer(view, member) for member in group.members],
+        "authorized_operations": operations,
+    }
+
+
+def _consumer(view: BrokerView, member: DescribedConsumer) -> ResponseFields:
+    return {
+        "member_id": member.member_id,
+        "instance_id": member.instance_id,
+        "rack_id": member.rack_id,
+        "member_epoch": member.member_epoch,
+        "client_id": member.client_id,
+        "client_host": java_host(member.client_host),
+        "subscribed_topic_names": member.subscribed_topic_names,
+        "subscribed_topic_regex": member.subscribed_topic_regex or None,
+        "assignment": {"topic_partitions": _assigned(view, member.assignment)},
+        "target_assignment": {"topic_partitions": _assigned(view, member.target_assignment)},
+        "member_type": 0 if member.member_type == CLASSIC else 1,
+    }
+
+
+def java_host(host: str) -> str:
+    """Return an address as Java shows one without a host name."""
+    return f"/{host}" if host else ""
+
+
+def _assigned(view: BrokerView, assignment: tuple[TopicPartitions, ...]) -> list[ResponseFields]:
+    names = view.image.topic_names
+    return [
+        {
+            "topic_id": uuid_of(each.topic_id),
+            "topic_name": names.get(each.topic_id, ""),
+            "partitions": each.partitions,
+        }
+        for each in assignment
+    ]
+
+
+HANDLERS = {
+    ApiKey.LIST_GROUPS: list_groups,
+    ApiKey.DESCRIBE_GROUPS: describe_groups,
+    ApiKey.DELETE_GROUPS: delete_groups,
+    ApiKey.CONSUMER_GROUP_DESCRIBE: consumer_group_describe,
+}

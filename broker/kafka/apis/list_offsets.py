@@ -1,0 +1,191 @@
+"""The requests ListOffsets, OffsetForLeaderEpoch and DeleteRecords, which only a partition's leader can answer."""
+
+from ottla.log.model import LeaderEpoch
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.offsets import (
+    AT_TIME,
+    EARLIEST,
+    LATEST,
+    MAX_TIME,
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteRecordsResult,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    OffsetQuery,
+    OffsetResult,
+)
+from ottla.protocol.replicas import EpochEnd, EpochQuery, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse
+
+from ..codec.frames import RequestHeader
+from ..codec.messages import KafkaMessage, ResponseFields, field, milliseconds, repeated
+from ..request_context import BrokerView, KafkaClient
+from ..versions import ApiKey
+from .fetch import READ_COMMITTED
+from .produce import NO_TOPIC
+
+_LATEST, _EARLIEST, _MAX_TIME, _EARLIEST_LOCAL, _LATEST_TIERED = -1, -2, -3, -4, -5
+"""Meaning of negative timestamps in ListOffsets (KIP-734, KIP-405, KIP-1005)."""
+NOT_AVAILABLE_SINCE = 5
+"""First version of ListOffsets whose clients know OFFSET_NOT_AVAILABLE. Older ones would not retry after it."""
+_SINCE = {_MAX_TIME: 7, _EARLIEST_LOCAL: 8, _LATEST_TIERED: 9}
+"""First version of ListOffsets that has such a timestamp."""
+_POSITIONS = {_LATEST: LATEST, _EARLIEST: EARLIEST, _MAX_TIME: MAX_TIME, _EARLIEST_LOCAL: EARLIEST}
+
+
+async def list_offsets(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ListOffsets."""
+    if len(view.image.brokers) > 1:  # the client may know a new partition from another node
+        named = [(topic.name, asked.partition_index) for topic in request.topics for asked in topic.partitions]
+        await view.api.new_partitions.wait_for_metadata(named)
+    queries = tuple(_query(view, topic.name, asked) for topic in request.topics for asked in topic.partitions)
+    committed = field(request, "isolation_level", 0) == READ_COMMITTED
+    response = await view.ask(ListOffsetsRequest(queries, committed), ListOffsetsResponse)
+    results = iter(response.partitions)
+    twice = repeated((topic.name, asked.partition_index) for topic in request.topics for asked in topic.partitions)
+
+    def offset(topic: str, asked: KafkaMessage, result: OffsetResult) -> ResponseFields:
+        nothing = {"partition_index": result.partition, "timestamp": -1, "offset": -1, "leader_epoch": -1}
+        if (topic, asked.partition_index) in twice:
+            return {**nothing, "error_code": ErrorCode.INVALID_REQUEST}
+        if header.version < _SINCE.get(asked.timestamp, 0) or asked.timestamp < _LATEST_TIERED:
+            return {**nothing, "error_code": ErrorCode.UNSUPPORTED_VERSION}
+        return _offset(asked, result, header)
+
+    return {
+        "topics": [
+            {"name": topic.name, "partitions": [offset(topic.name, asked, next(results)) for asked in topic.partitions]}
+            for topic in request.topics
+        ]
+    }
+
+
+def _query(view: BrokerView, topic: str, asked: KafkaMessage) -> OffsetQuery:
+    known = view.image.topics.get(topic)
+    epoch = field(asked, "current_leader_epoch", -1)
+    position = AT_TIME if asked.timestamp >= 0 else _POSITIONS.get(asked.timestamp, "")
+    return OffsetQuery(
+        topic_id=NO_TOPIC if known is None else known.topic_id,
+        partition=asked.partition_index,
+        position=position,
+        current_leader_epoch=None if epoch < 0 else LeaderEpoch(epoch),
+        timestamp_ms=asked.timestamp if asked.timestamp >= 0 else None,
+    )
+
+
+def _offset(asked: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ResponseFields:
+    found = result.offset is not None
+    told = result.timestamp_ms is not None and (asked.timestamp >= 0 or asked.timestamp == _MAX_TIME)
+    return {
+        "partition_index": result.partition,
+        "error_code": _error(asked, result, header),
+        "timestamp": result.timestamp_ms if told else -1,
+        "offset": result.offset if found else -1,
+        "leader_epoch": result.leader_epoch if found and result.leader_epoch is not None else -1,
+    }
+
+
+def _error(asked: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ErrorCode:
+    """Return the error for the client.
+
+    There is no tiered storage, so its latest offset is not found.
+    """
+    if result.error is ErrorCode.INVALID_REQUEST and asked.timestamp == _LATEST_TIERED:
+        return ErrorCode.NONE
+    if result.error is ErrorCode.OFFSET_NOT_AVAILABLE and header.version < NOT_AVAILABLE_SINCE:
+        return ErrorCode.LEADER_NOT_AVAILABLE
+    return by_name(result.error)
+
+
+def by_name(error: ErrorCode) -> ErrorCode:
+    """Return the error for clients that name topics and do not know topic ids."""
+    return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if error is ErrorCode.UNKNOWN_TOPIC_ID else error
+
+
+async def offset_for_leader_epoch(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer OffsetForLeaderEpoch with the end offset of each epoch (KIP-320)."""
+    queries = []
+    for topic in request.topics:
+        known = view.image.topics.get(topic.topic)
+        topic_id = NO_TOPIC if known is None else known.topic_id
+        for asked in topic.partitions:
+            current = field(asked, "current_leader_epoch", -1)
+            queries.append(
+                EpochQuery(
+                    topic_id,
+                    asked.partition,
+                    LeaderEpoch(asked.leader_epoch),
+                    None if current < 0 else LeaderEpoch(current),
+                )
+            )
+    response = await view.ask(OffsetForLeaderEpochRequest(tuple(queries)), OffsetForLeaderEpochResponse)
+    results = iter(response.partitions)
+    return {
+        "topics": [
+            {"topic": topic.topic, "partitions": [_epoch_end(asked, next(results)) for asked in topic.partitions]}
+            for topic in request.topics
+        ]
+    }
+
+
+def _epoch_end(asked: KafkaMessage, result: EpochEnd) -> ResponseFields:
+    known = asked.leader_epoch >= 0
+    return {
+        "error_code": by_name(result.error),
+        "partition": result.partition,
+        "leader_epoch": result.leader_epoch if known and result.leader_epoch is not None else -1,
+        "end_offset": result.end_offset if known and result.end_offset is not None else -1,
+    }
+
+
+async def delete_records(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DeleteRecords (KIP-107). Offset -1 means the high watermark."""
+    targets: list[DeleteRecordsPartition] = []
+    for topic in request.topics:
+        known = view.image.topics.get(topic.name)
+        topic_id = NO_TOPIC if known is None else known.topic_id
+        targets += (
+            DeleteRecordsPartition(topic_id, asked.partition_index, None if asked.offset == -1 else asked.offset)
+            for asked in topic.partitions
+        )
+    timeout_ms = max(0, milliseconds(request.timeout))
+    response = await view.ask(DeleteRecordsRequest(timeout_ms, tuple(targets)), DeleteRecordsResponse)
+    results = iter(response.partitions)
+    return {
+        "topics": [
+            {
+                "name": topic.name,
+                "partitions": [_deleted(topic.name, asked, next(results)) for asked in topic.partitions],
+            }
+            for topic in request.topics
+        ]
+    }
+
+
+def _deleted(topic: str, asked: KafkaMessage, result: DeleteRecordsResult) -> ResponseFields:
+    error = by_name(result.error)
+    if error is ErrorCode.NONE and asked.offset < -1:  # nothing was deleted
+        error = ErrorCode.OFFSET_OUT_OF_RANGE
+    elif topic in INTERNAL_TOPICS and error is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # on any broker, as in Kafka
+        error = ErrorCode.INVALID_TOPIC_EXCEPTION
+    low = result.low_watermark if error is ErrorCode.NONE else None
+    return {
+        "partition_index": result.partition,
+        "low_watermark": -1 if low is None else low,
+        "error_code": error,
+    }
+
+
+HANDLERS = {
+    ApiKey.LIST_OFFSETS: list_offsets,
+    ApiKey.OFFSET_FOR_LEADER_EPOCH: offset_for_leader_epoch,
+    ApiKey.DELETE_RECORDS: delete_records,
+}

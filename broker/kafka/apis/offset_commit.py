@@ -1,0 +1,364 @@
+"""The requests OffsetCommit, OffsetFetch and OffsetDelete."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ottla.log.model import LeaderEpoch
+from ottla.protocol.committed_offsets import (
+    CommitPartition,
+    CommittedPartition,
+    FetchedOffset,
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    OffsetPartition,
+    TransactionOf,
+)
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import NEGATIVE_OFFSETS_LEVEL
+from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.protocol.message import MAX_REQUEST_PARTITIONS
+from ottla.protocol.transactions import AddToTransactionRequest
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import MetadataImage, Topic
+
+from ...coordinator.group.decision import INTERNAL_TOPIC
+from ...coordinator.runtime import partition_of
+from ...errors import ApiError
+from ..codec.frames import RequestHeader
+from ..codec.messages import HandlerResponse, KafkaMessage, ResponseFields, field, id_of, pieces, uuid_of
+from ..request_context import BrokerView, KafkaClient, check_bounds
+from ..versions import JOINS_SINCE, ApiKey
+from .transactions import ask_coordinator
+
+NO_GROUP_SINCE = 9
+"""First version of OffsetCommit whose clients know GROUP_ID_NOT_FOUND."""
+
+NAMED_MAX = 1_000
+"""If a client asks for more partitions, all offsets of the group are fetched. Usually there are fewer."""
+
+CommitErrors = dict[tuple[str, int], ErrorCode]
+"""Outcomes by topic and partition."""
+
+
+class _Place(NamedTuple):
+    """A topic of the request, with its present name, or None if no topic has this id."""
+
+    name: str | None
+    label: ResponseFields
+
+
+def _place(view: BrokerView, topic: KafkaMessage) -> _Place:
+    """Return the topic, which the request names by name or, from version 10 on, by id."""
+    if not hasattr(topic, "topic_id"):
+        return _Place(topic.name, {"name": topic.name})
+    known = view.image.topic_by_id(id_of(topic.topic_id) or "")  # type: ignore[arg-type]
+    return _Place(None if known is None else known.name, {"topic_id": topic.topic_id})
+
+
+async def offset_commit(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer OffsetCommit."""
+    generation = request.generation_id_or_member_epoch
+    commit = OffsetCommitRequest(
+        group_id=request.group_id,
+        generation_id_or_member_epoch=None if generation < 0 else generation,
+        member_id=request.member_id,
+        partitions=(),
+        group_instance_id=field(request, "group_instance_id"),
+    )
+    return await commit_all(view, request.topics, commit, partial(_known_to_commits, version=header.version))
+
+
+async def commit_all(
+    view: BrokerView,
+    topics: Sequence[KafkaMessage],
+    commit: OffsetCommitRequest,
+    known: Callable[[ErrorCode], ErrorCode],
+) -> ResponseFields:
+    """Commit the offsets of ``topics``. An invalid partition is refused alone.
+
+    ``known`` returns an error that the client's version knows.
+    """
+    places = [_place(view, topic) for topic in topics]
+    named = [
+        (place.name, topic, asked)
+        for place, topic in zip(places, topics, strict=True)
+        if place.name is not None
+        for asked in topic.partitions
+    ]
+    why_not = partial(_why_not, view.image)
+    errors = {(name, asked.partition_index): error for name, _, asked in named if (error := why_not(name, asked))}
+    commits = (_commit(name, topic, asked) for name, topic, asked in named if not why_not(name, asked))
+    for some in pieces(commits, MAX_REQUEST_PARTITIONS):
+        errors.update(await _committed(view, replace(commit, partitions=some), known))
+    return {"topics": _outcomes(topics, places, errors)}
+
+
+def _why_not(image: MetadataImage, topic: str, asked: KafkaMessage) -> ErrorCode:
+    """Return the error that a partition gets whatever the state of the group is."""
+    known = image.topics.get(topic)
+    if known is None or not 0 <= asked.partition_index < len(known.partitions):
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    if asked.committed_offset < 0 and level_to_use(image) < NEGATIVE_OFFSETS_LEVEL:
+        return ErrorCode.INVALID_REQUEST
+    return ErrorCode.NONE
+
+
+async def _committed(
+    view: BrokerView, commit: OffsetCommitRequest, known: Callable[[ErrorCode], ErrorCode]
+) -> CommitErrors:
+    try:
+        # Only Kafka clients may commit negative offsets, so the limits of the SDK's requests do not apply to these.
+        check_bounds(
+            replace(
+                commit,
+                partitions=tuple(replace(each, offset=0) if each.offset < 0 else each for each in commit.partitions),
+            )
+        )
+        response = await view.ask(commit, OffsetCommitResponse)
+    except ApiError as refused:
+        response = OffsetCommitResponse(refused.error)
+    if response.error is not ErrorCode.NONE:
+        error = known(response.error)
+        return {(each.topic, each.partition): error for each in commit.partitions}
+    return _errors(response.partitions)
+
+
+def _known_to_commits(error: ErrorCode, version: int) -> ErrorCode:
+    """Return an error that the client's version knows. Older ones know only that they are no longer members."""
+    missing = error is ErrorCode.GROUP_ID_NOT_FOUND and version < NO_GROUP_SINCE
+    return ErrorCode.ILLEGAL_GENERATION if missing else error
+
+
+def _commit(name: str, topic: KafkaMessage, asked: KafkaMessage) -> CommitPartition:
+    epoch = field(asked, "committed_leader_epoch", -1)
+    return CommitPartition(
+        topic=name,
+        partition=asked.partition_index,
+        offset=asked.committed_offset,
+        leader_epoch=None if epoch < 0 else LeaderEpoch(epoch),
+        metadata=asked.committed_metadata or "",
+        topic_id=id_of(field(topic, "topic_id")),
+    )
+
+
+def _errors(done: Iterable[CommittedPartition]) -> CommitErrors:
+    return {(each.topic, each.partition): each.error for each in done}
+
+
+def _outcomes(topics: Sequence[KafkaMessage], places: Sequence[_Place], errors: CommitErrors) -> list[ResponseFields]:
+    def outcome(place: _Place, number: int) -> ErrorCode:
+        return ErrorCode.UNKNOWN_TOPIC_ID if place.name is None else errors.get((place.name, number), ErrorCode.NONE)
+
+    return [
+        {
+            **place.label,
+            "partitions": [
+                {"partition_index": asked.partition_index, "error_code": outcome(place, asked.partition_index)}
+                for asked in topic.partitions
+            ],
+        }
+        for place, topic in zip(places, topics, strict=True)
+    ]
+
+
+async def offset_fetch(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> HandlerResponse:
+    """Answer OffsetFetch for one group or, from version 8 on, for several (KIP-709).
+
+    Without topics, it returns all offsets.
+    """
+    groups = field(request, "groups")
+    stable = bool(field(request, "require_stable"))
+    if groups is None:
+        fetched = await _fetched(view, header, request, request.group_id, "", -1, stable)
+        return lambda: {key: value for key, value in fetched().items() if key != "group_id"}
+    found = [
+        await _fetched(
+            view, header, group, group.group_id, field(group, "member_id"), field(group, "member_epoch", -1), stable
+        )
+        for group in groups
+    ]
+    return lambda: {"groups": [fetched() for fetched in found]}
+
+
+async def _fetched(
+    view: BrokerView,
+    header: RequestHeader,
+    asked: KafkaMessage,
+    group_id: str,
+    member_id: str | None,
+    epoch: int,
+    stable: bool,
+) -> Callable[[], ResponseFields]:
+    """Fetch a group's offsets. The result builds the answer, which takes long for many partitions."""
+    places = None if asked.topics is None else [_place(view, topic) for topic in asked.topics]
+    wanted = None if places is None else _wanted(places, asked.topics)
+    fetch = OffsetFetchRequest(
+        group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable, with_negative=True
+    )
+    try:
+        response = await view.ask(fetch, OffsetFetchResponse, checked=True)
+    except ApiError as refused:
+        response = OffsetFetchResponse(refused.error)
+    error, offsets, known = response.error, response.partitions, view.image.topics
+
+    def build() -> ResponseFields:
+        if places is None:
+            topics = _everything(known, offsets, by_id=header.version >= 10)
+        else:
+            topics = _asked_for(places, asked.topics, offsets, error)
+        return {"group_id": group_id, "error_code": error, "topics": topics}
+
+    return build
+
+
+def _wanted(places: Sequence[_Place], topics: Sequence[KafkaMessage]) -> tuple[OffsetPartition, ...] | None:
+    """Return the partitions to ask for, or None for all offsets of the group if the client names very many."""
+    if sum(len(topic.partition_indexes) for topic in topics) > NAMED_MAX:
+        return None
+    return tuple(
+        OffsetPartition(place.name, number)
+        for place, topic in zip(places, topics, strict=True)
+        if place.name is not None
+        for number in topic.partition_indexes
+        if number >= 0
+    )
+
+
+def _everything(known: Mapping[str, Topic], offsets: Sequence[FetchedOffset], by_id: bool) -> list[ResponseFields]:
+    topics: dict[str, list[FetchedOffset]] = {}
+    for offset in offsets:
+        topics.setdefault(offset.topic, []).append(offset)
+    if by_id:
+        return [
+            {"topic_id": uuid_of(known[name].topic_id), "partitions": map(_offset, found)}
+            for name, found in topics.items()
+            if name in known
+        ]
+    return [{"name": name, "partitions": map(_offset, found)} for name, found in topics.items()]
+
+
+def _asked_for(
+    places: Sequence[_Place], topics: Sequence[KafkaMessage], offsets: Sequence[FetchedOffset], error: ErrorCode
+) -> list[ResponseFields]:
+    found = {(offset.topic, offset.partition): offset for offset in offsets}
+
+    def offset(place: _Place, number: int) -> ResponseFields:
+        if place.name is None:
+            return _offset(FetchedOffset("", number, error=ErrorCode.UNKNOWN_TOPIC_ID))
+        nothing = FetchedOffset(place.name, number, error=error)
+        return _offset(found.get((place.name, number), nothing))
+
+    return [
+        {**place.label, "partitions": map(partial(offset, place), topic.partition_indexes)}
+        for place, topic in zip(places, topics, strict=True)
+    ]
+
+
+def _offset(found: FetchedOffset) -> ResponseFields:
+    return {
+        "partition_index": found.partition,
+        "committed_offset": -1 if found.offset is None else found.offset,
+        "committed_leader_epoch": -1 if found.leader_epoch is None else found.leader_epoch,
+        "metadata": found.metadata,
+        "error_code": found.error,
+    }
+
+
+async def offset_delete(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer OffsetDelete (KIP-496)."""
+    places = [_place(view, topic) for topic in request.topics]
+    named = [OffsetPartition(t.name, p.partition_index) for t in request.topics for p in t.partitions]
+    partitions = tuple(each for each in named if _exists(view, each))
+    unknown = {(each.topic, each.partition): ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for each in named}
+    try:
+        response = await view.ask(OffsetDeleteRequest(request.group_id, partitions), OffsetDeleteResponse, checked=True)
+    except ApiError as refused:
+        response = OffsetDeleteResponse(refused.error)
+    topics = _outcomes(request.topics, places, unknown | _errors(response.partitions))
+    return {"error_code": response.error, "topics": [] if response.error else topics}
+
+
+def _exists(view: BrokerView, asked: OffsetPartition) -> bool:
+    topic = view.image.topics.get(asked.topic)
+    return topic is not None and 0 <= asked.partition < len(topic.partitions)
+
+
+# --- transaction offsets ----------------------------------------------------------------------------------------------
+# The requests with which a producer commits a group's offsets in its transaction (KIP-98, KIP-447).
+
+LOADING_SINCE = 2
+"""First version of TxnOffsetCommit whose clients know COORDINATOR_LOAD_IN_PROGRESS."""
+ABORTABLE_SINCE = 4
+"""First version of TxnOffsetCommit whose clients know TRANSACTION_ABORTABLE."""
+
+
+async def add_offsets_to_txn(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer AddOffsetsToTxn: add the partition that stores the group's offsets to the transaction."""
+    find = FindCoordinatorRequest((request.group_id,))  # creates the internal topic if needed
+    [found] = (await view.ask(find, FindCoordinatorResponse, checked=True)).coordinators
+    if found.error is not ErrorCode.NONE:
+        return {"error_code": found.error}
+    partition = partition_of(request.group_id, len(view.image.topics[INTERNAL_TOPIC].partitions))
+    asked = AddToTransactionRequest(
+        request.transactional_id, request.producer_id, request.producer_epoch, ((INTERNAL_TOPIC, partition),)
+    )
+    error = (await ask_coordinator(view, header, asked)).error
+    if not error:
+        view.late_ends.added(asked.transactional_id, caller)
+    return {"error_code": error}
+
+
+async def txn_offset_commit(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer TxnOffsetCommit. Before version 3, producers do not name their group's member."""
+    generation = field(request, "generation_id", -1)
+    commit = OffsetCommitRequest(
+        group_id=request.group_id,
+        generation_id_or_member_epoch=None if generation < 0 else generation,
+        member_id=field(request, "member_id", ""),
+        partitions=(),
+        group_instance_id=field(request, "group_instance_id"),
+        transaction=TransactionOf(
+            request.transactional_id,
+            request.producer_id,
+            request.producer_epoch,
+            begins=header.version >= JOINS_SINCE[header.key],
+        ),
+    )
+    return await commit_all(view, request.topics, commit, partial(_known, version=header.version))
+
+
+def _known(error: ErrorCode, version: int) -> ErrorCode:
+    """Return an error with which the client does what is right. It does not know those of consumer groups."""
+    if error in (ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND):
+        return ErrorCode.ILLEGAL_GENERATION
+    if error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and version < LOADING_SINCE:
+        return ErrorCode.COORDINATOR_NOT_AVAILABLE
+    if error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:
+        return ErrorCode.INVALID_TXN_STATE
+    return error
+
+
+HANDLERS = {
+    ApiKey.OFFSET_COMMIT: offset_commit,
+    ApiKey.OFFSET_FETCH: offset_fetch,
+    ApiKey.OFFSET_DELETE: offset_delete,
+    ApiKey.ADD_OFFSETS_TO_TXN: add_offsets_to_txn,
+    ApiKey.TXN_OFFSET_COMMIT: txn_offset_commit,
+}

@@ -1,0 +1,213 @@
+"""The requests for reassignments, elections and log directories."""
+
+from collections.abc import Iterator, Sequence
+
+from ottla.log.model import BrokerId
+from ottla.protocol.admin import (
+    MAX_PLACES,
+    AlterPartitionReassignmentsRequest,
+    ElectLeadersRequest,
+    PartitionMove,
+    PartitionName,
+    PartitionsChangedResponse,
+)
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.replicas import (
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    LogDirectory,
+    ReplicaDirectory,
+)
+from ottla.raft.metadata.image import MetadataImage
+
+from ...errors import ApiError
+from ..codec.frames import RequestHeader
+from ..codec.messages import KafkaMessage, ResponseFields, field, pieces
+from ..request_context import BrokerView, KafkaClient, failed
+from ..versions import ApiKey
+
+_UNCLEAN = 1
+PartitionErrors = dict[tuple[str, int], tuple[ErrorCode, str | None]]
+
+
+async def alter_partition_reassignments(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer AlterPartitionReassignments (KIP-455)."""
+    outcome: PartitionErrors = {}
+    moves = []
+    for topic in request.topics:
+        for asked in topic.partitions:
+            if topic.name not in view.image.topics:
+                outcome[topic.name, asked.partition_index] = _unknown(topic.name)
+                continue
+            replicas = None if asked.replicas is None else tuple(map(BrokerId, asked.replicas))
+            moves.append(PartitionMove(topic.name, asked.partition_index, replicas))
+    for some in pieces(moves, MAX_PLACES):
+        wanted = AlterPartitionReassignmentsRequest(some)
+        await _carry_out(view, wanted, [(move.topic, move.partition) for move in some], outcome)
+    return {
+        "allow_replication_factor_change": True,
+        "error_code": ErrorCode.NONE,
+        "error_message": None,
+        "responses": [
+            {
+                "name": topic.name,
+                "partitions": [
+                    _result("partition_index", outcome, topic.name, asked.partition_index) for asked in topic.partitions
+                ],
+            }
+            for topic in request.topics
+        ],
+    }
+
+
+async def list_partition_reassignments(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ListPartitionReassignments with the reassignments in progress."""
+    image = view.image
+    asked = None if request.topics is None else {topic.name: set(topic.partition_indexes) for topic in request.topics}
+    topics = []
+    for name, topic in sorted(image.topics.items()):
+        if asked is not None and name not in asked:
+            continue
+        moving = [
+            {
+                "partition_index": number,
+                "replicas": partition.replicas,
+                "adding_replicas": partition.adding,
+                "removing_replicas": partition.removing,
+            }
+            for number, partition in enumerate(topic.partitions)
+            if partition.reassigning and (asked is None or number in asked[name])
+        ]
+        if moving:
+            topics.append({"name": name, "partitions": moving})
+    return {"error_code": ErrorCode.NONE, "error_message": None, "topics": topics}
+
+
+async def elect_leaders(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ElectLeaders (KIP-460).
+
+    Null means all partitions. Those that need no election are then left out of the response.
+    """
+    everything = request.topic_partitions is None
+    places = list(_every_partition(view.image)) if everything else _named(request.topic_partitions)
+    outcome: PartitionErrors = {}
+    known = [place for place in places if place[0] in view.image.topics]
+    outcome.update({place: _unknown(place[0]) for place in places if place[0] not in view.image.topics})
+    for some in pieces(known, MAX_PLACES):
+        wanted = ElectLeadersRequest(
+            tuple(PartitionName(*place) for place in some), unclean=field(request, "election_type", 0) == _UNCLEAN
+        )
+        await _carry_out(view, wanted, some, outcome)
+    topics: dict[str, list[ResponseFields]] = {}
+    for name, number in places:
+        error = outcome.get((name, number), (ErrorCode.NONE, None))[0]
+        if not (everything and error is ErrorCode.ELECTION_NOT_NEEDED):
+            topics.setdefault(name, []).append(_result("partition_id", outcome, name, number))
+    return {
+        "error_code": ErrorCode.NONE,
+        "replica_election_results": [{"topic": name, "partition_result": results} for name, results in topics.items()],
+    }
+
+
+def _every_partition(image: MetadataImage) -> Iterator[tuple[str, int]]:
+    for name, topic in sorted(image.topics.items()):
+        yield from ((name, number) for number in range(len(topic.partitions)))
+
+
+def _named(topics: tuple[KafkaMessage, ...]) -> list[tuple[str, int]]:
+    return list(dict.fromkeys((topic.topic, number) for topic in topics for number in topic.partitions))
+
+
+async def _carry_out(
+    view: BrokerView,
+    wanted: AlterPartitionReassignmentsRequest | ElectLeadersRequest,
+    places: Sequence[tuple[str, int]],
+    outcome: PartitionErrors,
+) -> None:
+    try:
+        response = await view.ask(wanted, PartitionsChangedResponse)
+    except ApiError as refused:
+        outcome.update(dict.fromkeys(places, failed(refused)))
+        return
+    outcome.update({(each.topic, each.partition): (each.error, each.message or None) for each in response.failed})
+
+
+def _unknown(name: str) -> tuple[ErrorCode, str]:
+    return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}"
+
+
+def _result(key: str, outcome: PartitionErrors, name: str, number: int) -> ResponseFields:
+    error, message = outcome.get((name, number), (ErrorCode.NONE, None))
+    return {key: number, "error_code": error, "error_message": message}
+
+
+async def alter_replica_log_dirs(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer AlterReplicaLogDirs for this broker (KIP-113). Of two directories for a replica, the last one counts."""
+    wanted = {
+        (topic.name, number): directory.path
+        for directory in request.dirs
+        for topic in directory.topics
+        for number in topic.partitions
+    }
+    topics: dict[str, list[ResponseFields]] = {}
+    for some in pieces([ReplicaDirectory(*place, path) for place, path in wanted.items()], MAX_PLACES):
+        try:
+            response = await view.ask(AlterReplicaLogDirsRequest(some), AlterReplicaLogDirsResponse)
+            errors = [result.error for result in response.replicas]
+        except ApiError as refused:
+            errors = [refused.error] * len(some)
+        for asked, error in zip(some, errors, strict=True):
+            topics.setdefault(asked.topic, []).append({"partition_index": asked.partition, "error_code": error})
+    return {"results": [{"topic_name": name, "partitions": results} for name, results in topics.items()]}
+
+
+async def describe_log_dirs(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DescribeLogDirs for this broker (KIP-113)."""
+    response = await view.ask(DescribeLogDirsRequest(), DescribeLogDirsResponse)
+    asked = None if request.topics is None else {topic.topic: set(topic.partitions) for topic in request.topics}
+    return {
+        "error_code": ErrorCode.NONE,
+        "results": [_directory(directory, asked) for directory in response.directories],
+    }
+
+
+def _directory(directory: LogDirectory, asked: dict[str, set[int]] | None) -> ResponseFields:
+    topics: dict[str, list[ResponseFields]] = {}
+    for log in directory.logs:
+        if asked is None or log.partition in asked.get(log.topic, ()):
+            topics.setdefault(log.topic, []).append(
+                {
+                    "partition_index": log.partition,
+                    "partition_size": log.size_bytes,
+                    "offset_lag": log.offset_lag,
+                    "is_future_key": log.is_future,
+                }
+            )
+    return {
+        "error_code": directory.error,
+        "log_dir": directory.path,
+        "topics": [{"name": name, "partitions": logs} for name, logs in sorted(topics.items())],
+        "total_bytes": -1,
+        "usable_bytes": -1 if directory.usable_bytes is None else directory.usable_bytes,
+    }
+
+
+HANDLERS = {
+    ApiKey.ALTER_PARTITION_REASSIGNMENTS: alter_partition_reassignments,
+    ApiKey.LIST_PARTITION_REASSIGNMENTS: list_partition_reassignments,
+    ApiKey.ELECT_LEADERS: elect_leaders,
+    ApiKey.ALTER_REPLICA_LOG_DIRS: alter_replica_log_dirs,
+    ApiKey.DESCRIBE_LOG_DIRS: describe_log_dirs,
+}

@@ -1,0 +1,315 @@
+"""The requests ShareFetch and ShareAcknowledge: Kafka's consumers take jobs from queues and settle them (KIP-932)."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
+from typing import Any, NamedTuple
+
+from ottla.log.model import BrokerId, TopicIdPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.security.state import CONSUME
+
+from ...errors import ApiError
+from ...peers.share_messages import SharePartitionKey
+from ...share.delayed_share_fetch import AcknowledgementBatch, ShareFetch, ShareFetchResult
+from ...share.record_states import AcknowledgeType, AcquiredRange
+from ..codec.frames import RequestHeader
+from ..codec.messages import KafkaMessage, ResponseFields, duration, field, id_of, milliseconds, uuid_of
+from ..enforcement import require
+from ..request_context import FINAL, FIRST, BrokerView, KafkaClient, ShareSession
+from ..throttling import charge
+from ..versions import ApiKey
+
+MEMBER_MAX = 36
+RESPONSE_BYTES_MAX = 4 << 20
+JOBS_MAX = 10_000
+BATCHES = 0
+"""The mode in which a member accepts more records than it wants. Old versions know no other."""
+GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
+"""Types of acknowledgements. A gap is an offset for which the member has got no record."""
+_HOW = {
+    GAP: AcknowledgeType.ACK,
+    ACCEPT: AcknowledgeType.ACK,
+    RELEASE: AcknowledgeType.RETRY,
+    REJECT: AcknowledgeType.REJECT,
+    RENEW: AcknowledgeType.RENEW,
+}
+_HIDDEN = frozenset(
+    {ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.CORRUPT_MESSAGE}
+)
+"""Errors of a partition that pass, and that Java's client does not expect. It gets no records instead."""
+
+
+class PartitionAcknowledgements(NamedTuple):
+    """A member's words about one partition. ``error`` is that of a list that makes no sense."""
+
+    key: SharePartitionKey
+    said: list[AcknowledgementBatch]
+    error: ErrorCode = ErrorCode.NONE
+
+
+async def share_fetch(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ShareFetch."""
+    group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
+    renews = field(request, "is_renew_ack", False)
+    try:
+        _check(group, member)
+        if renews and (milliseconds(request.max_wait) or request.min_bytes or request.max_bytes or request.max_records):
+            raise ApiError(ErrorCode.INVALID_REQUEST, "a request that renews locks fetches nothing")
+        acks = _acks(group, member, request.topics, renews=renews)
+        if epoch == FIRST and acks:
+            raise ApiError(ErrorCode.INVALID_REQUEST, "a first request has nothing to acknowledge")
+        session = _session(view, caller, (group, member), epoch)
+    except ApiError as refused:
+        return _refusal(refused)
+    _update(session, request)
+    keys = _keys(group, session)
+    denied = _denied(view, caller, keys)
+    acks = [PartitionAcknowledgements(ack.key, [], denied[ack.key].error) if ack.key in denied else ack for ack in acks]
+    said = [each for ack in acks for each in ack.said]
+    if epoch == FINAL:
+        errors = await view.api.queues.settle(said)
+        await view.api.queues.release(keys, member)
+        return _answer(view, caller, group, {}, {}, _ack_errors(acks, errors))
+    only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
+    order = ShareFetch(
+        tuple(key for key in keys if key not in denied),
+        member,
+        0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
+        min(request.max_bytes, view.api.memory.response_bytes_max(), RESPONSE_BYTES_MAX),
+        0 if only_acknowledges or denied else milliseconds(request.max_wait) / 1000,
+        careful=True,
+        whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,
+    )
+    try:
+        took = await _take_while_authorized(view, caller, group, order, said)
+    except ApiError as refused:
+        if refused.error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+            return _refusal(refused)
+        took = ShareFetchResult([], _denied(view, caller, order.keys), [], (refused.error,) * len(said))
+    records = {each.served.key: (each.taken, b"".join(each.batches)) for each in took.handfuls}
+    charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
+    failed = {key: error for key, error in took.refused.items() if error.error not in _HIDDEN} | denied
+    return _answer(view, caller, group, records, failed, _ack_errors(acks, took.settled))
+
+
+def _denied(
+    view: BrokerView, caller: KafkaClient, keys: Sequence[SharePartitionKey]
+) -> dict[SharePartitionKey, ApiError]:
+    """Return the partitions of a session that the client may not read. A request names only those that are new."""
+    if not caller.is_judged:
+        return {}
+    topics = filter(None, map(view.image.topic_by_id, {key.topic_id for key in keys}))
+    denied = {topic.topic_id for topic in topics if not caller.is_permitted("read", "topic", topic.name)}
+    refused = ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{caller.principal} may not read this topic")
+    return {key: refused for key in keys if key.topic_id in denied}
+
+
+async def _take_while_authorized(
+    view: BrokerView, caller: KafkaClient, group: str, order: ShareFetch, said: list[AcknowledgementBatch]
+) -> ShareFetchResult:
+    """Acquire records. Raises ApiError if the client loses a permission meanwhile."""
+
+    def authorize() -> None:
+        require(caller, "read", "group", group)
+        for refused in _denied(view, caller, order.keys).values():
+            raise refused
+
+    if caller.access is None:
+        return await view.api.queues.take(order, said)
+    with caller.access.in_flight.while_authorized(authorize):
+        return await view.api.queues.take(order, said)
+
+
+async def share_acknowledge(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ShareAcknowledge."""
+    group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
+    try:
+        _check(group, member)
+        if epoch == FIRST:
+            raise ApiError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "a session does not begin with acknowledgements")
+        session = view.share_sessions.use(caller, (group, member), epoch)
+        acks = _acks(group, member, request.topics, renews=field(request, "is_renew_ack", False))
+    except ApiError as refused:
+        return _refusal(refused)
+    errors = await view.api.queues.settle([each for ack in acks for each in ack.said])
+    if epoch == FINAL:
+        await view.api.queues.release(_keys(group, session), member)
+    found = _ack_errors(acks, errors)
+    leaders = {key: ApiError(error, "") for key, error in found.items() if error is ErrorCode.NOT_LEADER_OR_FOLLOWER}
+    partitions = {
+        key: {"partition_index": key.partition, "error_code": error, "current_leader": _leader(view.image, key)}
+        for key, error in found.items()
+    }
+    return {
+        "error_code": ErrorCode.NONE,
+        "error_message": None,
+        "acquisition_lock_timeout": duration(int(view.api.queues.limits(group).lock_s * 1000)),
+        "responses": _by_topic(partitions),
+        "node_endpoints": _endpoints(view, caller, leaders),
+    }
+
+
+def _check(group: str, member: str) -> None:
+    if not group or not 0 < len(member) <= MEMBER_MAX:
+        raise ApiError(ErrorCode.INVALID_REQUEST, "the request needs a group, and a member id of up to 36 characters")
+
+
+def _session(view: BrokerView, caller: KafkaClient, name: tuple[str, str], epoch: int) -> ShareSession:
+    return view.share_sessions.open(caller, name) if epoch == FIRST else view.share_sessions.use(caller, name, epoch)
+
+
+def _update(session: ShareSession, request: KafkaMessage) -> None:
+    for topic in request.forgotten_topics_data:
+        for number in topic.partitions:
+            session.partitions.pop(TopicIdPartition(id_of(topic.topic_id) or "", number), None)  # type: ignore[arg-type]
+    for topic in request.topics:
+        for partition in topic.partitions:
+            key = TopicIdPartition(id_of(topic.topic_id) or "", partition.partition_index)  # type: ignore[arg-type]
+            session.partitions[key] = None
+
+
+def _keys(group: str, session: ShareSession) -> tuple[SharePartitionKey, ...]:
+    """Return the session's partitions. Another one is the first each time, so that none starves."""
+    partitions = list(session.partitions)
+    turn = session.next_epoch % len(partitions) if partitions else 0
+    return tuple(SharePartitionKey(group, *each) for each in partitions[turn:] + partitions[:turn])
+
+
+# --- acknowledgements ------------------------------------------------------------------------------------------------
+
+
+def _acks(group: str, member: str, topics: Sequence[KafkaMessage], *, renews: bool) -> list[PartitionAcknowledgements]:
+    """Return what a request says of jobs, for each partition of which it says something."""
+    found = []
+    for topic in topics:
+        for partition in topic.partitions:
+            if not partition.acknowledgement_batches:
+                continue
+            key = SharePartitionKey(group, id_of(topic.topic_id) or "", partition.partition_index)  # type: ignore[arg-type]
+            try:
+                said = list(_said(key, member, partition.acknowledgement_batches, renews=renews))
+                found.append(PartitionAcknowledgements(key, said))
+            except ValueError:
+                found.append(PartitionAcknowledgements(key, [], ErrorCode.INVALID_REQUEST))
+    return found
+
+
+def _said(
+    key: SharePartitionKey, member: str, batches: Sequence[KafkaMessage], *, renews: bool
+) -> Iterator[AcknowledgementBatch]:
+    """Return what a member says of the jobs of a partition. Raises ValueError if the list makes no sense."""
+    before = -1
+    for batch in batches:
+        first, last, types = batch.first_offset, batch.last_offset, batch.acknowledge_types
+        if not before < first <= last or last - first >= JOBS_MAX or len(types) not in (1, last - first + 1):
+            raise ValueError("offsets that do not rise, or as many types as offsets")
+        if any(kind not in _HOW or (kind == RENEW and not renews) for kind in types):
+            raise ValueError("an unknown type")
+        before = last
+        if len(types) == 1:
+            yield AcknowledgementBatch(key, first, last, _HOW[types[0]], member=member)
+            continue
+        for kind, group in groupby(enumerate(types, first), key=lambda each: each[1]):
+            offsets = [offset for offset, _ in group]
+            yield AcknowledgementBatch(key, offsets[0], offsets[-1], _HOW[kind], member=member)
+
+
+def _ack_errors(
+    acks: Sequence[PartitionAcknowledgements], errors: Sequence[ErrorCode]
+) -> dict[SharePartitionKey, ErrorCode]:
+    """Return the result for each partition: the first error of what was said of its jobs."""
+    left = iter(errors)
+    found = {}
+    for ack in acks:
+        results = [next(left) for _ in ack.said]
+        found[ack.key] = ack.error or next((error for error in results if error), ErrorCode.NONE)
+    return found
+
+
+# --- answers ---------------------------------------------------------------------------------------------------------
+
+
+def _refusal(refused: ApiError) -> ResponseFields:
+    return {
+        "error_code": refused.error,
+        "error_message": str(refused),
+        "acquisition_lock_timeout": duration(0),
+        "responses": (),
+        "node_endpoints": (),
+    }
+
+
+def _answer(
+    view: BrokerView,
+    caller: KafkaClient,
+    group: str,
+    records: Mapping[SharePartitionKey, tuple[Sequence[AcquiredRange], bytes]],
+    refused: Mapping[SharePartitionKey, ApiError],
+    acknowledged: Mapping[SharePartitionKey, ErrorCode],
+) -> ResponseFields:
+    """Return the response with the partitions of which there is something to say."""
+    image = view.image
+    partitions = {}
+    for key in dict.fromkeys((*records, *refused, *acknowledged)):
+        taken, data = records.get(key, ((), b""))
+        error = refused.get(key)
+        partitions[key] = {
+            "partition_index": key.partition,
+            "error_code": ErrorCode.NONE if error is None else error.error,
+            "error_message": None if error is None else str(error),
+            "acknowledge_error_code": acknowledged.get(key, ErrorCode.NONE),
+            "acknowledge_error_message": None,
+            "current_leader": _leader(image, key),
+            "records": data,
+            "acquired_records": [
+                {"first_offset": each.first, "last_offset": each.last, "delivery_count": each.attempt} for each in taken
+            ],
+        }
+    return {
+        "error_code": ErrorCode.NONE,
+        "error_message": None,
+        "acquisition_lock_timeout": duration(int(view.api.queues.limits(group).lock_s * 1000)),
+        "responses": _by_topic(partitions),
+        "node_endpoints": _endpoints(view, caller, refused),
+    }
+
+
+def _by_topic(partitions: Mapping[SharePartitionKey, Any]) -> list[ResponseFields]:
+    topics: dict[Any, list[Any]] = {}
+    for key, fields in partitions.items():
+        topics.setdefault(key.topic_id, []).append(fields)
+    return [{"topic_id": uuid_of(topic_id or None), "partitions": found} for topic_id, found in topics.items()]
+
+
+def _leader(image: MetadataImage, key: SharePartitionKey) -> dict[str, int]:
+    state = image.partition(key.topic_id, key.partition)
+    known = state is not None and state.leader is not None
+    return {
+        "leader_id": state.leader if known else -1,  # type: ignore[union-attr,dict-item]
+        "leader_epoch": state.leader_epoch if known else -1,  # type: ignore[union-attr]
+    }
+
+
+def _endpoints(
+    view: BrokerView, caller: KafkaClient, refused: Mapping[SharePartitionKey, ApiError]
+) -> list[ResponseFields]:
+    """Return the addresses of leaders that the client should ask instead."""
+    leaders: dict[BrokerId, None] = {}
+    for key, error in refused.items():
+        leader = _leader(view.image, key)["leader_id"]
+        if error.error is ErrorCode.NOT_LEADER_OR_FOLLOWER and leader >= 0:
+            leaders[BrokerId(leader)] = None
+    found = {leader: view.address(caller, leader) for leader in leaders}
+    return [
+        {"node_id": leader, "host": address.host, "port": address.port, "rack": None}
+        for leader, address in found.items()
+        if address is not None
+    ]
+
+
+HANDLERS = {ApiKey.SHARE_FETCH: share_fetch, ApiKey.SHARE_ACKNOWLEDGE: share_acknowledge}

@@ -1,0 +1,205 @@
+"""The requests about share groups: members, descriptions and offsets (KIP-932, KIP-1226)."""
+
+from collections.abc import Iterable
+
+from ottla.protocol.committed_offsets import OffsetPartition
+from ottla.protocol.message import FEW_MAX
+from ottla.protocol.share_groups import (
+    AlterShareOffsetsRequest,
+    AlterShareOffsetsResponse,
+    DeleteShareOffsetsRequest,
+    DeleteShareOffsetsResponse,
+    DescribedShareGroup,
+    DescribedShareMember,
+    DescribeShareOffsetsRequest,
+    DescribeShareOffsetsResponse,
+    ShareGroupDescribeRequest,
+    ShareGroupDescribeResponse,
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+    ShareOffset,
+    ShareStart,
+)
+
+from ...errors import ApiError
+from ..codec.frames import RequestHeader
+from ..codec.messages import KafkaMessage, ResponseFields, duration, pieces, uuid_of
+from ..request_context import BrokerView, KafkaClient
+from ..versions import ApiKey
+from .describe_groups import group_operations, java_host
+
+
+async def share_group_heartbeat(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ShareGroupHeartbeat."""
+    beat = ShareGroupHeartbeatRequest(
+        group_id=request.group_id,
+        member_id=request.member_id,
+        member_epoch=request.member_epoch,
+        rack_id=request.rack_id,
+        subscribed_topic_names=request.subscribed_topic_names,
+        client_id=header.client_id,
+        client_host=caller.host,
+    )
+    try:
+        answer = await view.ask(beat, ShareGroupHeartbeatResponse, checked=True)
+    except ApiError as refused:
+        answer = ShareGroupHeartbeatResponse(refused.error, message=str(refused))
+    assigned = None
+    if answer.assignment is not None:
+        partitions = [{"topic_id": uuid_of(each.topic_id), "partitions": each.partitions} for each in answer.assignment]
+        assigned = {"topic_partitions": partitions}
+    return {
+        "error_code": answer.error,
+        "error_message": answer.message or None,
+        "member_id": answer.member_id or request.member_id or None,
+        "member_epoch": answer.member_epoch,
+        "heartbeat_interval": duration(answer.heartbeat_interval_ms),
+        "assignment": assigned,
+    }
+
+
+# --- ShareGroupDescribe ----------------------------------------------------------------------------------------------
+
+
+async def share_group_describe(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer ShareGroupDescribe."""
+    groups: list[DescribedShareGroup] = []
+    for some in pieces(request.group_ids, FEW_MAX):
+        try:
+            groups += (await view.ask(ShareGroupDescribeRequest(some), ShareGroupDescribeResponse, checked=True)).groups
+        except ApiError as refused:
+            groups += (DescribedShareGroup(group, refused.error, message=str(refused)) for group in some)
+    operations = group_operations(request.include_authorized_operations)
+    return {"groups": [_group(group, operations) for group in groups]}
+
+
+def _group(group: DescribedShareGroup, operations: int) -> ResponseFields:
+    return {
+        "error_code": group.error,
+        "error_message": group.message or None,
+        "group_id": group.group_id,
+        "group_state": group.state,
+        "group_epoch": group.group_epoch,
+        "assignment_epoch": group.assignment_epoch,
+        "assignor_name": group.assignor,
+        "members": list(map(_member, group.members)),
+        "authorized_operations": operations,
+    }
+
+
+def _member(member: DescribedShareMember) -> ResponseFields:
+    partitions = [
+        {"topic_id": uuid_of(each.topic_id), "topic_name": each.topic, "partitions": each.partitions}
+        for each in member.assignment
+    ]
+    return {
+        "member_id": member.member_id,
+        "rack_id": member.rack_id,
+        "member_epoch": member.member_epoch,
+        "client_id": member.client_id,
+        "client_host": java_host(member.client_host),
+        "subscribed_topic_names": member.subscribed_topic_names,
+        "assignment": {"topic_partitions": partitions},
+    }
+
+
+# --- offsets ---------------------------------------------------------------------------------------------------------
+
+
+async def describe_share_group_offsets(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DescribeShareGroupOffsets. Without topics, it is about all in which the group has progress."""
+    return {"groups": [await _described(view, group) for group in request.groups]}
+
+
+async def _described(view: BrokerView, group: KafkaMessage) -> ResponseFields:
+    wanted = None
+    if group.topics is not None:
+        wanted = tuple(OffsetPartition(each.topic_name, number) for each in group.topics for number in each.partitions)
+    try:
+        asked = DescribeShareOffsetsRequest(group.group_id, wanted)
+        answer = await view.ask(asked, DescribeShareOffsetsResponse, checked=True)
+    except ApiError as refused:
+        answer = DescribeShareOffsetsResponse(refused.error, message=str(refused))
+    return {
+        "group_id": group.group_id,
+        "topics": _by_topic(view, answer.partitions),
+        "error_code": answer.error,
+        "error_message": answer.message or None,
+    }
+
+
+async def alter_share_group_offsets(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer AlterShareGroupOffsets."""
+    starts = tuple(
+        ShareStart(topic.topic_name, each.partition_index, each.start_offset)
+        for topic in request.topics
+        for each in topic.partitions
+    )
+    try:
+        asked = AlterShareOffsetsRequest(request.group_id, starts)
+        answer = await view.ask(asked, AlterShareOffsetsResponse, checked=True)
+    except ApiError as refused:
+        answer = AlterShareOffsetsResponse(refused.error, message=str(refused))
+    return {
+        "error_code": answer.error,
+        "error_message": answer.message or None,
+        "responses": _by_topic(view, answer.partitions),
+    }
+
+
+def _by_topic(view: BrokerView, offsets: Iterable[ShareOffset]) -> list[ResponseFields]:
+    """Return partitions by topic. Kafka's -1 stands for an unknown number."""
+    topics: dict[str, list[ResponseFields]] = {}
+    for each in offsets:
+        topics.setdefault(each.topic, []).append(
+            {
+                "partition_index": each.partition,
+                "start_offset": -1 if each.start is None else each.start,
+                "leader_epoch": 0 if each.leader_epoch is None else each.leader_epoch,
+                "lag": -1 if each.lag is None else each.lag,
+                "error_code": each.error,
+                "error_message": each.message or None,
+            }
+        )
+    return [
+        {"topic_name": name, "topic_id": uuid_of(view.topic_id(name)), "partitions": partitions}
+        for name, partitions in topics.items()
+    ]
+
+
+async def delete_share_group_offsets(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer DeleteShareGroupOffsets."""
+    try:
+        asked = DeleteShareOffsetsRequest(request.group_id, tuple(topic.topic_name for topic in request.topics))
+        answer = await view.ask(asked, DeleteShareOffsetsResponse, checked=True)
+    except ApiError as refused:
+        answer = DeleteShareOffsetsResponse(refused.error, message=str(refused))
+    topics = [
+        {
+            "topic_name": each.topic,
+            "topic_id": uuid_of(view.topic_id(each.topic)),
+            "error_code": each.error,
+            "error_message": None,
+        }
+        for each in answer.topics
+    ]
+    return {"error_code": answer.error, "error_message": answer.message or None, "responses": topics}
+
+
+HANDLERS = {
+    ApiKey.SHARE_GROUP_HEARTBEAT: share_group_heartbeat,
+    ApiKey.SHARE_GROUP_DESCRIBE: share_group_describe,
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: describe_share_group_offsets,
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: alter_share_group_offsets,
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: delete_share_group_offsets,
+}

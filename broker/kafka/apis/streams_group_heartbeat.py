@@ -1,0 +1,234 @@
+"""The requests StreamsGroupHeartbeat and StreamsGroupDescribe (KIP-1071)."""
+
+from collections.abc import Iterable
+
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import FEW_MAX
+from ottla.protocol.streams_groups import (
+    CopartitionGroup,
+    DescribedStreamsGroup,
+    DescribedStreamsMember,
+    Endpoint,
+    StreamsAssignment,
+    StreamsGroupDescribeRequest,
+    StreamsGroupDescribeResponse,
+    StreamsGroupHeartbeatRequest,
+    StreamsGroupHeartbeatResponse,
+    StreamsTopic,
+    Subtopology,
+    TaskIds,
+    TopicNumbers,
+    Topology,
+)
+
+from ...errors import ApiError
+from ..codec.frames import RequestHeader
+from ..codec.messages import NOT_THROTTLED, KafkaMessage, ResponseFields, duration, milliseconds, pieces
+from ..request_context import BrokerView, KafkaClient
+from ..versions import ApiKey
+from .describe_groups import group_operations, java_host
+
+# --- StreamsGroupHeartbeat -------------------------------------------------------------------------------------------
+
+
+async def streams_group_heartbeat(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer StreamsGroupHeartbeat. What Kafka 4.2 does not support either is refused as it does."""
+    timeout_ms = milliseconds(request.rebalance_timeout)
+    endpoint, tags = request.user_endpoint, request.client_tags
+    try:
+        _refuse_unsupported(request)
+        beat = StreamsGroupHeartbeatRequest(
+            group_id=request.group_id,
+            member_id=request.member_id,
+            member_epoch=request.member_epoch,
+            endpoint_epoch=request.endpoint_information_epoch,
+            instance_id=request.instance_id,
+            rack_id=request.rack_id,
+            rebalance_timeout_ms=None if timeout_ms < 0 else timeout_ms,
+            topology=None if request.topology is None else _topology(request.topology),
+            active_tasks=_task_ids(request.active_tasks),
+            standby_tasks=_task_ids(request.standby_tasks),
+            warmup_tasks=_task_ids(request.warmup_tasks),
+            process_id=request.process_id,
+            user_endpoint=None if endpoint is None else Endpoint(endpoint.host, endpoint.port),
+            client_tags=None if tags is None else _pairs(tags),
+            shutdown_application=request.shutdown_application,
+            client_id=header.client_id,
+            client_host=caller.host,
+        )
+        answer = await view.ask(beat, StreamsGroupHeartbeatResponse, checked=True)
+    except ApiError as refused:
+        answer = StreamsGroupHeartbeatResponse(refused.error, message=str(refused))
+    return {
+        "error_code": answer.error,
+        "error_message": answer.message or None,
+        "member_id": answer.member_id or request.member_id,
+        "member_epoch": answer.member_epoch,
+        "heartbeat_interval": duration(answer.heartbeat_interval_ms),
+        "acceptable_recovery_lag": 0,
+        "task_offset_interval": NOT_THROTTLED,
+        "status": [{"status_code": each.code, "status_detail": each.detail} for each in answer.status],
+        "active_tasks": _tasks(answer.active_tasks),
+        "standby_tasks": _tasks(answer.standby_tasks),
+        "warmup_tasks": _tasks(answer.warmup_tasks),
+        "endpoint_information_epoch": answer.endpoint_epoch,
+        "partitions_by_user_endpoint": None
+        if answer.endpoints is None
+        else [
+            {
+                "user_endpoint": _endpoint(each.endpoint),
+                "active_partitions": _numbers(each.active),
+                "standby_partitions": _numbers(each.standby),
+            }
+            for each in answer.endpoints
+        ],
+    }
+
+
+def _refuse_unsupported(request: KafkaMessage) -> None:
+    topology = request.topology
+    if request.task_offsets is not None or request.task_end_offsets is not None:
+        raise ApiError(ErrorCode.INVALID_REQUEST, "offsets of tasks are not supported")
+    if topology is not None and any(each.source_topic_regex for each in topology.subtopologies):
+        raise ApiError(ErrorCode.INVALID_REQUEST, "patterns of source topics are not supported")
+
+
+def _topology(topology: KafkaMessage) -> Topology:
+    return Topology(topology.epoch, tuple(map(_subtopology, topology.subtopologies)))
+
+
+def _subtopology(each: KafkaMessage) -> Subtopology:
+    return Subtopology(
+        each.subtopology_id,
+        each.source_topics,
+        each.repartition_sink_topics,
+        tuple(map(_topic, each.repartition_source_topics)),
+        tuple(map(_topic, each.state_changelog_topics)),
+        tuple(CopartitionGroup(g.source_topics, g.repartition_source_topics) for g in each.copartition_groups),
+    )
+
+
+def _topic(topic: KafkaMessage) -> StreamsTopic:
+    return StreamsTopic(topic.name, topic.partitions, topic.replication_factor, _pairs(topic.topic_configs))
+
+
+def _pairs(pairs: Iterable[KafkaMessage]) -> tuple[tuple[str, str], ...]:
+    return tuple((pair.key, pair.value) for pair in pairs)
+
+
+def _task_ids(tasks: Iterable[KafkaMessage] | None) -> tuple[TaskIds, ...] | None:
+    return None if tasks is None else tuple(TaskIds(each.subtopology_id, each.partitions) for each in tasks)
+
+
+def _tasks(tasks: tuple[TaskIds, ...] | None) -> list[ResponseFields] | None:
+    if tasks is None:
+        return None
+    return [{"subtopology_id": each.subtopology_id, "partitions": each.partitions} for each in tasks]
+
+
+def _endpoint(endpoint: Endpoint) -> ResponseFields:
+    return {"host": endpoint.host, "port": endpoint.port}
+
+
+def _numbers(topics: tuple[TopicNumbers, ...]) -> list[ResponseFields]:
+    return [{"topic": each.topic, "partitions": each.partitions} for each in topics]
+
+
+# --- StreamsGroupDescribe --------------------------------------------------------------------------------------------
+
+
+async def streams_group_describe(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
+) -> ResponseFields:
+    """Answer StreamsGroupDescribe."""
+    groups: list[DescribedStreamsGroup] = []
+    for some in pieces(request.group_ids, FEW_MAX):
+        try:
+            described = await view.ask(StreamsGroupDescribeRequest(some), StreamsGroupDescribeResponse, checked=True)
+            groups += described.groups
+        except ApiError as refused:
+            groups += (DescribedStreamsGroup(group, refused.error, message=str(refused)) for group in some)
+    operations = group_operations(request.include_authorized_operations)
+    return {"groups": [_group(group, operations) for group in groups]}
+
+
+def _group(group: DescribedStreamsGroup, operations: int) -> ResponseFields:
+    return {
+        "error_code": group.error,
+        "error_message": group.message or None,
+        "group_id": group.group_id,
+        "group_state": group.state,
+        "group_epoch": group.group_epoch,
+        "assignment_epoch": group.assignment_epoch,
+        "topology": None if group.topology is None else _described_topology(group.topology),
+        "members": list(map(_member, group.members)),
+        "authorized_operations": operations,
+    }
+
+
+def _described_topology(topology: Topology) -> ResponseFields:
+    return {
+        "epoch": topology.epoch,
+        "subtopologies": [
+            {
+                "subtopology_id": each.subtopology_id,
+                "source_topics": sorted(each.source_topics),
+                "repartition_sink_topics": sorted(each.repartition_sink_topics),
+                "state_changelog_topics": _described_topics(each.state_changelog_topics),
+                "repartition_source_topics": _described_topics(each.repartition_source_topics),
+            }
+            for each in sorted(topology.subtopologies, key=lambda each: each.subtopology_id)
+        ],
+    }
+
+
+def _described_topics(topics: tuple[StreamsTopic, ...]) -> list[ResponseFields]:
+    return [
+        {
+            "name": each.name,
+            "partitions": each.partitions,
+            "replication_factor": each.replication_factor,
+            "topic_configs": _key_values(each.configs),
+        }
+        for each in sorted(topics, key=lambda each: each.name)
+    ]
+
+
+def _key_values(pairs: tuple[tuple[str, str], ...]) -> list[ResponseFields]:
+    return [{"key": key, "value": value} for key, value in pairs]
+
+
+def _member(member: DescribedStreamsMember) -> ResponseFields:
+    return {
+        "member_id": member.member_id,
+        "member_epoch": member.member_epoch,
+        "instance_id": member.instance_id,
+        "rack_id": member.rack_id,
+        "client_id": member.client_id,
+        "client_host": java_host(member.client_host),
+        "topology_epoch": member.topology_epoch,
+        "process_id": member.process_id,
+        "user_endpoint": None if member.user_endpoint is None else _endpoint(member.user_endpoint),
+        "client_tags": _key_values(member.client_tags),
+        "task_offsets": (),
+        "task_end_offsets": (),
+        "assignment": _assignment(member.assignment),
+        "target_assignment": _assignment(member.target_assignment),
+        "is_classic": False,
+    }
+
+
+def _assignment(assignment: StreamsAssignment) -> ResponseFields:
+    return {
+        "active_tasks": _tasks(assignment.active_tasks),
+        "standby_tasks": _tasks(assignment.standby_tasks),
+        "warmup_tasks": _tasks(assignment.warmup_tasks),
+    }
+
+
+HANDLERS = {
+    ApiKey.STREAMS_GROUP_HEARTBEAT: streams_group_heartbeat,
+    ApiKey.STREAMS_GROUP_DESCRIBE: streams_group_describe,
+}

@@ -1,0 +1,245 @@
+"""Checks the permissions for each request, also for those whose needs depend on what is in them."""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+from ottla.protocol.error_codes import ErrorCode
+
+from ..errors import ApiError
+from .codec.errors import refused_element
+from .codec.frames import RequestHeader
+from .codec.messages import HandlerResponse, KafkaMessage, ResponseFields, field, id_of
+from .enforcement import complete, narrow, require
+from .hidden_parts import without_hidden_parts
+from .permissions import CHANGES, PERMISSIONS, KafkaPermission, PerElement, PerRequest
+from .request_context import BrokerView, KafkaClient
+from .versions import ApiKey
+
+HandleRequest = Callable[[KafkaMessage], Awaitable[HandlerResponse]]
+"""Answers the part of a request that is allowed."""
+_TRANSACTIONS = 1
+_TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+
+async def answer_checked(
+    handler: Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], Awaitable[HandlerResponse]],
+    view: BrokerView,
+    caller: KafkaClient,
+    header: RequestHeader,
+    request: KafkaMessage,
+) -> HandlerResponse:
+    """Have ``handler`` answer the request, after the checks that the cluster's mode asks for. Raises ApiError.
+
+    A request that loses a permission while it waits begins again, and so gets the response that a new one would get.
+    ShareFetch cannot be repeated within its session, so its handler does this itself.
+    """
+    key, handle = header.key, partial(handler, view, caller, header)
+    if caller.access is None or key in CHANGES or key is ApiKey.SHARE_FETCH:
+        return await _answer_in_mode(view, caller, key, request, handle)
+    while True:
+        caller.granted = set()
+        try:
+            with caller.access.in_flight.while_authorized(partial(_still_granted, caller, caller.is_checked)):
+                return await _answer_in_mode(view, caller, key, request, handle)
+        except _Revoked:
+            continue
+        finally:
+            caller.granted = None
+
+
+class _Revoked(Exception):
+    """A request that waits may not be authorized any more."""
+
+
+def _still_granted(caller: KafkaClient, was_checked: bool) -> None:
+    if caller.is_checked and not (was_checked and all(caller.may(*each) for each in caller.granted or ())):
+        raise _Revoked
+
+
+async def _answer_in_mode(
+    view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
+    if caller.is_checked:
+        return await answer_permitted(view, caller, key, request, handle)
+    if caller.is_tried:
+        await try_out(view, caller, key, request)
+    return await handle(request)
+
+
+async def answer_permitted(
+    view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
+    """Have ``handle`` answer what the client may do, and refuse the rest. Raises ApiError if that is everything."""
+    if key in _ANSWERS:
+        return await _ANSWERS[key](view, caller, request, handle)
+    needs = PERMISSIONS[key]
+    request, refused = narrow(view, caller, key, request, needs)
+    if key in _MORE_NEEDS:
+        request, more = narrow(view, caller, key, request, _MORE_NEEDS[key](view, caller, request))
+        refused |= more
+    answer = complete(caller, await handle(request), refused, needs)
+    return answer if callable(answer) else without_hidden_parts(caller, key, answer)
+
+
+class _Checked(Exception):
+    """Ends a check before the request is answered."""
+
+
+async def try_out(view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage) -> None:
+    """Note what mode ``on`` would refuse of the request, in mode ``trial``. Nothing is answered."""
+
+    async def stop(request: KafkaMessage) -> HandlerResponse:
+        raise _Checked
+
+    with suppress(_Checked, ApiError):
+        await answer_permitted(view, caller, key, request, stop)
+
+
+# --- needs that depend on the request --------------------------------------------------------------------------------
+
+
+def _of_coordinator(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
+    kind: Any = "transactional-id" if field(request, "key_type", 0) == _TRANSACTIONS else "group"
+    if field(request, "coordinator_keys") is None:
+        return (PerRequest("describe", kind, "key"),)
+    return (PerElement("describe", kind, "coordinator_keys", "coordinators"),)
+
+
+def _of_producer_id(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
+    if request.transactional_id is not None:
+        return (PerRequest("write", "transactional-id", "transactional_id"),)
+    return () if caller.may_with_any("write", "topic") else (PerRequest("idempotent-write", "cluster"),)
+
+
+def _of_streams_member(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
+    """Check the topics of a Kafka Streams application. Those that do not exist are created."""
+    for part in () if request.topology is None else request.topology.subtopologies:
+        internal = [topic.name for topic in (*part.repartition_source_topics, *part.state_changelog_topics)]
+        for name in (*part.source_topics, *internal):
+            require(caller, "describe", "topic", name)
+        for name in internal:
+            if name not in view.image.topics:
+                require(caller, "create", "topic", name, or_cluster=True)
+    return ()
+
+
+_MORE_NEEDS: Mapping[ApiKey, Callable[[BrokerView, KafkaClient, KafkaMessage], Sequence[KafkaPermission]]] = {
+    ApiKey.FIND_COORDINATOR: _of_coordinator,
+    ApiKey.INIT_PRODUCER_ID: _of_producer_id,
+    ApiKey.STREAMS_GROUP_HEARTBEAT: _of_streams_member,
+}
+
+# --- requests that are answered in parts -----------------------------------------------------------------------------
+
+
+async def _add_partitions(
+    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
+    """Answer AddPartitionsToTxn: all partitions are added or none."""
+    key, answered = ApiKey.ADD_PARTITIONS_TO_TXN, "results_by_topic_v3_and_below"
+    narrow(view, caller, key, request, PERMISSIONS[key])
+    topics = request.v3_and_below_topics
+    allowed = [caller.is_permitted("write", "topic", topic.name) for topic in topics]
+    if all(allowed):
+        return await handle(request)
+    errors = [ErrorCode.OPERATION_NOT_ATTEMPTED if may else _TOPIC_REFUSED for may in allowed]
+    version = request.__version__
+    return {answered: [refused_element(key, version, (answered,), *each) for each in zip(topics, errors, strict=True)]}
+
+
+async def _describe_partitions(
+    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
+    """Answer DescribeTopicPartitions. Without names, it lists the topics that the client may see."""
+    refused: dict[str, list[ResponseFields]] = {}
+    if request.topics:
+        need = PerElement("describe", "topic", "topics", "topics")
+        request, refused = narrow(view, caller, ApiKey.DESCRIBE_TOPIC_PARTITIONS, request, (need,))
+    else:
+        names = [name for name in view.image.topics if caller.may("describe", "topic", name)]
+        request = replace(request, topics=tuple(SimpleNamespace(name=name) for name in names))
+    answer: HandlerResponse = {"topics": [], "next_cursor": None}
+    if request.topics:
+        answer = await handle(request)
+    assert not callable(answer)
+    return complete(caller, without_hidden_parts(caller, ApiKey.DESCRIBE_TOPIC_PARTITIONS, answer), refused, ())
+
+
+async def _offset_fetch(
+    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
+    """Answer OffsetFetch. If it names no topics, those that the client may not see are left out."""
+    key, version, many = ApiKey.OFFSET_FETCH, request.__version__, field(request, "groups")
+    if many is None:
+        require(caller, "describe", "group", request.group_id)
+    groups = [request] if many is None else [g for g in many if caller.is_permitted("describe", "group", g.group_id)]
+    path = ("topics",) if many is None else ("groups", "topics")
+    split = [_split(view, caller, group) for group in groups]
+    answer = await handle(split[0][0] if many is None else replace(request, groups=tuple(part for part, _ in split)))
+    fields = answer() if callable(answer) else answer
+    answered: list[ResponseFields] = []
+    for (_, refused), found in zip(split, (fields,) if many is None else fields["groups"], strict=True):
+        seen = [each for each in found["topics"] if _may_see(view, caller.may, each.get("name"), each.get("topic_id"))]
+        seen += (refused_element(key, version, path, topic, _TOPIC_REFUSED) for topic in refused)
+        answered.append({**found, "topics": seen})
+    if many is None:
+        return lambda: answered[0]
+    hidden = [group for group in many if not caller.may("describe", "group", group.group_id)]
+    refusal = ErrorCode.GROUP_AUTHORIZATION_FAILED
+    answered += (refused_element(key, version, ("groups",), group, refusal) for group in hidden)
+    return lambda: {"groups": answered}
+
+
+async def _share_offsets(
+    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+) -> HandlerResponse:
+    """Answer DescribeShareGroupOffsets. If a group names no topics, those that the client may not see are left out."""
+    key, path = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, ("groups", "topics")
+    request, refused_groups = narrow(view, caller, key, request, PERMISSIONS[key])
+    split = [_split(view, caller, group) for group in request.groups]
+    answer = await handle(replace(request, groups=tuple(part for part, _ in split)))
+    assert not callable(answer)
+    for (_, refused), found in zip(split, answer["groups"], strict=True):
+        seen = [each for each in found["topics"] if caller.may("describe", "topic", each["topic_name"])]
+        seen += (refused_element(key, request.__version__, path, topic, _TOPIC_REFUSED) for topic in refused)
+        found["topics"] = seen
+    return complete(caller, answer, refused_groups, ())
+
+
+def _split(view: BrokerView, caller: KafkaClient, group: KafkaMessage) -> tuple[KafkaMessage, list[KafkaMessage]]:
+    """Return the request for a group without the topics that the client may not see, and these topics."""
+    if group.topics is None:
+        return group, []
+    allowed: list[KafkaMessage] = []
+    refused: list[KafkaMessage] = []
+    for topic in group.topics:
+        visible = _may_see(view, caller.is_permitted, _name_in(topic), field(topic, "topic_id"))
+        (allowed if visible else refused).append(topic)
+    return replace(group, topics=tuple(allowed)), refused
+
+
+def _name_in(topic: KafkaMessage) -> str | None:
+    name: str | None = field(topic, "name") or field(topic, "topic_name")
+    return name
+
+
+def _may_see(view: BrokerView, may: Callable[..., bool], name: str | None, topic_id: Any) -> bool:
+    """Return whether the client may describe the topic, or no topic has this id."""
+    if name is None:
+        topic = view.image.topic_by_id(id_of(topic_id) or "")  # type: ignore[arg-type]
+        name = None if topic is None else topic.name
+    return name is None or may("describe", "topic", name)
+
+
+_ANSWERS: Mapping[
+    ApiKey, Callable[[BrokerView, KafkaClient, KafkaMessage, HandleRequest], Awaitable[HandlerResponse]]
+] = {
+    ApiKey.ADD_PARTITIONS_TO_TXN: _add_partitions,
+    ApiKey.DESCRIBE_TOPIC_PARTITIONS: _describe_partitions,
+    ApiKey.OFFSET_FETCH: _offset_fetch,
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: _share_offsets,
+}

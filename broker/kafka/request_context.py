@@ -1,0 +1,415 @@
+"""The client behind a request, and the type of responses."""
+
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import count
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+
+from ottla.log.environment.file_piece import FileRegion
+from ottla.log.model import BrokerId, TopicId, TopicIdPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.metadata import MetadataResponse
+from ottla.protocol.requests import ErrorResponse, Request, Response
+from ottla.raft.metadata.image import KAFKA, MetadataImage
+from ottla.raft.metadata.security.state import Operation, ResourceType
+
+from ..api.batch_validator import BatchSource
+from ..api.dispatch import Api
+from ..errors import ApiError
+from ..peers.share_messages import SharePartitionKey
+from ..security.access import ANONYMOUS, AccessControl
+from ..security.accounts import NO_ROLES, Authentication
+from ..settings import Settings, is_loopback
+from .sasl import SaslSession
+
+ResponseBuffers = Sequence[bytes | memoryview | FileRegion]
+"""A response with its header, in pieces that are written one after the other. Large ones are never joined."""
+_numbers = count(1)
+
+
+class KafkaClient(BatchSource):
+    """A Kafka client.
+
+    ``local_host`` is the address of this node that it connected to. ``listener`` is the name of the listener that it
+    came through: the client gets the addresses of the same listener of every node. ``has_tls`` is whether it uses TLS.
+    ``number`` is larger than those of earlier connections. ``sasl`` is None until the client begins to log in.
+    """
+
+    __slots__ = (
+        "access",
+        "certified",
+        "granted",
+        "has_tls",
+        "is_member",
+        "listener",
+        "local_host",
+        "number",
+        "pause_ms",
+        "sasl",
+        "share_sessions",
+        "software",
+        "subject",
+    )
+
+    def __init__(self, host: str, local_host: str, listener: str = KAFKA, *, has_tls: bool = False) -> None:
+        super().__init__(host)
+        self.local_host = local_host
+        self.listener = listener
+        self.has_tls = has_tls
+        self.number = next(_numbers)
+        self.share_sessions: dict[Any, Any] = {}  # see ShareSessions
+        self.software = ""
+        self.subject: object = None  # the request that a handler has decoded last, until its Timing takes it
+        self.sasl: SaslSession | None = None
+        self.certified: Authentication | None = None  # the login by certificate, which counts without another one
+        self.is_member = False  # it has sent requests of a group's member on this connection
+        self.pause_ms = 0  # for so long the connection must not be read, because of the client's quotas
+        self.access: AccessControl | None = None  # None: everything is allowed
+        self.granted: set[tuple[Operation, ResourceType, str]] | None = None  # to the request that is being answered
+
+    @property
+    def login(self) -> Authentication | None:
+        """The client's login, or None."""
+        return self.certified if self.sasl is None or self.sasl.login is None else self.sasl.login
+
+    @property
+    def principal(self) -> str:
+        """The client as ACL entries name it."""
+        return ANONYMOUS if self.login is None else self.login.principal
+
+    @property
+    def roles(self) -> frozenset[str]:
+        """The roles that the login gives the client."""
+        return NO_ROLES if self.login is None else self.login.roles
+
+    @property
+    def program(self) -> str:
+        """How the client calls itself: its client id, and its software if that is known."""
+        return f"{self.client_id} ({self.software})" if self.software else self.client_id
+
+    @property
+    def port(self) -> str:
+        """How the client is connected, for the audit log."""
+        return "kafka"
+
+    @property
+    def is_checked(self) -> bool:
+        """Whether the client needs permissions."""
+        return self.access is not None and self.access.is_on
+
+    @property
+    def is_judged(self) -> bool:
+        """Whether permissions are looked at: to refuse requests, or to note what mode ``on`` would refuse."""
+        return self.access is not None and self.access.mode != "open"
+
+    @property
+    def is_tried(self) -> bool:
+        """Whether the client may do everything, and it is noted what mode ``on`` would refuse."""
+        return self.access is not None and self.access.mode == "trial"
+
+    def may_with_any(self, operation: Operation, resource_type: ResourceType) -> bool:
+        """Return whether the client may do this with any resource of the type."""
+        if self.access is None:
+            return True
+        return self.access.may_with_any(self.principal, self.host, operation, resource_type, self.roles)
+
+    def is_permitted(
+        self, operation: Operation, resource_type: ResourceType, name: str, *, or_cluster: bool = False
+    ) -> bool:
+        """Return whether a request of the client may do this. If not, the refusal is noted.
+
+        With ``or_cluster``, the same permission for the cluster is enough.
+        """
+        access = self.access
+        permitted = access is None or access.is_permitted(self, operation, resource_type, name, or_cluster=or_cluster)
+        if permitted and self.granted is not None and not or_cluster:
+            self.granted.add((operation, resource_type, name))
+        return permitted
+
+    def may(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
+        """Return whether the client may do this, by the newest ACLs. Nothing is noted, so use this to filter."""
+        return self.access is None or self.access.may(
+            self.principal, self.host, operation, resource_type, name, self.roles
+        )
+
+
+class Postponed(Exception):
+    """A Produce request must wait before it is begun. ``answer`` waits for it, and returns the response if any."""
+
+    def __init__(self, answer: Coroutine[None, None, ResponseBuffers | None]) -> None:
+        super().__init__()
+        self.answer = answer
+
+
+class FinalResponse(Exception):
+    """Send this response, then close the connection."""
+
+    def __init__(self, parts: ResponseBuffers) -> None:
+        super().__init__()
+        self.parts = parts
+
+
+class CloseConnection(Exception):
+    """Close the connection without a response. For some errors, Kafka's protocol has no other signal."""
+
+
+# --- late ends --------------------------------------------------------------------------------------------------------
+# Recognises requests to end a transaction that arrive late, when the client's next transaction is already open.
+#
+# Clients of the protocol before KIP-890 use one producer epoch for many transactions. If the answer to an EndTxn does
+# not come, such a client closes the connection and asks again over a new one. The first request may still arrive
+# afterwards, and would end the next transaction. But that one was begun over a newer connection.
+
+IDS_MAX = 100_000
+
+
+class EndTxnFence:
+    """Remembers for each transactional id the newest connection over which partitions were added."""
+
+    def __init__(self) -> None:
+        self._newest: dict[str, int] = {}
+
+    def added(self, transactional_id: str, caller: KafkaClient) -> None:
+        """Note that a client added partitions to its transaction."""
+        newest = max(caller.number, self._newest.pop(transactional_id, 0))
+        self._newest[transactional_id] = newest
+        if len(self._newest) > IDS_MAX:
+            del self._newest[next(iter(self._newest))]
+
+    def is_late(self, transactional_id: str, caller: KafkaClient) -> bool:
+        """Return whether a request to end the transaction came over an older connection."""
+        return caller.number < self._newest.get(transactional_id, 0)
+
+
+# --- share sessions ---------------------------------------------------------------------------------------------------
+# Share sessions: the partitions that a member of a share group fetches on one connection (KIP-932).
+
+SESSIONS_MAX = 2_000
+EPOCH_MAX = 2**31 - 1
+FIRST, FINAL = 0, -1
+"""The epochs of a request that opens a session, and of one that closes it."""
+
+ShareSessionKey = tuple[str, str]
+"""A group and one of its members."""
+
+
+class ShareSession:
+    """The partitions in the order in which the member has named them, and the epoch of its next request."""
+
+    __slots__ = ("next_epoch", "partitions")
+
+    def __init__(self) -> None:
+        self.next_epoch = 1
+        self.partitions: dict[TopicIdPartition, None] = {}
+
+
+class ShareSessions:
+    """The sessions of all clients of this node."""
+
+    def __init__(self) -> None:
+        self._count = 0
+
+    def open(self, caller: KafkaClient, name: ShareSessionKey) -> ShareSession:
+        """Begin a session, in place of one that the member has on this connection.
+
+        Raises ApiError: SHARE_SESSION_LIMIT_REACHED.
+        """
+        if name not in caller.share_sessions:
+            if self._count >= SESSIONS_MAX:
+                raise ApiError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, f"this node has {SESSIONS_MAX} share sessions")
+            self._count += 1
+        session = caller.share_sessions[name] = ShareSession()
+        return session
+
+    def use(self, caller: KafkaClient, name: ShareSessionKey, epoch: int) -> ShareSession:
+        """Return the session of a later request, and close it if that is the last one.
+
+        Raises ApiError: SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH.
+        """
+        session: ShareSession | None = caller.share_sessions.get(name)
+        if session is None:
+            raise ApiError(ErrorCode.SHARE_SESSION_NOT_FOUND, f"{name[1]} has no share session on this connection")
+        if epoch == FINAL:
+            del caller.share_sessions[name]
+            self._count -= 1
+            return session
+        if epoch != session.next_epoch:
+            raise ApiError(
+                ErrorCode.INVALID_SHARE_SESSION_EPOCH, f"the session's next epoch is {session.next_epoch}, not {epoch}"
+            )
+        session.next_epoch = 1 if epoch == EPOCH_MAX else epoch + 1
+        return session
+
+    def drop(self, caller: KafkaClient) -> list[tuple[ShareSessionKey, ShareSession]]:
+        """End all sessions of a connection, and return them."""
+        ended = list(caller.share_sessions.items())
+        caller.share_sessions.clear()
+        self._count -= len(ended)
+        return ended
+
+
+# --- view -------------------------------------------------------------------------------------------------------------
+# The broker as the Kafka request handlers see it: metadata image, request API and advertised addresses.
+
+ResponseT = TypeVar("ResponseT", bound=Response)
+
+
+class AdvertisedAddress(NamedTuple):
+    """A host and port that a client can connect to."""
+
+    host: str
+    port: int
+
+
+class BrokerView:
+    """The broker as the Kafka request handlers see it.
+
+    ``image`` returns the newest image; use the same one during a whole request. ``quorum_leader`` is None if the quorum
+    has no leader, or none that this node knows.
+    """
+
+    def __init__(
+        self,
+        api: Api,
+        local: BrokerId,
+        image: Callable[[], MetadataImage],
+        quorum_leader: Callable[[], int | None],
+    ) -> None:
+        self.api = api
+        self.local = local
+        self.late_ends = EndTxnFence()
+        self.share_sessions = ShareSessions()
+        self._image = image
+        self._quorum_leader = quorum_leader
+
+    @property
+    def quorum_leader(self) -> int | None:
+        """The node id of the quorum's leader, or None."""
+        return self._quorum_leader()
+
+    @property
+    def image(self) -> MetadataImage:
+        """The newest metadata image."""
+        return self._image()
+
+    def leave_queues(self, caller: KafkaClient) -> None:
+        """End the share sessions of a connection that has closed."""
+        for (group, member), session in self.share_sessions.drop(caller):
+            self.api.queues.left([SharePartitionKey(group, *each) for each in session.partitions], member)
+
+    async def ask(self, request: Request, answer: type[ResponseT], *, checked: bool = False) -> ResponseT:
+        """Send a request to the common request API and return the response. Raises ApiError.
+
+        ``checked`` first checks the limits of the request's fields, as the decoder of the HTTP streams does.
+        """
+        if checked:
+            check_bounds(request)
+        response, _ = await self.api.begin(request, memoryview(b""))
+        if isinstance(response, ErrorResponse):
+            raise ApiError(response.error, response.message)
+        assert isinstance(response, answer)
+        return response
+
+    def address(self, caller: KafkaClient, broker_id: BrokerId) -> AdvertisedAddress | None:
+        """Return the address at which this client reaches a broker, or None if it is fenced or has no such listener."""
+        broker = self.image.brokers.get(broker_id)
+        return None if broker is None or broker.fenced else self.registered_address(caller, broker_id)
+
+    def registered_address(self, caller: KafkaClient, broker_id: BrokerId) -> AdvertisedAddress | None:
+        """Return the address of a broker, fenced or not, at the listener that this client uses.
+
+        If the broker lacks this listener, the result is None, as in Kafka: the address of another listener is for other
+        networks, and the client would wait for a connection in vain.
+        """
+        broker = self.image.brokers.get(broker_id)
+        listener = None if broker is None else broker.listener(caller.listener)
+        if broker is None or listener is None:
+            return None
+        return AdvertisedAddress(told_host(caller, self.local, broker_id, listener.host, broker.host), listener.port)
+
+    def addresses(self, caller: KafkaClient) -> dict[BrokerId, AdvertisedAddress]:
+        """Return the addresses of all reachable brokers, by broker id."""
+        found = {broker_id: self.address(caller, broker_id) for broker_id in sorted(self.image.brokers)}
+        return {broker_id: address for broker_id, address in found.items() if address is not None}
+
+    def topic_id(self, name: str) -> TopicId | None:
+        """Return the id of a topic, or None if it does not exist."""
+        topic = self.image.topics.get(name)
+        return None if topic is None else topic.topic_id
+
+
+def told_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, advertised: str, http_host: str) -> str:
+    """Return the host at which this client reaches the Kafka listener of a broker, fenced or not.
+
+    ``advertised`` is "" if the listener has all addresses of its machine. The broker ``local`` is then found where this
+    client reached it, and another one at the host of its HTTP address. If that is a loopback address, both are on one
+    machine.
+    """
+    if advertised:
+        return advertised
+    return caller.local_host if broker_id == local or is_loopback(http_host) else http_host
+
+
+def told_controller(response: MetadataResponse, addresses: Mapping[BrokerId, AdvertisedAddress]) -> int:
+    """Return the broker that Kafka clients are told as controller.
+
+    That is the quorum's leader if they can reach it. Otherwise it is this node or any other one, because every node
+    accepts admin requests, and clients wait with these until they know a controller.
+    """
+    for candidate in (response.quorum_leader, response.node_id):
+        if candidate is not None and candidate in addresses:
+            return candidate
+    return next(iter(addresses), response.node_id)
+
+
+_encoder = msgspec.msgpack.Encoder()
+_decoder = msgspec.msgpack.Decoder(Request)
+
+
+def check_bounds(request: Request) -> None:
+    """Raise Refused if a field exceeds the limits that the decoder of the HTTP streams has."""
+    try:
+        _decoder.decode(_encoder.encode(request))
+    except msgspec.ValidationError as error:
+        raise ApiError(ErrorCode.INVALID_REQUEST, f"the request is invalid: {error}") from error
+
+
+def failed(refused: ApiError) -> tuple[ErrorCode, str | None]:
+    """Return the error code and message of a refusal, as responses need them."""
+    return refused.error, str(refused) or None
+
+
+# --- limits -----------------------------------------------------------------------------------------------------------
+# Limits of one Kafka connection.
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionLimits:
+    """Limits of one connection, and the ``http_port`` that a client who sends HTTP should use. 0 means unknown.
+
+    The connection is not read while ``requests`` or ``request_bytes`` are unanswered. ``first_s`` is the time until the
+    first request. ``frame_timeout_s`` is the time for a request to be complete, and for a client to read on.
+    """
+
+    requests: int
+    request_bytes: int
+    frame_bytes: int
+    first_s: float
+    frame_timeout_s: float
+    idle_s: float
+    http_port: int = 0
+
+
+def limits_of(settings: Settings) -> ConnectionLimits:
+    """Return the limits that the settings define."""
+    return ConnectionLimits(
+        requests=settings.stream_requests_max,
+        request_bytes=settings.stream_inflight_bytes_max,
+        frame_bytes=settings.frame_bytes_max,
+        first_s=settings.handshake_timeout_ms / 1000,
+        frame_timeout_s=settings.stream_send_timeout_ms / 1000,
+        idle_s=settings.connections_max_idle_ms / 1000,
+        http_port=settings.http_address[1],
+    )

@@ -1,1 +1,0 @@
-"""The handlers for less frequent Kafka requests, one module for each subject."""

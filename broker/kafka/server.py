@@ -1,0 +1,487 @@
+"""The Kafka ports: accepts connections, counts requests in flight, and closes idle or excessive connections."""
+
+import asyncio
+import contextlib
+import errno
+import ssl
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, TypeVar
+
+import structlog
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.environment.scheduling import next_tick
+from ottla.log.errors import LogError
+from ottla.protocol.errors import OttlaError
+from ottla.protocol.nodes import PlainClient
+from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Listener
+from ottla.raft.metadata.security.state import REQUESTS
+from ottla.wire.frames import SpareBuffer
+from ottla.wire.port import Port
+
+from ..api.fetch import LongPolls
+from ..api.produce import DelayedProduce
+from ..metrics.clients import OpenConnection
+from ..metrics.logs import port_of
+from ..metrics.node_metrics import Metrics
+from ..metrics.request_metrics import waiting_as
+from ..resources.file_budget import Budgets, ClientPortLimits
+from ..security.access import is_private
+from ..security.audit import acting
+from ..security.issuer.tokens import IssuedTokens
+from ..settings import Settings, is_loopback, option_of
+from .apis.api_versions import answer_api_versions
+from .apis.fetch import fetch
+from .apis.metadata import MetadataHandler
+from .apis.produce import begin_produce
+from .authentication import SaslAuthenticator
+from .codec.frames import SHARED_BYTES, RequestHeader, response_header
+from .codec.primitives import TooLarge
+from .connection import KafkaConnection
+from .fast_path import answer_usual_fetch, begin_usual_produce
+from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of
+from .router import answer_cold, answer_too_large, read_body
+from .throttling import OF_MEMBERS, charge, timed
+from .versions import OF_LOGINS, OF_WHOLE_GROUPS, ApiKey
+
+if TYPE_CHECKING:
+    from ..server.components import Components
+
+log = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+
+_PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
+SWEEP_S = 1.0
+"""Interval of the search for connections whose time limit has passed."""
+TURNED_AWAY_S_MAX = 1.0
+"""A connection above the quota of its address is closed after this time, since many clients try again at once."""
+CLOSE_WAIT_S = 1.0
+"""How long a stopping node waits until clients have read their last responses and closed."""
+
+
+@dataclass(frozen=True, slots=True)
+class KafkaComponents:
+    """The parts of the node that the listener needs to serve clients."""
+
+    view: BrokerView
+    has_room: Callable[[], bool]
+    wait_for_room: Callable[[], Awaitable[None]]
+    logins: SaslAuthenticator | None = None  # None: nobody can log in
+
+
+class KafkaServer:
+    """All Kafka ports of a node, with common limits.
+
+    They open early, so that a port in use is noticed at once. Clients are served after ``serve``.
+    """
+
+    def __init__(self, settings: Settings, metrics: Metrics, budgets: Budgets) -> None:
+        self._limits = limits_of(settings)
+        self._connections_max = settings.connections_max
+        self._small_bytes_max = settings.kafka_request_bytes_max
+        self._metrics = metrics
+        self.request_metrics = metrics.by_request
+        self.memory = budgets.memory
+        self._port_limits = ClientPortLimits(budgets)
+        self._connections: dict[KafkaConnection, None] = {}
+        self._is_connected = asyncio.Event()  # the sweep waits for it while there is no connection
+        self._polls = LongPolls()
+        self._spare = SpareBuffer()
+        self._last_closed: asyncio.Future[None] | None = None  # resolved when the last connection closes
+        self._partial_bytes = 0
+        self._unsent_bytes = 0
+        self._settings = settings
+        self._ports: list[Port] = []
+        self._sweeping: asyncio.Task[None] | None = None
+        self._served: KafkaComponents | None = None
+        self._metadata: MetadataHandler | None = None
+        self._logins: SaslAuthenticator | None = None
+        self.must_log_in = False  # clients must log in, by the newest metadata
+        self._is_trial = False
+        self._refused = self._throttled = 0
+        self._worker = ThreadPoolExecutor(1, "kafka")
+        metrics.add_gauges(self)
+
+    # --- life --------------------------------------------------------------------------------------------------------
+
+    async def bind(self, host: str, port: int, listener: str = KAFKA) -> int:
+        """Listen on a port. Returns its number, which the system chooses if ``port`` is 0. Raises OSError.
+
+        Clients of this port get the addresses that the nodes have registered under the name ``listener``.
+        It must listen at once: two processes that only bind a port do not notice each other.
+        """
+        opened = port_of(self._settings, partial(self._connection, listener), self._port_limits)
+        number = await opened.open(host, port)
+        self._ports.append(opened)
+        return number
+
+    def answer_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
+        """Answer TLS at the same ports from now on. ``context`` returns the newest context."""
+        for port in self._ports:
+            port.answer_tls(context)
+
+    def serve(self, served: KafkaComponents) -> None:
+        """Start to serve clients."""
+        assert self._ports
+        self._served = served
+        self._metadata = MetadataHandler(served.view)
+        self._logins = served.logins
+        if served.logins is not None:
+            served.logins.access.log = served.view.api.security_log
+        self.security_changed()
+        self._sweeping = asyncio.get_running_loop().create_task(self._sweep())
+
+    def security_changed(self) -> None:
+        """Close the connections of changed users. Call this when users, ACLs or tokens have changed."""
+        logins = self._logins
+        if logins is not None:
+            self.must_log_in, self._is_trial = logins.access.is_on, logins.access.mode == "trial"
+            for connection in [each for each in self._connections if logins.has_ended(each.caller)]:
+                connection.hang_up()
+            logins.access.in_flight.security_changed()
+            self._polls.answer_now()  # a waiting reader may have lost its permission
+
+    def stop_listening(self) -> None:
+        """Accept no new connections."""
+        for port in self._ports:
+            port.close()
+
+    def finish(self) -> None:
+        """Accept no new connections and read no more requests.
+
+        Waiting fetches are answered at once, and each connection ends with its last response.
+        """
+        self.stop_listening()
+        self._polls.end()
+        for connection in list(self._connections):
+            connection.finish()
+
+    async def close(self) -> None:
+        """Close all connections. After ``finish``, they get a moment to end by themselves."""
+        self.stop_listening()
+        if self._polls.ended:
+            await self._until_closed()
+        if self._sweeping is not None:
+            self._sweeping.cancel()
+        for connection in list(self._connections):
+            connection.hang_up()
+        self._worker.shutdown(wait=False, cancel_futures=True)
+        await asyncio.sleep(0)  # each connection handles its end
+
+    async def _until_closed(self) -> None:
+        if self._connections:
+            self._last_closed = asyncio.get_running_loop().create_future()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CLOSE_WAIT_S):
+                    await self._last_closed
+
+    @cached_property
+    def _shared(self) -> bytearray:
+        """The buffer into which all connections read. A node without Kafka clients has none."""
+        return bytearray(SHARED_BYTES)
+
+    def _connection(self, listener: str) -> KafkaConnection:
+        return KafkaConnection(self, self._limits, self._shared, listener, self._spare)
+
+    async def _sweep(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            if not self._connections:
+                self._is_connected.clear()
+                await self._is_connected.wait()
+            await next_tick(SWEEP_S)
+            now_s = loop.time()
+            for connection in [each for each in self._connections if self._is_late(each, now_s) and not each.busy]:
+                try:
+                    connection.hang_up()
+                except Exception:  # a bug; the other silent connections must still be closed
+                    log.exception("kafka.sweep.failed")
+
+    def _is_late(self, connection: KafkaConnection, now_s: float) -> bool:
+        logs_in_late = self.must_log_in and connection.caller.login is None and connection.log_in_by_s < now_s
+        return connection.deadline_s < now_s or logs_in_late
+
+    def connections(self) -> list[OpenConnection]:
+        """Return the connections of all clients."""
+        return [
+            OpenConnection(
+                caller.port,
+                caller.principal,
+                caller.client_id,
+                caller.software,
+                each.transport,
+                each.opened_s,
+                each.requests,
+            )
+            for each in self._connections
+            for caller in (each.caller,)
+        ]
+
+    def plain_clients(self) -> list[PlainClient]:
+        """Return the clients on other machines that do not use TLS."""
+        callers = [each.caller for each in self._connections]
+        return [
+            PlainClient("kafka", caller.host, caller.principal, caller.client_id)
+            for caller in callers
+            if not is_private(caller.host, has_tls=caller.has_tls)
+        ]
+
+    def gauges(self) -> list[tuple[str, str, float]]:
+        """Return the gauges for `/metrics`."""
+        return [
+            ("ottla_kafka_connections", "Connections to the Kafka ports", float(len(self._connections))),
+            ("ottla_kafka_connections_refused", "Connections refused because of connections.max", float(self._refused)),
+            ("ottla_kafka_connections_throttled", "Connections closed because of a quota", float(self._throttled)),
+            ("ottla_kafka_unsent_bytes", "Bytes of responses that clients have not read", float(self._unsent_bytes)),
+            ("ottla_kafka_partial_bytes", "Bytes of incomplete requests", float(self._partial_bytes)),
+        ]
+
+    # --- called by connections ---------------------------------------------------------------------------------------
+
+    def opened(self, connection: KafkaConnection) -> bool:
+        """Register a new connection. Returns False if it must be closed."""
+        if self._served is None or self._polls.ended:
+            return False  # the node is not ready yet, or is stopping
+        if self._logins is not None and self._logins.refuses(connection.caller):
+            return False
+        if len(self._connections) >= self._connections_max:
+            self._refused += 1
+            return False
+        connection.caller.access = None if self._logins is None else self._logins.access
+        api = self._served.view.api
+        if api.meter.is_set and (over_s := api.meter.connect(connection.caller.host, api.now_s())):
+            self._throttled += 1
+            connection.turn_away(min(over_s, TURNED_AWAY_S_MAX))
+        self._metrics.connections.labels(kind="kafka").inc()
+        self._connections[connection] = None
+        self._is_connected.set()
+        return True
+
+    def closed(self, connection: KafkaConnection) -> None:
+        """Remove a closed connection."""
+        self._connections.pop(connection, None)
+        if self._served is not None and connection.caller.share_sessions:
+            self._served.view.leave_queues(connection.caller)
+        if self._last_closed is not None and not self._connections and not self._last_closed.done():
+            self._last_closed.set_result(None)
+
+    def holds(self, change: int) -> None:
+        """Count bytes of incomplete requests."""
+        self._partial_bytes += change
+
+    def unsent(self, change: int) -> None:
+        """Count bytes of responses that clients have not read yet."""
+        self._unsent_bytes += change
+
+    def taken(self, size: int) -> bool:
+        """Count a request. Returns whether there is room for another one."""
+        self.memory.take(size)
+        assert self._served is not None
+        return not self.memory.full and self._served.has_room()
+
+    async def room(self) -> None:
+        """Wait until there is room for another request."""
+        assert self._served is not None
+        await self.memory.wait()
+        with contextlib.suppress(LogError):  # each produce request reports a failed disk
+            await self._served.wait_for_room()
+
+    def given(self, size: int) -> None:
+        """Stop counting a request that has been answered."""
+        self.memory.give(size)
+
+    # --- requests ----------------------------------------------------------------------------------------------------
+
+    def begin_usual_produce(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, tell: Callable[[ResponseBuffers], None]
+    ) -> DelayedProduce | None:
+        """Append the batch of a usual produce request; ``tell`` gets the response. Returns None for other requests."""
+        view = self._view_for_short_path(caller, header)
+        return None if view is None else begin_usual_produce(view, caller, header, frame, tell)
+
+    def answer_usual_fetch(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> ResponseBuffers | None:
+        """Return the response to a usual fetch that need not wait. Returns None for other requests."""
+        view = self._view_for_short_path(caller, header) if len(frame) <= self._small_bytes_max else None
+        return (
+            None if view is None else answer_usual_fetch(view, caller, header, frame, self.memory.response_bytes_max())
+        )
+
+    def _view_for_short_path(self, caller: KafkaClient, header: RequestHeader) -> BrokerView | None:
+        """Return None if the request needs the general path, because of quotas or a missing login. Raises CloseConnection."""
+        assert self._served is not None
+        view = self._served.view
+        if view.api.meter.is_set:
+            return None
+        caller.client_id = header.client_id or caller.client_id
+        if self.must_log_in or self._is_trial or caller.sasl is not None:
+            if caller.login is None:
+                return None  # the general path records the missing login
+            self._check(caller, header.key)
+        return view
+
+    def begin_produce(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> Awaitable[ResponseBuffers | None] | None:
+        """Append the batches of a produce request at once. Returns None if the client wants no response."""
+        assert self._served is not None
+        caller.client_id = header.client_id or caller.client_id
+        self._check(caller, _PRODUCE)
+        view = self._served.view
+        if not view.api.meter.counts_time:
+            return begin_produce(view, caller, header, frame)
+        started_s = time.thread_time()
+        try:
+            return begin_produce(view, caller, header, frame)
+        finally:
+            charge(view, caller, REQUESTS, 100 * (time.thread_time() - started_s))
+
+    def answer(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview
+    ) -> Coroutine[None, None, ResponseBuffers]:
+        """Answer any request except Produce. Raises Malformed, Hangup or FinalResponse."""
+        assert self._served is not None
+        caller.client_id = header.client_id or caller.client_id
+        answer, view = partial(self._answer, caller, header, frame), self._served.view
+        return timed(view, caller, answer) if view.api.meter.counts_time else answer()
+
+    async def _answer(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
+        assert self._served is not None
+        assert self._metadata is not None
+        if header.key in OF_LOGINS:
+            assert self._logins is not None
+            return await self._logins.answer(caller, header, frame)
+        self._check(caller, header.key)
+        if header.key in OF_MEMBERS:
+            caller.is_member = True
+        try:
+            if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
+                raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
+            if header.key is _FETCH:
+                return await fetch(self._served.view, caller, header, frame, self._offload, self._polls)
+            acting.set(caller)
+            if header.key is ApiKey.METADATA:
+                body = await self._metadata.answer(caller, header.version, frame, header.body_at, self._offload)
+                return (response_header(header.key, header.version, header.correlation_id), body)
+            if header.key is ApiKey.API_VERSIONS:
+                return answer_api_versions(self._served.view, caller, header, frame)
+            request = caller.subject = await read_body(header, frame, self._offload)
+            return await answer_cold(self._served.view, caller, header, request, self._offload)
+        except TooLarge as why:
+            return await answer_too_large(caller, header, frame, why, self._offload)
+
+    def _check(self, caller: KafkaClient, key: ApiKey) -> None:
+        """Raise Hangup if the login does not allow this request."""
+        if (self.must_log_in or self._is_trial or caller.sasl is not None) and self._logins is not None:
+            self._logins.check(caller, key)
+
+    async def _offload(self, call: Callable[[], T]) -> T:
+        """Run ``call`` in the listener's own thread.
+
+        Large requests block neither the event loop nor disk work there.
+        """
+        with waiting_as("local"):
+            return await asyncio.get_running_loop().run_in_executor(self._worker, call)
+
+
+# --- listener ---------------------------------------------------------------------------------------------------------
+# Opens a node's Kafka ports and determines their advertised addresses.
+
+
+class KafkaPortTaken(OttlaError):
+    """The node cannot listen on a Kafka port. ``setting`` is the settings field with its address."""
+
+    setting = "kafka"
+
+
+@dataclass(frozen=True, slots=True)
+class KafkaListener:
+    """A node's open Kafka ports.
+
+    ``port`` is that of the ``kafka`` setting, and ``listener`` its advertised address, as registered with the quorum.
+    ``external`` is the advertised address of the external port, if there is one.
+    """
+
+    door: "KafkaServer"
+    port: int
+    listener: Listener
+    external: Listener | None = None
+
+    @property
+    def listeners(self) -> tuple[Listener, ...]:
+        """All advertised addresses."""
+        return (self.listener,) if self.external is None else (self.listener, self.external)
+
+    def serve(
+        self,
+        parts: "Components",
+        settings: Settings,
+        secret: bytes | None,
+        clock: Clock,
+        chance: RandomSource,
+        issued: IssuedTokens | None = None,
+    ) -> None:
+        """Start to serve clients, because the node is ready.
+
+        ``secret`` is that of the cluster, if there is one. ``issued`` checks the tokens of another issuer.
+        """
+        from .authentication import SaslAuthenticator
+        from .request_context import BrokerView
+
+        view = BrokerView(parts.api, parts.node_id, lambda: parts.manager.image, lambda: parts.quorum.leader_id)
+        session_ms_max = settings.connections_max_reauth_ms
+        logins = SaslAuthenticator(lambda: parts.manager.image, secret, clock, chance, session_ms_max, issued)
+        self.door.serve(KafkaComponents(view, lambda: parts.logs.has_room, parts.logs.wait_for_room, logins))
+        parts.on_security.append(self.door.security_changed)
+        parts.api.clients.ports.append(self.door.connections)
+
+
+async def open_kafka(settings: Settings, metrics: Metrics, budgets: Budgets) -> KafkaListener | None:
+    """Open the Kafka ports. Returns None if the Kafka listener is off. Raises KafkaPortTaken."""
+    address = settings.kafka_address
+    if address is None:
+        return None
+
+    door = KafkaServer(settings, metrics, budgets)
+    port = await _bind(door, address, KAFKA, "kafka")
+    host, told = settings.advertised_kafka(port)
+    if host and is_loopback(host) and not is_loopback(address[0]):
+        log.warning(
+            "kafka.advertised.loopback",
+            listening=f"{address[0]}:{port}",
+            told=f"{host}:{told}",
+            hint="Clients on other machines would connect to themselves. Set --advertise or kafka.advertise.",
+        )
+    return KafkaListener(door, port, Listener(KAFKA, told, host), await _open_external(door, settings))
+
+
+async def _open_external(door: "KafkaServer", settings: Settings) -> Listener | None:
+    address = settings.kafka_external_address
+    if address is None:
+        return None
+    port = await _bind(door, address, KAFKA_EXTERNAL, "kafka_external_listen")
+    host, told = settings.advertised_external_kafka(port)
+    return Listener(KAFKA_EXTERNAL, told, host)
+
+
+async def _bind(door: "KafkaServer", address: tuple[str, int], listener: str, setting: str) -> int:
+    """Open one port. If that fails, close the others and raise KafkaPortTaken."""
+    try:
+        return await door.bind(*address, listener)
+    except OSError as error:
+        await door.close()
+        option = option_of(setting)
+        taken = KafkaPortTaken(
+            f"The node cannot listen on {address[0]}:{address[1]}: {error.strerror or error}.",
+            code="OTTLA-PORT-IN-USE" if error.errno == errno.EADDRINUSE else "OTTLA-CANNOT-LISTEN",
+            hint=f"Use {option}HOST:PORT, or {option}off, or stop the process that uses the port.",
+        )
+        taken.setting = setting
+        raise taken from error

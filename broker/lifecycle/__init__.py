@@ -1,1 +1,0 @@
-"""A node's start and stop, and the wiring of its parts."""

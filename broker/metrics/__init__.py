@@ -1,0 +1,1 @@
+"""Metrics and structured logs of a node."""

@@ -1,0 +1,184 @@
+"""The metrics that Kafka clients report about themselves (KIP-714), for `/metrics/clients` and the console.
+
+A node has those of the clients that report to it, for 15 minutes, and only if the cluster's config telemetry.clients is
+"on". Names and labels are chosen by clients, so they are only ever shown as text.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
+
+from ottla.log.environment.scheduling import in_turns
+from ottla.protocol.addresses import Address
+from ottla.protocol.nodes import ConnectedClient, ListClientsResponse, ReportedMetric, ReportingClient
+from ottla.raft.metadata.security.state import CONSUME, PRODUCE, REQUESTS
+from ottla.wire.traffic import traffic_of
+
+from ..security.quotas import QuotaManager
+
+KEPT_S = 900.0
+CLIENTS_MAX = 500
+POINTS_MAX = 500
+"""So many numbers of one client are kept."""
+ALL_POINTS_MAX = 20_000
+"""So many are kept in all. The clients that have not reported for the longest time make room."""
+LINES_MAX = 10_000
+_NO_LETTER = re.compile(r"[^a-zA-Z0-9_]")
+
+
+class DataPoint(NamedTuple):
+    """A number with its name and its attributes."""
+
+    name: str
+    attributes: tuple[tuple[str, str], ...]
+    value: float
+
+
+class Reporter(NamedTuple):
+    """A client. ``instance`` is the id that it got from a node."""
+
+    instance: str
+    client_id: str
+    software: str
+    principal: str
+
+
+class ClientTelemetry:
+    """The last report of each client."""
+
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self._now_s = now_s
+        self._reports: dict[str, tuple[float, Reporter, list[DataPoint]]] = {}  # the oldest first
+        self._count = 0
+
+    def put(self, reporter: Reporter, points: list[DataPoint]) -> None:
+        """Keep a report instead of the client's last one."""
+        self.forget(reporter.instance)
+        self._reports[reporter.instance] = self._now_s(), reporter, points
+        self._count += len(points)
+        while len(self._reports) > CLIENTS_MAX or self._count > ALL_POINTS_MAX:
+            self.forget(next(iter(self._reports)))
+
+    def forget(self, instance: str) -> None:
+        """Remove a client that has ended."""
+        _, _, points = self._reports.pop(instance, (0.0, None, []))
+        self._count -= len(points)
+
+    def _present(self) -> Iterator[tuple[float, Reporter, list[DataPoint]]]:
+        """Yield the reports that are not too old, with their age."""
+        now_s = self._now_s()
+        for instance, (at_s, reporter, points) in list(self._reports.items()):
+            if now_s - at_s > KEPT_S:
+                self.forget(instance)
+            else:
+                yield now_s - at_s, reporter, points
+
+    def reports(self, instance: str) -> tuple[ReportingClient, ...]:
+        """Return all clients without their metrics, or the client ``instance`` with them."""
+        return tuple(
+            ReportingClient(
+                instance=reporter.instance,
+                client_id=reporter.client_id,
+                software=reporter.software,
+                principal=reporter.principal,
+                age_s=age_s,
+                count=len(points),
+                metrics=tuple(ReportedMetric(*point) for point in points) if instance else (),
+            )
+            for age_s, reporter, points in self._present()
+            if instance in ("", reporter.instance)
+        )
+
+    def page(self) -> bytes:
+        """Return all metrics for Prometheus."""
+        lines: dict[str, list[str]] = {}
+        count = dropped = 0
+        for _, reporter, points in self._present():
+            own = {"client_id": reporter.client_id, "client_instance_id": reporter.instance}
+            about = {**own, "client_software": reporter.software, "principal": reporter.principal}
+            for point in points:
+                if count >= LINES_MAX:
+                    dropped += 1
+                    continue
+                count += 1
+                attributes = {_name(key): value for key, value in point.attributes}
+                labels = _labels({**attributes, **about}.items())
+                lines.setdefault(_name(point.name), []).append(f"{{{labels}}} {point.value:g}")
+        text = [
+            f"# TYPE {name} untyped\n" + "".join(f"{name}{line}\n" for line in each) for name, each in lines.items()
+        ]
+        text.append(f"# TYPE ottla_series_dropped gauge\nottla_series_dropped {dropped}\n")
+        return "".join(text).encode()
+
+
+def _name(text: str) -> str:
+    """Return a name that Prometheus accepts."""
+    name = _NO_LETTER.sub("_", text)
+    return name if name[:1].isalpha() else f"_{name}"
+
+
+def _labels(labels: Iterable[tuple[str, str]]) -> str:
+    return ",".join(f'{name}="{_escaped(value)}"' for name, value in labels)
+
+
+def _escaped(text: str) -> str:
+    return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+
+
+# --- connected clients ------------------------------------------------------------------------------------------------
+# Lists the clients that are connected to this node. Only their requests are counted before somebody asks.
+
+
+class OpenConnection(NamedTuple):
+    """A client's connection through ``port``: kafka, sdk or http. ``opened_s`` is the event loop's time.
+
+    ``requests`` is the number of requests so far, or None if it was not counted.
+    """
+
+    port: str
+    principal: str
+    client_id: str
+    software: str
+    transport: asyncio.BaseTransport
+    opened_s: float
+    requests: int | None = None
+
+
+class ConnectedClients:
+    """``ports`` return the open connections of each listener."""
+
+    def __init__(self, meter: QuotaManager, now_s: Callable[[], float]) -> None:
+        self._meter = meter
+        self._now_s = now_s
+        self.ports: list[Callable[[], Iterable[OpenConnection]]] = []
+
+    async def answer(self) -> ListClientsResponse:
+        """Describe all connections."""
+        found: list[ConnectedClient] = []
+        async for part in in_turns([each for port in self.ports for each in port()]):
+            found += map(self._describe, part)
+        return ListClientsResponse(tuple(found))
+
+    def _describe(self, connection: OpenConnection) -> ConnectedClient:
+        peer, traffic = connection.transport.get_extra_info("peername"), traffic_of(connection.transport)
+        return ConnectedClient(
+            port=connection.port,
+            principal=connection.principal,
+            client_id=connection.client_id,
+            software=connection.software,
+            address=str(Address(*peer[:2])) if isinstance(peer, tuple) else "",
+            open_s=max(0.0, asyncio.get_running_loop().time() - connection.opened_s),
+            received_bytes=None if traffic is None else traffic.received,
+            sent_bytes=None if traffic is None else traffic.sent,
+            throttled_ms=round(1000 * self._over_quota_s(connection)),
+            requests=connection.requests,
+        )
+
+    def _over_quota_s(self, connection: OpenConnection) -> float:
+        if not self._meter.is_set:
+            return 0.0
+        user = connection.principal.removeprefix("User:")
+        client_id = connection.client_id if connection.port == "kafka" else ""  # quotas see no other ids
+        names = (PRODUCE, CONSUME, REQUESTS)
+        return max(self._meter.use(name, user, client_id, 0, self._now_s()) for name in names)

@@ -1,0 +1,391 @@
+"""Metrics under the names that dashboards for Kafka ask for: kafka_exporter's, and Kafka's own from JMX. No I/O.
+
+A node tells of the partitions that it leads. Partitions without a leader are on the page of the quorum's leader, so
+that each partition is on one page. Offsets are integers, whatever their size.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import islice, repeat
+from operator import add, sub
+from typing import NamedTuple, Protocol
+
+from ottla.log.model import BrokerId
+from ottla.raft.metadata.image import Broker, MetadataImage, Partition, Topic
+
+from .request_metrics import RequestMetrics, quantile_s
+from .topic_traffic import TopicStats
+
+SERIES_MAX = 200_000
+"""Further lines are left out, and counted."""
+PIECE_LINES = 100
+"""So many lines are encoded in some 20 microseconds."""
+
+QUANTILES = ("0.50", "0.75", "0.95", "0.98", "0.99", "0.999")
+"""Those of Kafka's histograms, as the JMX exporter's common rules spell them."""
+WINDOW_S = 60.0
+"""Quantiles are those of the requests since a scrape that is at least this old."""
+_REQUESTS = "kafka_network_requestmetrics"
+_PHASE_NAMES = {
+    "queue": "requestqueuetimems",
+    "local": "localtimems",
+    "remote": "remotetimems",
+    "send": "responsesendtimems",
+    "total": "totaltimems",
+    "throttle": "throttletimems",
+}
+
+GAUGE, COUNTER = "gauge", "counter"
+FAMILIES: Mapping[str, tuple[str, str]] = {
+    "kafka_brokers": (GAUGE, "Brokers of the cluster that run"),
+    "kafka_broker_info": (GAUGE, "Address of a broker"),
+    "kafka_topic_partitions": (GAUGE, "Partitions of a topic"),
+    "kafka_topic_partition_current_offset": (GAUGE, "Offset after the last committed record"),
+    "kafka_topic_partition_oldest_offset": (GAUGE, "Offset of the first record"),
+    "kafka_topic_partition_leader": (GAUGE, "Broker that leads the partition, or -1"),
+    "kafka_topic_partition_leader_is_preferred": (GAUGE, "1 if the preferred replica leads"),
+    "kafka_topic_partition_replicas": (GAUGE, "Replicas of the partition"),
+    "kafka_topic_partition_in_sync_replica": (GAUGE, "Replicas that are in sync"),
+    "kafka_topic_partition_under_replicated_partition": (GAUGE, "1 if a replica is not in sync"),
+    "kafka_cluster_partition_replicascount": (GAUGE, "Replicas of the partition"),
+    "kafka_cluster_partition_underminisr": (GAUGE, "1 if fewer replicas are in sync than min.insync.replicas"),
+    "kafka_cluster_partition_atminisr": (GAUGE, "1 if as many replicas are in sync as min.insync.replicas"),
+    "kafka_consumergroup_members": (GAUGE, "Members of a consumer group"),
+    "kafka_consumergroup_current_offset": (GAUGE, "Offset that a consumer group has committed"),
+    "kafka_consumergroup_current_offset_sum": (GAUGE, "The same, summed over a topic"),
+    "kafka_consumergroup_lag": (GAUGE, "Records that a consumer group has not read yet"),
+    "kafka_consumergroup_lag_sum": (GAUGE, "The same, summed over a topic"),
+    "kafka_server_brokertopicmetrics_bytesin_total": (COUNTER, "Bytes that clients have written"),
+    "kafka_server_brokertopicmetrics_bytesout_total": (COUNTER, "Bytes that clients have read"),
+    "kafka_server_brokertopicmetrics_messagesin_total": (COUNTER, "Records that clients have written"),
+    "kafka_server_brokertopicmetrics_totalproducerequests_total": (COUNTER, "Batches that clients have sent"),
+    "kafka_server_brokertopicmetrics_failedproducerequests_total": (COUNTER, "Batches that were refused"),
+    "kafka_server_brokertopicmetrics_totalfetchrequests_total": (COUNTER, "Reads of partitions"),
+    "kafka_server_brokertopicmetrics_failedfetchrequests_total": (COUNTER, "Reads that were refused"),
+    "kafka_log_log_size": (GAUGE, "Bytes of a replica's log"),
+    "kafka_server_replicamanager_leadercount": (GAUGE, "Partitions that the broker leads"),
+    "kafka_server_replicamanager_partitioncount": (GAUGE, "Partitions with a replica on the broker"),
+    "kafka_server_replicamanager_underreplicatedpartitions": (GAUGE, "Partitions led here with replicas out of sync"),
+    "kafka_controller_kafkacontroller_activecontrollercount": (GAUGE, "1 if the node leads the metadata quorum"),
+    "kafka_controller_kafkacontroller_offlinepartitionscount": (GAUGE, "Partitions without a leader"),
+    "kafka_controller_controllerstats_uncleanleaderelections_total": (COUNTER, "Elections that may have lost records"),
+    "kafka_server_kafkaserver_linux_disk_read_bytes": (COUNTER, "Bytes that the process has read from disks"),
+    "kafka_server_kafkaserver_linux_disk_write_bytes": (COUNTER, "Bytes that the process has written to disks"),
+    "kafka_server_raftmetrics_current_state": (GAUGE, "1 for the node's role in the metadata quorum"),
+    "kafka_server_raftmetrics_current_leader": (GAUGE, "Leader of the metadata quorum, or -1"),
+    "kafka_server_raftmetrics_current_epoch": (GAUGE, "Term of the metadata quorum"),
+    "kafka_server_raftmetrics_high_watermark": (GAUGE, "Metadata entries that are committed"),
+    "kafka_server_raftmetrics_log_end_offset": (GAUGE, "Metadata entries that the node has applied"),
+    **{
+        f"{_REQUESTS}_{name}{suffix}": (kind, described.format(f"Phase {phase} of requests"))
+        for phase, name in _PHASE_NAMES.items()
+        for suffix, kind, described in (("", GAUGE, "{}, in milliseconds"), ("_count", COUNTER, "{}: the number"))
+    },
+    f"{_REQUESTS}_requests_total": (COUNTER, "Requests that were answered"),
+    f"{_REQUESTS}_errors_total": (COUNTER, "Errors in responses"),
+    "ottla_series_dropped": (GAUGE, "Lines that were too many for this page"),
+}
+_TRAFFIC: Mapping[str, Callable[[TopicStats], int]] = {
+    "kafka_server_brokertopicmetrics_bytesin_total": lambda traffic: traffic.bytes_in,
+    "kafka_server_brokertopicmetrics_bytesout_total": lambda traffic: traffic.bytes_out,
+    "kafka_server_brokertopicmetrics_messagesin_total": lambda traffic: traffic.messages_in,
+    "kafka_server_brokertopicmetrics_totalproducerequests_total": lambda traffic: traffic.batches,
+    "kafka_server_brokertopicmetrics_failedproducerequests_total": lambda traffic: traffic.refused_batches,
+    "kafka_server_brokertopicmetrics_totalfetchrequests_total": lambda traffic: traffic.reads,
+    "kafka_server_brokertopicmetrics_failedfetchrequests_total": lambda traffic: traffic.refused_reads,
+}
+_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n"})
+
+
+class QuorumGauges(NamedTuple):
+    """The metadata quorum, as this node knows it."""
+
+    is_leader: bool
+    leader: int | None
+    term: int
+    committed: int
+    applied: int
+
+    @property
+    def role(self) -> str:
+        """The role as Kafka names it."""
+        return "leader" if self.is_leader else "follower" if self.leader is not None else "candidate"
+
+
+class LogOffsetGauges(NamedTuple):
+    """A replica's first offset, and its high watermark."""
+
+    start: int
+    end: int
+
+
+class GroupOffsets(Protocol):
+    """A group's committed offsets and lag by topic and partition. Unknown lags are missing."""
+
+    @property
+    def members(self) -> int:
+        """The number of members."""
+
+    @property
+    def committed(self) -> Mapping[tuple[str, int], int]:
+        """The committed offsets."""
+
+    @property
+    def lag_of(self) -> Mapping[tuple[str, int], int]:
+        """The lag of each partition."""
+
+    @property
+    def lags(self) -> Mapping[str, int]:
+        """The lag of each topic whose partitions all have a known one."""
+
+
+class PartitionGauges(NamedTuple):
+    """The number of partitions that the node leads, and of those that lack a replica."""
+
+    led: int
+    behind: int
+
+
+Steps = Generator[None, None, None]
+"""Adds lines a few at a time, so that its caller can let others run in between."""
+
+
+class MetricsPage:
+    """Lines for Prometheus by family, in the order of FAMILIES."""
+
+    def __init__(self) -> None:
+        self.families: dict[str, dict[str, int]] = {}
+        self._size = self._dropped = 0
+
+    def add(self, family: str, value: float | bool, **labels: object) -> None:
+        """Add a line. Labels have the order in which they are given."""
+        text = ",".join([f'{name}="{str(value).translate(_ESCAPES)}"' for name, value in labels.items()])
+        self.add_line(family, text, int(value))
+
+    def add_line(self, family: str, labels: str, value: int) -> None:
+        """Add a line whose labels are encoded already. Another one with the same labels replaces it."""
+        if self._size >= SERIES_MAX:
+            self._dropped += 1
+            return
+        self._size += 1
+        self.families.setdefault(family, {})[labels] = value
+
+    def add_lines(self, labels: str, values: Mapping[str, int]) -> None:
+        """Add a line to each of some families, all with the same labels."""
+        if self._size + len(values) > SERIES_MAX:
+            for family, value in values.items():
+                self.add_line(family, labels, value)
+            return
+        self._size += len(values)
+        families = self.families
+        for family, value in values.items():
+            if family in families:
+                families[family][labels] = value
+            else:
+                families[family] = {labels: value}
+
+    def encode(self) -> bytes:
+        """Return the page."""
+        return "".join(self.pieces()).encode()
+
+    def pieces(self) -> Iterator[str]:
+        """Yield the page in pieces of up to PIECE_LINES lines."""
+        if self._dropped:
+            self.families["ottla_series_dropped"] = {"": self._dropped}
+        for name, (kind, described) in FAMILIES.items():
+            if lines := self.families.get(name):
+                yield f"# HELP {name} {described}\n# TYPE {name} {kind}\n"
+                left = iter(lines.items())
+                while some := list(islice(left, PIECE_LINES)):
+                    yield "".join(
+                        [f"{name}{{{labels}}} {value}\n" if labels else f"{name} {value}\n" for labels, value in some]
+                    )
+
+
+def add_partitions(
+    page: MetricsPage,
+    image: MetadataImage,
+    local: BrokerId,
+    logs: Callable[[str, int], LogOffsetGauges | None],
+    *,
+    leads_quorum: bool,
+) -> Generator[None, None, PartitionGauges]:
+    """Add the partitions that this node leads. The quorum's leader adds those that nobody leads."""
+    led = behind = 0
+    for topic in image.topics.values():
+        minimum = image.min_insync(topic)
+        for number, state in enumerate(topic.partitions):
+            yield
+            if state.leader == local:
+                led += 1
+                behind += len(state.isr) < len(state.replicas)
+            elif state.leader is not None or not leads_quorum:
+                continue
+            if number == 0:
+                page.add("kafka_topic_partitions", len(topic.partitions), topic=topic.name)
+            _add_partition(page, topic, number, state, min(minimum, len(state.replicas)), logs(topic.name, number))
+    return PartitionGauges(led, behind)
+
+
+def add_sums(
+    page: MetricsPage, node: str, logs: Mapping[str, Sequence[int]], traffic: Mapping[str, TopicStats]
+) -> Steps:
+    """Add the sums of a node by topic. ``logs`` has the size of its replicas, and the ends and starts of those led."""
+    for topic, (size, end, start) in logs.items():
+        yield
+        values = {
+            "kafka_log_log_size": size,
+            "kafka_topic_partition_current_offset": end,
+            "kafka_topic_partition_oldest_offset": start,
+        }
+        page.add_lines(f'topic="{topic}",node="{node}"', values)
+    for topic, counted in traffic.items():
+        yield
+        if counted.bytes_in or counted.bytes_out:
+            values = {
+                "kafka_server_brokertopicmetrics_bytesin_total": counted.bytes_in,
+                "kafka_server_brokertopicmetrics_bytesout_total": counted.bytes_out,
+                "kafka_server_brokertopicmetrics_messagesin_total": counted.messages_in,
+            }
+            page.add_lines(f'topic="{topic}",node="{node}"', values)
+
+
+def _add_partition(
+    page: MetricsPage, topic: Topic, number: int, state: Partition, minimum: int, found: LogOffsetGauges | None
+) -> None:
+    replicas, in_sync = len(state.replicas), len(state.isr)
+    values = {
+        "kafka_topic_partition_leader": -1 if state.leader is None else state.leader,
+        "kafka_topic_partition_leader_is_preferred": int(state.leader == state.replicas[0]),
+        "kafka_topic_partition_replicas": replicas,
+        "kafka_topic_partition_in_sync_replica": in_sync,
+        "kafka_topic_partition_under_replicated_partition": int(in_sync < replicas),
+        "kafka_cluster_partition_replicascount": replicas,
+        "kafka_cluster_partition_underminisr": int(in_sync < minimum),
+        "kafka_cluster_partition_atminisr": int(in_sync == minimum),
+    }
+    if found is not None:
+        values["kafka_topic_partition_current_offset"] = found.end
+        values["kafka_topic_partition_oldest_offset"] = found.start
+    page.add_lines(f'topic="{topic.name}",partition="{number}"', values)  # a topic's name has no character to escape
+
+
+def add_groups(page: MetricsPage, groups: Mapping[str, GroupOffsets]) -> Steps:
+    """Add groups with their offsets and lag. A topic with an unknown lag has no sum."""
+    for group, found in groups.items():
+        yield
+        page.add("kafka_consumergroup_members", found.members, consumergroup=group)
+        for name, values in (("current_offset", found.committed), ("lag", found.lag_of)):
+            sums: dict[str, int] = {}
+            for (topic, number), value in values.items():
+                yield
+                page.add(f"kafka_consumergroup_{name}", value, consumergroup=group, topic=topic, partition=number)
+                sums[topic] = sums.get(topic, 0) + value
+            for topic, total in (found.lags if name == "lag" else sums).items():
+                yield
+                page.add(f"kafka_consumergroup_{name}_sum", total, consumergroup=group, topic=topic)
+
+
+def add_node(
+    page: MetricsPage,
+    image: MetadataImage,
+    local: BrokerId,
+    quorum: QuorumGauges,
+    partitions: PartitionGauges,
+    traffic: Mapping[str, TopicStats],
+    logs: Iterable[tuple[str, int, int]],
+) -> Steps:
+    """Add what concerns this node: its replicas, its part of the quorum, and what clients write and read here.
+
+    ``logs`` has topic, partition and size of each replica.
+    """
+    node = str(local)
+    for topic, counted in traffic.items():
+        yield
+        page.add_lines(f'topic="{topic}",node="{node}"', {name: value(counted) for name, value in _TRAFFIC.items()})
+    held = 0
+    for topic, number, size in logs:
+        yield
+        held += 1
+        page.add_line("kafka_log_log_size", f'topic="{topic}",partition="{number}",node="{node}"', size)
+    page.add("kafka_server_replicamanager_leadercount", partitions.led, node=node)
+    page.add("kafka_server_replicamanager_partitioncount", held, node=node)
+    page.add("kafka_server_replicamanager_underreplicatedpartitions", partitions.behind, node=node)
+    page.add("kafka_controller_kafkacontroller_activecontrollercount", quorum.is_leader, node=node)
+    page.add("kafka_server_raftmetrics_current_state", 1, current_state=quorum.role, node=node)
+    page.add("kafka_server_raftmetrics_current_leader", -1 if quorum.leader is None else quorum.leader, node=node)
+    page.add("kafka_server_raftmetrics_current_epoch", quorum.term, node=node)
+    page.add("kafka_server_raftmetrics_high_watermark", quorum.committed, node=node)
+    page.add("kafka_server_raftmetrics_log_end_offset", quorum.applied, node=node)
+    if (own := image.brokers.get(local)) is not None:
+        _add_broker(page, own)
+
+
+class RequestLines:
+    """Adds the metrics of Kafka's RequestMetrics. The SDK's requests count with Kafka's of the same name."""
+
+    def __init__(self, metrics: RequestMetrics) -> None:
+        self._metrics = metrics
+        self._older: dict[tuple[str, str], list[int]] = {}  # the buckets at two earlier scrapes, by request and phase
+        self._newer: dict[tuple[str, str], list[int]] = {}
+        self._newer_s = metrics.now_s()
+
+    def add(self, page: MetricsPage, local: BrokerId) -> Steps:
+        """Add the lines of this node."""
+        self._metrics.flush()
+        buckets, errors = self._sums()
+        if (now_s := self._metrics.now_s()) - self._newer_s >= WINDOW_S:
+            self._older, self._newer, self._newer_s = self._newer, buckets, now_s
+        for (request, phase), counts in buckets.items():
+            yield
+            family, labels = f"{_REQUESTS}_{_PHASE_NAMES[phase]}", f'request="{request}",node="{local}"'
+            page.add_line(f"{family}_count", labels, sum(counts))
+            if phase == "total":
+                page.add_line(f"{_REQUESTS}_requests_total", labels, sum(counts))
+            recent = list(map(sub, counts, self._older.get((request, phase), repeat(0))))
+            for quantile in QUANTILES:
+                page.add_line(
+                    family, f'{labels},quantile="{quantile}"', round(1000 * quantile_s(recent, float(quantile)))
+                )
+        for (request, error), count in errors.items():
+            yield
+            page.add(f"{_REQUESTS}_errors_total", count, request=request, error=error, node=local)
+
+    def _sums(self) -> tuple[dict[tuple[str, str], list[int]], Counter[tuple[str, str]]]:
+        buckets: dict[tuple[str, str], list[int]] = {}
+        errors = Counter[tuple[str, str]]()
+        for (protocol, api), metrics in self._metrics.apis.items():
+            if protocol == "http":  # the requests that nodes send for it count
+                continue
+            request = api.title().replace("_", "")
+            errors.update({(request, error): count for error, count in metrics.errors.items()})
+            for phase, seconds in metrics.phases.items():
+                counts = seconds.counts
+                counts[0] += sum(metrics.phases["total"].buckets) - sum(counts)  # those without a throttle time
+                for name in (request, "FetchConsumer") if request == "Fetch" else (request,):
+                    buckets[name, phase] = list(map(add, counts, buckets.get((name, phase), repeat(0))))
+        return buckets, errors
+
+
+def add_disk(page: MetricsPage, local: BrokerId, io: str) -> None:
+    """Add what the process has read and written. ``io`` is the content of Linux's /proc/self/io."""
+    counted = dict(line.split(": ") for line in io.splitlines())
+    for name in ("read", "write"):
+        if f"{name}_bytes" in counted:
+            value = int(counted[f"{name}_bytes"])
+            page.add(f"kafka_server_kafkaserver_linux_disk_{name}_bytes", value, node=str(local))
+
+
+def _add_broker(page: MetricsPage, broker: Broker) -> None:
+    page.add("kafka_broker_info", 1, id=broker.broker_id, address=f"{broker.host}:{broker.port}")
+
+
+def add_cluster(page: MetricsPage, image: MetadataImage, unclean_elections: int) -> Steps:
+    """Add what only the quorum's leader tells."""
+    page.add("kafka_brokers", sum(not broker.fenced for broker in image.brokers.values()))
+    leaderless = 0
+    for topic in image.topics.values():
+        yield
+        leaderless += sum([state.leader is None for state in topic.partitions])
+    page.add("kafka_controller_kafkacontroller_offlinepartitionscount", leaderless)
+    page.add("kafka_controller_controllerstats_uncleanleaderelections_total", unclean_elections)

@@ -1,0 +1,244 @@
+"""A node's metrics for Prometheus (``/metrics``). Labels have few values."""
+
+import heapq
+import shutil
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import NamedTuple, Protocol, TypeVar
+
+from prometheus_client import CollectorRegistry, Counter, ProcessCollector, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.protocol.security.requests import token_id_of
+from ottla.raft.consensus.wal import WriteAheadLog
+from ottla.raft.metadata.feature_levels import NEWEST, level_to_use
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.security.state import Token
+
+from .request_metrics import BUCKETS_S as BUCKETS_S, LatencyHistogram as LatencyHistogram, RequestMetrics
+
+CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+
+
+class Gauges(Protocol):
+    """A source of gauges, which are read when Prometheus scrapes the node."""
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the name, description and value of each gauge."""
+
+
+class Metrics:
+    """One node's metrics, in a registry of their own so that several nodes fit in one process.
+
+    Hot paths count in plain numbers here, which are read when Prometheus scrapes the node. ``now_s`` is a
+    monotonic clock, and ``slow_ms`` the threshold of the log of slow requests.
+    """
+
+    def __init__(self, now_s: Callable[[], float] = time.monotonic, slow_ms: int = 0) -> None:
+        self.registry = CollectorRegistry()
+        self.by_request = RequestMetrics(now_s, slow_ms)
+        self.bytes_in = 0  # bytes of received batches
+        self.validated_batches: Mapping[str, int] = {}  # by result
+        self.bytes_to_consumers = 0
+        self.bytes_to_replicas = 0
+        self._request_seconds = self.by_request.handled
+        self.quorum_syncs = LatencyHistogram()
+        self.partition_syncs = LatencyHistogram()
+        self.loop_lag = LatencyHistogram()
+        self.connections = Counter("ottla_streams", "Streams opened, by kind", ["kind"], registry=self.registry)
+        ProcessCollector(registry=self.registry)  # CPU, memory and open files, under their usual names for Prometheus
+        self._sources: list[Gauges] = []
+        self.registry.register(self)
+
+    def answered(self, api: str, seconds: float) -> None:
+        """Count a request of type ``api`` that was answered after ``seconds``."""
+        taken = self._request_seconds.get(api)
+        if taken is None:
+            taken = self._request_seconds[api] = LatencyHistogram()
+        taken.observe(seconds)
+
+    @property
+    def requests(self) -> int:
+        """The number of requests that were answered."""
+        self.by_request.flush()
+        return sum(sum(taken.counts) for taken in self._request_seconds.values())
+
+    def counts_of(self, api: str) -> list[int]:
+        """Return how many requests of type ``api`` were answered within each of BUCKETS_S, and how many later."""
+        self.by_request.flush()
+        taken = self._request_seconds.get(api)
+        return [0] * (len(BUCKETS_S) + 1) if taken is None else taken.counts
+
+    def add_gauges(self, source: Gauges) -> None:
+        """Read the gauges of ``source`` at every scrape."""
+        self._sources.append(source)
+
+    def collect(self) -> Iterable[Metric]:
+        """Yield all metrics that are not counters of the library. The registry calls this at every scrape."""
+        self.by_request.flush()
+        yield CounterMetricFamily("ottla_produce_bytes", "Bytes of batches received", value=self.bytes_in)
+        validated = CounterMetricFamily(
+            "ottla_produce_validation", "Batches received, by the result of validating their records", labels=["result"]
+        )
+        for result, count in self.validated_batches.items():
+            validated.add_metric([result], count)
+        yield validated
+        sent = CounterMetricFamily("ottla_fetch_bytes", "Bytes of batches sent", labels=["to"])
+        sent.add_metric(["consumer"], self.bytes_to_consumers)
+        sent.add_metric(["replica"], self.bytes_to_replicas)
+        yield sent
+        taken = HistogramMetricFamily("ottla_request_seconds", "Time to answer a request", labels=["api"])
+        for api, seconds in self._request_seconds.items():
+            seconds.add_to(taken, api)
+        yield taken
+        yield from self.by_request.collect()
+        syncs = HistogramMetricFamily("ottla_fsync_seconds", "Time to sync a log to its disk", labels=["log"])
+        self.quorum_syncs.add_to(syncs, "quorum")
+        self.partition_syncs.add_to(syncs, "partitions")
+        yield syncs
+        lag = HistogramMetricFamily("ottla_loop_lag_seconds", "Delay of a timer that is due every five seconds")
+        self.loop_lag.add_to(lag)
+        yield lag
+        for source in self._sources:
+            for name, description, value in source.gauges():
+                yield GaugeMetricFamily(name, description, value=value)
+
+    def exposition(self) -> bytes:
+        """Return the page for ``/metrics``."""
+        return generate_latest(self.registry)
+
+
+# --- cluster state ----------------------------------------------------------------------------------------------------
+# Metrics about the state of the cluster as a node knows it: voters, silent nodes, and how far an upgrade is.
+#
+# They are read from the node's own metadata when Prometheus scrapes it. No other node is asked.
+
+
+class ClusterView(NamedTuple):
+    """What a node knows of its cluster. Unless it ``has_leader``, the image may be out of date."""
+
+    image: MetadataImage
+    voters: Collection[int]
+    has_leader: bool
+
+
+def spare_voters(view: ClusterView) -> int:
+    """Return how many voters may still fail, as `ottla status` prints it. Without a leader, none may."""
+    if not view.has_leader:
+        return 0
+    active = sum(number in view.voters and not broker.fenced for number, broker in view.image.brokers.items())
+    return max(0, active - (len(view.voters) // 2 + 1))
+
+
+class ClusterCollector:
+    """A collector for Prometheus. ``version`` is that of this node's release."""
+
+    def __init__(self, look: Callable[[], ClusterView], version: str) -> None:
+        self._look = look
+        self._version = version
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics. The registry calls this at every scrape."""
+        view = self._look()
+        yield GaugeMetricFamily("ottla_quorum_voters", "Voters of the metadata quorum", len(view.voters))
+        yield GaugeMetricFamily("ottla_quorum_spare", "Voters that may still fail", spare_voters(view))
+        silent = GaugeMetricFamily("ottla_node_silent", "1 if the quorum does not hear this node", labels=["id"])
+        for number, broker in view.image.brokers.items() if view.has_leader else ():
+            silent.add_metric([str(number)], float(broker.fenced))
+        yield silent
+        build = GaugeMetricFamily("ottla_build_info", "The release of this node", labels=["version"])
+        build.add_metric([self._version], 1)
+        yield build
+        yield GaugeMetricFamily("ottla_release_level", "Highest level that this node's release knows", NEWEST)
+        yield GaugeMetricFamily("ottla_cluster_level", "Level that the cluster uses", level_to_use(view.image))
+
+
+# --- running out ------------------------------------------------------------------------------------------------------
+# Metrics about what runs out on a node: the time of its certificate and of tokens, and the space on its disks.
+
+TOKENS_MAX = 200
+"""Only the tokens that expire next have a sample."""
+
+
+class ExpiryCollector:
+    """A collector for Prometheus.
+
+    ``expires_ms`` returns the end of the node's certificate, or None if it has none. ``directories`` returns those to
+    which the node writes. ``tokens`` returns those of the cluster by their digests.
+    """
+
+    def __init__(
+        self,
+        expires_ms: Callable[[], int | None],
+        directories: Callable[[], Iterable[Path]],
+        clock: Clock,
+        tokens: Callable[[], Mapping[bytes, Token]] = dict,
+    ) -> None:
+        self._tokens = tokens
+        self._expires_ms = expires_ms
+        self._directories = directories
+        self._clock = clock
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics. One that is unknown has no sample, since a zero would raise an alert."""
+        expires_ms = self._expires_ms()
+        left_s = None if expires_ms is None else (expires_ms - self._clock.now_ms()) / 1000
+        yield GaugeMetricFamily("ottla_tls_expires_seconds", "Time until this node's certificate expires", left_s)
+        free = min(_free_ratios(self._directories()), default=None)
+        yield GaugeMetricFamily("ottla_disk_free_ratio", "Free part of the fullest disk, from 0 to 1", free)
+        yield self._of_tokens()
+
+    def _of_tokens(self) -> Metric:
+        now_ms = self._clock.now_ms()
+        valid = (
+            (each.expires_at_ms, each.user, digest)
+            for digest, each in self._tokens().items()
+            if each.expires_at_ms > now_ms
+        )
+        family = GaugeMetricFamily(
+            "ottla_token_expires_seconds", "Time until a token expires", labels=("user", "token")
+        )
+        for expires_ms, user, digest in heapq.nsmallest(TOKENS_MAX, valid):
+            family.add_metric((user, token_id_of(digest)), (expires_ms - now_ms) / 1000)
+        return family
+
+
+def _free_ratios(directories: Iterable[Path]) -> Iterator[float]:
+    """Yield the free part of each disk. As in `df`, blocks that only root may use do not count."""
+    for directory in directories:
+        try:
+            usage = shutil.disk_usage(directory)
+        except OSError:  # ottla_log_directories_failed reports a broken disk
+            continue
+        if usable := usage.used + usage.free:
+            yield usage.free / usable
+
+
+# --- quorum syncs -----------------------------------------------------------------------------------------------------
+# Measures the syncs of the quorum's log. No change of the metadata is faster than they are.
+
+T = TypeVar("T")
+
+
+def timing_syncs(run_blocking: RunBlocking, clock: Clock, taken: LatencyHistogram) -> RunBlocking:
+    """Return ``run_blocking``, which also counts each sync of the quorum's log in ``taken``.
+
+    The same thread writes snapshots. They take longer on a healthy disk, and are not counted.
+    """
+
+    def run(call: Callable[[], T]) -> Awaitable[T]:
+        if getattr(call, "__func__", None) is not WriteAheadLog.sync_file:
+            return run_blocking(call)
+
+        def timed() -> T:
+            began_s = clock.monotonic()
+            result = call()
+            taken.observe(clock.monotonic() - began_s)
+            return result
+
+        return run_blocking(timed)
+
+    return run

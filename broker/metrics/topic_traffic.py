@@ -1,0 +1,213 @@
+"""Counts what clients write to a topic on this broker, and read from it, and remembers the last 15 minutes.
+
+The counters are there anyway. Every five seconds the node notes their growth in rings of a fixed size, so that somebody
+who opens the console sees what has happened before.
+"""
+
+import asyncio
+import math
+import time
+from array import array
+from collections.abc import Callable, Mapping
+from heapq import nlargest
+
+import structlog
+
+from ottla.raft.metadata.image import MetadataImage
+
+from .node_metrics import BUCKETS_S, Metrics
+
+STEPS = 180
+log = structlog.get_logger(__name__)
+
+STALL_S = 0.5
+"""A delay of the event loop after which the quorum may elect another leader."""
+STEP_S = 5.0
+TOPICS_MAX = 200
+"""So many topics are remembered: those with the most bytes."""
+NEWCOMERS = 5
+"""So many topics at most replace quieter ones in a step."""
+FADING = 0.97
+"""After a step, the earlier bytes of a topic count less by this factor."""
+UNKNOWN = math.nan
+
+Growth = tuple[int, int, int]
+
+
+class TopicStats:
+    """The counters of one topic since the broker started. Batches and reads are counted by partition.
+
+    ``before`` has the bytes and messages that History has seen last.
+    """
+
+    __slots__ = (
+        "batches",
+        "before",
+        "bytes_in",
+        "bytes_out",
+        "messages_in",
+        "reads",
+        "refused_batches",
+        "refused_reads",
+    )
+
+    def __init__(self) -> None:
+        self.bytes_in = 0
+        self.messages_in = 0
+        self.batches = 0
+        self.refused_batches = 0
+        self.bytes_out = 0
+        self.reads = 0
+        self.refused_reads = 0
+        self.before: Growth = (0, 0, 0)
+
+
+class UnderReplicatedCount:
+    """Counts the partitions that lack a replica, again only if the topics have changed."""
+
+    def __init__(self, image: Callable[[], MetadataImage]) -> None:
+        self._image = image
+        self._topics: object = None
+        self._count = 0
+
+    def __call__(self) -> int:
+        """Return the present number."""
+        topics = self._image().topics
+        if topics is not self._topics:
+            states = (state for topic in topics.values() for state in topic.partitions)
+            self._topics, self._count = topics, sum(len(state.isr) < len(state.replicas) for state in states)
+        return self._count
+
+
+class RingBuffers:
+    """Some series of equal length. ``weight`` says how much there is in them."""
+
+    __slots__ = ("series", "weight")
+
+    def __init__(self, count: int, weight: float = 0.0) -> None:
+        self.series = tuple(array("f", [UNKNOWN]) * STEPS for _ in range(count))
+        self.weight = weight
+
+
+OF_TOPIC = ("bytes_in", "records_in", "bytes_out")
+OF_NODE = (*OF_TOPIC, "requests", "produce_p99_ms", "cpu", "under_replicated", "lag")
+"""The names of the series. The first four are rates a second, and ``cpu`` counts processor cores."""
+
+
+class MetricsHistory:
+    """The figures of the last 15 minutes. ``traffic`` has the counters of each topic.
+
+    ``under_replicated`` and ``lag`` return the present figures, or None if nobody has asked for them lately.
+    """
+
+    def __init__(
+        self,
+        traffic: Mapping[str, TopicStats],
+        metrics: Metrics,
+        under_replicated: Callable[[], int],
+        lag: Callable[[], int | None],
+    ) -> None:
+        self._traffic = traffic
+        self._metrics = metrics
+        self._under_replicated = under_replicated
+        self._lag = lag
+        self._node = RingBuffers(len(OF_NODE))
+        self._topics: dict[str, RingBuffers] = {}
+        self._next = 0  # the place of the next step, which has the oldest values
+        self._requests, self._cpu_s = metrics.requests, time.process_time()
+        self._produces = metrics.counts_of("produce")
+
+    async def run(self) -> None:
+        """Note each step until cancelled. The same timer measures the loop's lag, so that this needs no other one."""
+        loop = asyncio.get_running_loop()
+        before_s = loop.time()
+        while True:
+            due_s = loop.time() + STEP_S
+            await asyncio.sleep(STEP_S)
+            now_s = loop.time()
+            self._metrics.loop_lag.observe(max(0.0, now_s - due_s))
+            if now_s - due_s > STALL_S:
+                log.warning("node.stalled", seconds=round(now_s - due_s, 1), hint="Check its CPU and memory.")
+            self.note(now_s - before_s)
+            before_s = now_s
+
+    def note(self, seconds: float) -> None:
+        """Note what has happened in the last ``seconds``."""
+        grown, place = self._grown(), self._next
+        for name in self._topics.keys() - self._traffic.keys():
+            del self._topics[name]
+        self._choose({name: sum(growth) / seconds for name, growth in grown.items() if name not in self._topics})
+        for name, rings in self._topics.items():
+            growth = grown.get(name, (0, 0, 0))
+            rings.weight = FADING * rings.weight + (1 - FADING) * sum(growth) / seconds
+            for ring, value in zip(rings.series, growth, strict=True):
+                ring[place] = value / seconds
+        totals = [sum(each) / seconds for each in zip(*grown.values(), strict=True)] if grown else [0.0] * 3
+        for ring, figure in zip(self._node.series, (*totals, *self._of_node(seconds)), strict=True):
+            ring[place] = figure
+        self._next = (place + 1) % STEPS
+
+    def _grown(self) -> dict[str, Growth]:
+        """Return by how much the counters of each busy topic have grown."""
+        grown: dict[str, Growth] = {}
+        for name, traffic in self._traffic.items():
+            now = (traffic.bytes_in, traffic.messages_in, traffic.bytes_out)
+            if now != traffic.before:
+                before, traffic.before = traffic.before, now
+                grown[name] = (now[0] - before[0], now[1] - before[1], now[2] - before[2])
+        return grown
+
+    def _choose(self, newcomers: Mapping[str, float]) -> None:
+        """Remember further topics. If there are too many, they replace quieter ones."""
+        free = TOPICS_MAX - len(self._topics)
+        for name in nlargest(max(free, NEWCOMERS), newcomers, key=newcomers.__getitem__):
+            if len(self._topics) >= TOPICS_MAX:
+                quietest = min(self._topics, key=lambda each: self._topics[each].weight)
+                if self._topics[quietest].weight >= newcomers[name]:
+                    return
+                del self._topics[quietest]
+            self._topics[name] = RingBuffers(len(OF_TOPIC), newcomers[name])
+
+    def _of_node(self, seconds: float) -> tuple[float, ...]:
+        requests, cpu_s, produces = self._metrics.requests, time.process_time(), self._metrics.counts_of("produce")
+        lag = self._lag()
+        found = (
+            (requests - self._requests) / seconds,
+            _p99_ms([now - before for now, before in zip(produces, self._produces, strict=True)]),
+            (cpu_s - self._cpu_s) / seconds,
+            float(self._under_replicated()),
+            UNKNOWN if lag is None else float(lag),
+        )
+        self._requests, self._cpu_s, self._produces = requests, cpu_s, produces
+        return found
+
+    def series(self, topic: str, steps: int) -> dict[str, list[float | None]]:
+        """Return the last ``steps`` of each series, the newest last: those of a topic, or with "" those of the node.
+
+        A topic that is not remembered has none.
+        """
+        rings, names = (self._topics.get(topic), OF_TOPIC) if topic else (self._node, OF_NODE)
+        if rings is None:
+            return {}
+        begin = self._next + STEPS - steps
+        return {
+            name: [
+                None if math.isnan(value := ring[number % STEPS]) else round(value, 3)
+                for number in range(begin, begin + steps)
+            ]
+            for name, ring in zip(names, rings.series, strict=True)
+        }
+
+
+def _p99_ms(counts: list[int]) -> float:
+    """Return the time within which 99 % of the requests were answered, by the buckets of Metrics."""
+    left = 0.99 * sum(counts)
+    if not left:
+        return UNKNOWN
+    lower_s = 0.0
+    for bound_s, count in zip(BUCKETS_S, counts, strict=False):
+        if count >= left:
+            return 1000 * (lower_s + (bound_s - lower_s) * left / count)
+        left -= count
+        lower_s = bound_s
+    return 1000 * lower_s

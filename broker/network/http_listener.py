@@ -1,0 +1,359 @@
+"""Listens on a port for the requests of an aiohttp application, with the limits for connections."""
+
+import asyncio
+import math
+import ssl
+from collections import Counter
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import cast
+
+from aiohttp import web
+from aiohttp.typedefs import Handler, Middleware
+
+from ottla.raft.peers.session import when_proved
+
+from ..http.problem import problem
+from ..metrics.logs import port_of
+from ..resources.file_budget import LAST_FILES, OPERATOR_FILES, Budgets, ClientPortLimits, FileBudget
+from ..settings import Settings
+
+# --- first bytes ------------------------------------------------------------------------------------------------------
+# Passes the bytes of a connection to aiohttp in small steps, and notices Kafka clients at the HTTP port.
+
+READ_BYTES = 16 << 10
+"""An event loop would read 256 KB at once, and a request that waits for memory would keep them."""
+
+
+class ProtocolDetector(asyncio.BufferedProtocol):
+    """Reads a connection for ``protocol``. All connections may share ``buffer``.
+
+    ``on_kafka`` is called with the client's address if the first bytes are the length of a Kafka request, which begins
+    with a zero byte. HTTP never does.
+    """
+
+    def __init__(self, protocol: asyncio.Protocol, buffer: bytearray, on_kafka: Callable[[str], None]) -> None:
+        self._protocol = protocol
+        self._buffer = memoryview(buffer)
+        self._on_kafka = on_kafka
+        self._host: str | None = None  # until the first bytes have come
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Pass the event on."""
+        address = transport.get_extra_info("peername")
+        self._host = str(address[0]) if isinstance(address, tuple) else ""
+        self._protocol.connection_made(transport)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        """Return the buffer for the next bytes."""
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Pass the bytes on."""
+        host, self._host = self._host, None
+        if host is not None and not self._buffer[0]:
+            self._on_kafka(host)
+        self._protocol.data_received(self._buffer[:nbytes].tobytes())
+
+    def eof_received(self) -> bool | None:
+        """Pass the event on."""
+        return self._protocol.eof_received()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        """Pass the event on."""
+        self._protocol.connection_lost(error)
+
+    def pause_writing(self) -> None:
+        """Pass the event on."""
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        """Pass the event on."""
+        self._protocol.resume_writing()
+
+
+# --- guard ------------------------------------------------------------------------------------------------------------
+# Protects the HTTP port: limits the number of connections, and closes silent ones.
+#
+# A connection belongs to a client as soon as it has sent a client's request, and to a node once that has proved the
+# cluster's secret. Until then it only waits, and must make room for others if there are too many.
+
+RESERVED_FOR_NODES = 64
+"""Connections that are accepted above ``connections.max``, so that clients cannot block the quorum's streams. Those of
+nodes that have proved the secret do not count."""
+MAKING_ROOM = 16
+"""So many waiting connections are closed at once, because looking for them takes a millisecond."""
+WITHOUT_A_PLACE = ("/internal/", "/health/")
+"""Requests that need no place among the clients: a crowd of these must neither stop the quorum nor end the node."""
+TURNED_AWAY_S = 1.0
+"""A refused connection is closed after this time, in which the client can read the reason."""
+
+_REASON = "this node serves connections.max connections already"
+
+
+def _refusal(reason: str) -> bytes:
+    return (
+        "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\nContent-Type: text/plain\r\n"
+        f"Ottla-Problem: {reason}\r\n\r\nOTTLA-TOO-MANY-CONNECTIONS: {reason}. Use another node.\r\n"
+    ).encode()
+
+
+class ConnectionLimiter:
+    """Wraps the protocol factory of aiohttp's server to limit connections.
+
+    A connection that has not sent a whole request head within ``handshake_s`` seconds is closed. A client above
+    ``connections_max`` gets an error and is closed, and so does one for whose address ``over_quota_s`` returns that it
+    must wait, or for which ``files`` has no room. ``on_kafka`` is called with the address of a client that speaks
+    Kafka's protocol.
+    """
+
+    def __init__(
+        self,
+        server: web.Server,
+        *,
+        connections_max: int,
+        handshake_s: float,
+        on_kafka: Callable[[str], None] = lambda host: None,
+        over_quota_s: Callable[[str], float] = lambda host: 0.0,
+        files: FileBudget | None = None,
+    ) -> None:
+        self._server = server
+        self._files = files
+        self._buffer = bytearray(READ_BYTES)
+        self._connections_max = connections_max
+        self._handshake_s = handshake_s
+        self._on_kafka = on_kafka
+        self._over_quota_s = over_quota_s
+        self._silent: dict[asyncio.BaseProtocol, asyncio.TimerHandle] = {}
+        self._clients: set[asyncio.BaseProtocol] = set()  # may have some that are closed
+        self._nodes: set[asyncio.BaseProtocol] = set()  # the same
+        self._known_max = connections_max
+
+    def __call__(self) -> asyncio.BaseProtocol:
+        """Return the protocol for a new connection. asyncio calls this."""
+        if len(self._server.connections) >= self._connections_max + RESERVED_FOR_NODES and not self._make_room():
+            return _TurnedAway()
+        protocol = self._server()
+        loop = asyncio.get_running_loop()
+        self._silent[protocol] = loop.call_later(self._handshake_s, self._expire, protocol)
+        return ProtocolDetector(protocol, self._buffer, self._on_kafka)
+
+    def _expire(self, protocol: asyncio.BaseProtocol) -> None:
+        self._silent.pop(protocol, None)
+        _abort(protocol)
+
+    def _make_room(self) -> bool:
+        """Return whether there is room for another connection. If necessary, close some that wait.
+
+        They are the oldest ones of the address that has the most. So a stranger who opens many disturbs no node at
+        another address, and a node at the same address has the time for its proof.
+        """
+        connections = self._forget_closed()
+        if len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES:
+            return True
+        waiting = {each: _host(each) for each in connections if each not in self._clients and each not in self._nodes}
+        if not waiting:
+            return False
+        [(crowded, count)] = Counter(waiting.values()).most_common(1)
+        oldest = [each for each, host in waiting.items() if host == crowded]
+        for each in oldest[: min(MAKING_ROOM, math.ceil(count / 2))]:
+            _abort(each)
+        return True
+
+    def _forget_closed(self) -> Collection[asyncio.BaseProtocol]:
+        """Return the open connections, the oldest first, and keep no others."""
+        connections = dict.fromkeys(each for each in self._server.connections if _is_open(each))
+        self._clients = self._clients & connections.keys()
+        self._nodes &= connections.keys()
+        self._known_max = 2 * (len(self._clients) + len(self._nodes)) + 100
+        return connections
+
+    def _limit_known(self) -> None:
+        if len(self._clients) + len(self._nodes) > self._known_max:
+            self._forget_closed()
+
+    def spoke(self, request: web.Request) -> None:
+        """Stop the timer of a connection whose request head has arrived. aiohttp's own timeouts apply from here."""
+        timer = self._silent.pop(request.protocol, None)
+        if timer is not None:
+            timer.cancel()
+
+    def proved(self, protocol: asyncio.BaseProtocol) -> None:
+        """Note that the other side of this connection is a node, which has proved the cluster's secret."""
+        self._nodes.add(protocol)
+        self._limit_known()
+
+    def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
+        """Return whether the other side of this connection has proved that it is a node."""
+        return any(getattr(each, "transport", None) is transport for each in self._nodes)
+
+    def refuse(self, request: web.Request) -> web.Response | None:
+        """Return the error for a client that must not have another connection, or None."""
+        protocol = request.protocol
+        if protocol in self._clients or protocol in self._nodes or request.path.startswith(WITHOUT_A_PLACE):
+            return None
+        if len(self._clients) >= self._connections_max:
+            self._forget_closed()
+            if len(self._clients) >= self._connections_max:
+                return _full(_REASON)
+        if self._files is not None and _descriptor(request) >= self._files.clients_end + OPERATOR_FILES:
+            self._files.note_refusal("connection")
+            return _full(self._files.reason)
+        if wait_s := self._over_quota_s(request.remote or ""):
+            return _over_quota(wait_s)
+        self._clients.add(protocol)
+        self._limit_known()
+        return None
+
+
+class HttpPortLimits(ClientPortLimits):
+    """Applies the budgets to an HTTP port, which must accept other nodes even if clients have all their files."""
+
+    def __init__(self, budgets: Budgets, guard: Callable[[], ConnectionLimiter | None]) -> None:
+        super().__init__(budgets)
+        self._files = budgets.files
+        self._guard = guard
+        self.refusal = _refusal(budgets.files.reason)
+
+    def is_short_of_files(self, descriptor: int) -> bool:
+        """See PortLimits."""
+        return descriptor >= self._files.clients_end + OPERATOR_FILES
+
+    def may_be_of_node(self, descriptor: int) -> bool:
+        """See PortLimits."""
+        return descriptor < self._files.limit - LAST_FILES
+
+    def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
+        """See PortLimits."""
+        return (guard := self._guard()) is not None and guard.is_of_node(transport)
+
+
+def _descriptor(request: web.Request) -> int:
+    sock = request.get_extra_info("socket")
+    return -1 if sock is None else int(sock.fileno())
+
+
+def _is_open(protocol: asyncio.BaseProtocol) -> bool:
+    transport = getattr(protocol, "transport", None)
+    return transport is not None and not transport.is_closing()
+
+
+def _host(protocol: asyncio.BaseProtocol) -> str:
+    address = protocol.transport.get_extra_info("peername")  # type: ignore[attr-defined]
+    return str(address[0]) if isinstance(address, tuple) else ""
+
+
+def _abort(protocol: asyncio.BaseProtocol) -> None:
+    transport = getattr(protocol, "transport", None)
+    if transport is not None:
+        transport.abort()
+
+
+class _TurnedAway(asyncio.Protocol):
+    """A connection that gets an error and is closed. It never reaches the server."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        refused = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of asyncio's
+        refused.write(_refusal(_REASON))
+        if refused.can_write_eof():
+            refused.write_eof()  # closing at once would reset the connection, and the client could lose the error
+        asyncio.get_running_loop().call_later(TURNED_AWAY_S, refused.abort)
+
+
+def _full(reason: str) -> web.Response:
+    response = problem(503, "OTTLA-TOO-MANY-CONNECTIONS", reason, hint="Use another node.", retriable=True)
+    response.headers["Ottla-Problem"] = reason  # for the SDK, which reads no body
+    response.force_close()
+    return response
+
+
+def _over_quota(wait_s: float) -> web.Response:
+    why, seconds = "this address is over its quota connection_creation_rate", math.ceil(wait_s)
+    response = problem(429, "OTTLA-QUOTA-EXCEEDED", why, hint=f"Wait {seconds} s.", retriable=True)
+    response.headers.update({"Ottla-Problem": why, "Retry-After": str(seconds)})
+    response.force_close()
+    return response
+
+
+def note_speech(guard: Callable[[], ConnectionLimiter | None]) -> Middleware:
+    """Return the middleware that reports each request to the guard, and refuses requests above the limits."""
+
+    @web.middleware
+    async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+        current = guard()
+        if current is not None:
+            current.spoke(request)
+            if (refused := current.refuse(request)) is not None:
+                return refused
+            when_proved(partial(current.proved, request.protocol))
+        return await handler(request)
+
+    return middleware
+
+
+# --- http listener ----------------------------------------------------------------------------------------------------
+
+HEADER_BYTES_MAX = 32 << 10
+"""Limit for one header. A token with the 200 groups that Entra puts into one has more than aiohttp's 8 KB."""
+UNREAD_BODY_BYTES = 8 << 10
+"""aiohttp stops reading a body when it has twice as much that the handler has not read."""
+
+
+class HttpListener:
+    """One port. ``guard`` is None until it is open. ``on_kafka`` and ``over_quota_s`` are those of ConnectionLimiter."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        budgets: Budgets,
+        on_kafka: Callable[[str], None] = lambda host: None,
+        over_quota_s: Callable[[str], float] = lambda host: 0.0,
+    ) -> None:
+        self.guard: ConnectionLimiter | None = None
+        self._settings = settings
+        self._on_kafka = on_kafka
+        self._over_quota_s = over_quota_s
+        self._port = port_of(settings, self._protocol, HttpPortLimits(budgets, lambda: self.guard))
+        self._files = budgets.files
+        self._runner: web.AppRunner | None = None
+
+    async def open(self, app: web.Application, host: str, port: int) -> int:
+        """Start to listen. Returns the port, which the system chooses if ``port`` is 0. Raises OSError."""
+        self._runner = web.AppRunner(
+            app,
+            access_log=None,
+            handle_signals=False,
+            keepalive_timeout=75,
+            shutdown_timeout=1,
+            max_field_size=HEADER_BYTES_MAX,
+            read_bufsize=UNREAD_BODY_BYTES,
+            auto_decompress=False,  # http/memory.py does this, within a limit
+        )
+        await self._runner.setup()
+        assert self._runner.server is not None
+        self.guard = ConnectionLimiter(
+            self._runner.server,
+            connections_max=self._settings.connections_max,
+            handshake_s=self._settings.handshake_timeout_ms / 1000,
+            on_kafka=self._on_kafka,
+            over_quota_s=self._over_quota_s,
+            files=self._files,
+        )
+        return await self._port.open(host, port)
+
+    def _protocol(self) -> asyncio.BaseProtocol:
+        assert self.guard is not None
+        return self.guard()
+
+    def answer_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
+        """Answer TLS at the same port from now on. ``context`` returns the newest context."""
+        self._port.answer_tls(context)
+
+    def stop(self) -> None:
+        """Accept no new connections."""
+        self._port.close()
+
+    async def close(self) -> None:
+        """Close every connection."""
+        if self._runner is not None:
+            await self._runner.cleanup()

@@ -1,0 +1,332 @@
+"""Streams from other nodes: control streams to the controller, and replica streams to a partition leader.
+
+All begin with a handshake in which both sides prove the cluster's secret.
+"""
+
+import asyncio
+import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Any, Generic, TypeVar
+
+import msgspec
+import structlog
+from aiohttp import web
+
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.model import BrokerEpoch, BrokerId
+from ottla.raft.consensus.transport import BAD_FRAME
+from ottla.raft.controller.controller import Controller
+from ottla.raft.controller.log_elections import LogReport
+from ottla.raft.peers.handshake import HandshakeRefused, PeerIdentity, StreamPurpose, accept
+from ottla.wire.frames import CloseCode, Payload
+from ottla.wire.stream import StreamEnded, WebSocketStream
+from ottla.wire.upgrade import accept_stream
+
+from ..metrics.node_metrics import Metrics
+from ..peers import controller_channel as control, coordinator_messages as messages
+from ..peers.controller_channel import NOT_REGISTERED
+from ..replication.replica_manager import ReplicaManager
+from ..replication.replica_session import FollowerStream, ReplicaSession
+
+log = structlog.get_logger(__name__)
+
+
+# --- answering stream -------------------------------------------------------------------------------------------------
+# A stream on which another broker asks questions. They are answered at the same time, each as soon as possible.
+
+AskT = TypeVar("AskT")
+
+
+class NotAllowed(Exception):
+    """The other broker may not send this message."""
+
+
+class RpcServerStream(ABC, Generic[AskT]):
+    """Answers until the other broker disconnects, sends a message that is not allowed, or reads no answers."""
+
+    purpose: str
+    """Names the stream in the log."""
+    questions_max: int
+    """Most questions that are being answered at a time."""
+
+    def __init__(self, stream: WebSocketStream, broker_id: BrokerId) -> None:
+        self._stream = stream
+        self._broker_id = broker_id
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._over = asyncio.Event()
+        self._refused = False
+
+    @abstractmethod
+    def _decode(self, message: Payload) -> tuple[int, AskT]:
+        """Return a question with its number. Raises an error of msgspec."""
+
+    @abstractmethod
+    def _begin(self, number: int, ask: AskT) -> Coroutine[Any, Any, None] | None:
+        """Answer a question now, or return the work that does so. Raises NotAllowed."""
+
+    def _left(self) -> None:
+        """Note that the other broker has disconnected."""
+
+    async def run(self) -> None:
+        """Serve the stream until it ends."""
+        self._stream.deliver(self._take, self._over.set)
+        try:
+            await self._over.wait()
+        finally:
+            self._over.set()
+            self._left()
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+            code, reason = (CloseCode.PROTOCOL_ERROR, BAD_FRAME) if self._refused else (CloseCode.OK, b"")
+            await self._stream.close(code, reason)
+
+    def _take(self, message: Payload) -> None:
+        if self._over.is_set():
+            return
+        if len(self._tasks) >= self.questions_max or not self._stream.writable:
+            self._over.set()
+            return
+        try:
+            work = self._begin(*self._decode(message))
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, NotAllowed) as error:
+            log.warning(f"{self.purpose}.stream.refused", broker=self._broker_id, problem=str(error))
+            self._refused = True
+            self._over.set()
+            return
+        if work is not None:
+            task = asyncio.create_task(work)
+            self._tasks.add(task)
+            task.add_done_callback(self._answered)
+
+    def _answered(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            log.error(f"{self.purpose}.request.failed", broker=self._broker_id, exc_info=error)
+            self._over.set()  # the other broker asks again on another stream
+
+    async def _send(self, answer: bytes) -> None:
+        with contextlib.suppress(StreamEnded):
+            await self._stream.send_bytes(answer)
+
+
+# --- control stream ---------------------------------------------------------------------------------------------------
+# One stream on which another broker sends heartbeats and metadata commands to the controller.
+
+
+class ControlStream(RpcServerStream[control.ControlRequest]):
+    """Serves the heartbeats and commands of one broker."""
+
+    purpose = "control"
+    questions_max = 512
+
+    def __init__(self, stream: WebSocketStream, controller: Controller, broker_id: BrokerId) -> None:
+        super().__init__(stream, broker_id)
+        self._controller = controller
+        self._opened_for: BrokerEpoch | None = None
+
+    def _decode(self, message: Payload) -> tuple[int, control.ControlRequest]:
+        return control.decode_ask(message)
+
+    def _begin(self, number: int, ask: control.ControlRequest) -> Coroutine[Any, Any, None] | None:
+        if isinstance(ask, control.BrokerHeartbeatRequest):
+            self._beat(number, ask)
+            return None
+        if isinstance(ask, control.ReportLogsRequest):
+            if ask.report.broker_id != self._broker_id:
+                raise NotAllowed("a broker reports only its own logs")
+            return self._note_logs(number, ask.report)
+        if isinstance(ask, control.SubmitRequest):
+            if not control.may_submit(self._broker_id, ask.command):
+                raise NotAllowed(f"this broker may not send {ask}"[:300])
+            return self._submit(number, ask)
+        return self._bar(number, ask)
+
+    def _beat(self, number: int, ask: control.BrokerHeartbeatRequest) -> None:
+        if ask.beat.broker_id != self._broker_id:
+            return  # a node may send only its own heartbeats
+        if ask.beat.broker_epoch not in (self._opened_for, NOT_REGISTERED):
+            self._left()
+            self._controller.stream_opened(self._broker_id, ask.beat.broker_epoch)
+            self._opened_for = ask.beat.broker_epoch
+        with contextlib.suppress(StreamEnded):  # the broker will ask again on another stream
+            self._stream.send(
+                control.encode(number, control.BrokerHeartbeatResponse(self._controller.heartbeat(ask.beat)))
+            )
+
+    async def _submit(self, number: int, ask: control.SubmitRequest) -> None:
+        submitted = await self._controller.submit(ask.command)
+        answer = control.SubmitResponse(
+            submitted.outcome.value, submitted.leader_id, submitted.index, submitted.result, submitted.reason
+        )
+        await self._send(control.encode(number, answer))
+
+    async def _note_logs(self, number: int, report: LogReport) -> None:
+        self._controller.note_logs(report)
+        await self._send(control.encode(number, control.ReportLogsResponse()))
+
+    async def _bar(self, number: int, ask: control.BarrierRequest | control.ReadIndexRequest) -> None:
+        read = self._controller.read_index if isinstance(ask, control.ReadIndexRequest) else self._controller.barrier
+        await self._send(control.encode(number, control.BarrierResponse(await read())))
+
+    def _left(self) -> None:
+        if self._opened_for is not None:
+            self._controller.stream_closed(self._broker_id, self._opened_for)
+            self._opened_for = None
+
+
+# --- transaction stream -----------------------------------------------------------------------------------------------
+# One stream on which another broker asks about transactions.
+
+HandleCoordinatorRequest = Callable[[messages.CoordinatorRequest], Awaitable[messages.CoordinatorResponse]]
+
+
+class CoordinatorStream(RpcServerStream[messages.CoordinatorRequest]):
+    """Answers the questions of one broker."""
+
+    purpose = "transaction"
+    questions_max = 10_000
+
+    def __init__(self, stream: WebSocketStream, answer: HandleCoordinatorRequest, broker_id: BrokerId) -> None:
+        super().__init__(stream, broker_id)
+        self._answer = answer
+
+    def _decode(self, message: Payload) -> tuple[int, messages.CoordinatorRequest]:
+        return messages.decode_ask(message)
+
+    def _begin(self, number: int, ask: messages.CoordinatorRequest) -> Coroutine[Any, Any, None]:
+        return self._reply(number, ask)
+
+    async def _reply(self, number: int, ask: messages.CoordinatorRequest) -> None:
+        await self._send(messages.encode(number, await self._answer(ask)))
+
+
+# --- internal ---------------------------------------------------------------------------------------------------------
+
+CONTROL_FRAME_MAX = 2 << 20
+
+
+class InternalStreams:
+    """Accepts and serves the streams of other nodes."""
+
+    def __init__(
+        self,
+        *,
+        local: PeerIdentity,
+        secret: bytes | None,
+        chance: RandomSource,
+        directories: Callable[[], Mapping[int, str]],
+        admits_others: bool,
+        controller: Controller,
+        manager: ReplicaManager,
+        metrics: Metrics,
+        handshake_s: float,
+        cluster_level: Callable[[], int],
+        answer_transactions: HandleCoordinatorRequest,
+    ) -> None:
+        self._local = local
+        self._secret = secret
+        self._chance = chance
+        self._directories = directories
+        self._admits_others = admits_others
+        self._controller = controller
+        self._manager = manager
+        self._metrics = metrics
+        self._handshake_s = handshake_s
+        self._cluster_level = cluster_level
+        self._answer_transactions = answer_transactions
+        self._open: dict[WebSocketStream, None] = {}  # in the order of their arrival, which a set would not keep
+        self._sessions: dict[BrokerId, ReplicaSession] = {}  # the newest of each follower
+
+    async def _accept(
+        self, request: web.Request, purpose: StreamPurpose, message_bytes_max: int = CONTROL_FRAME_MAX
+    ) -> tuple[web.StreamResponse, WebSocketStream, PeerIdentity | None]:
+        response, stream = await accept_stream(request, message_bytes_max=message_bytes_max)
+        self._metrics.connections.labels(kind=purpose).inc()
+        try:
+            peer = await accept(
+                stream,
+                self._local,
+                self._secret,
+                self._chance,
+                timeout_s=self._handshake_s,
+                purpose=purpose,
+                directories=self._directories(),
+                admits_others=self._admits_others,
+                # the controller tells a removed node that it was removed
+                retired=self._manager.image.retired if purpose == "control" else (),
+                cluster_level=self._cluster_level(),
+                certificate=stream.server_certificate,
+            )
+        except (HandshakeRefused, ConnectionError) as refused:
+            log.warning("handshake.refused", purpose=purpose, remote=request.remote, problem=str(refused))
+            return response, stream, None
+        self._open[stream] = None
+        return response, stream, peer
+
+    async def close(self) -> None:
+        """Close all streams because this node stops."""
+        await asyncio.gather(*(stream.close() for stream in list(self._open)), return_exceptions=True)
+
+    # --- control -----------------------------------------------------------------------------------------------------
+
+    async def control(self, request: web.Request) -> web.StreamResponse:
+        """Serve a broker's control stream: heartbeats and metadata commands."""
+        response, stream, peer = await self._accept(request, "control")
+        if peer is not None:
+            try:
+                await ControlStream(stream, self._controller, BrokerId(peer.node_id)).run()
+            finally:
+                self._open.pop(stream, None)
+        return response
+
+    # --- replica -----------------------------------------------------------------------------------------------------
+
+    async def replica(self, request: web.Request) -> web.StreamResponse:
+        """Serve the replica stream of one follower."""
+        response, stream, peer = await self._accept(request, "replica")
+        if peer is None:
+            return response
+        try:
+            registration = self._manager.image.brokers.get(BrokerId(peer.node_id))
+            if registration is not None and registration.incarnation_id == peer.incarnation:
+                await self._serve_replica(stream, registration.broker_id, registration.broker_epoch)
+            # Otherwise this node's image does not have the registration yet; the follower will connect again.
+        finally:
+            self._open.pop(stream, None)
+            await stream.close()
+        return response
+
+    async def _serve_replica(self, stream: WebSocketStream, follower: BrokerId, epoch: BrokerEpoch) -> None:
+        session = ReplicaSession(follower, epoch, self._manager.find, self._manager.clock, self._manager.giving)
+        before, self._sessions[follower] = self._sessions.get(follower), session
+        if before is not None:
+            before.close()  # the rest of the old stream was sent before this one was opened
+        try:
+            await FollowerStream(stream, session, self._metrics).run()
+        finally:
+            if self._sessions.get(follower) is session:
+                del self._sessions[follower]
+
+    # --- transactions ------------------------------------------------------------------------------------------------
+
+    async def transaction(self, request: web.Request) -> web.StreamResponse:
+        """Serve the questions of another broker about transactions."""
+        response, stream, peer = await self._accept(request, "transaction")
+        if peer is not None:
+            try:
+                await CoordinatorStream(stream, self._answer_transactions, BrokerId(peer.node_id)).run()
+            finally:
+                self._open.pop(stream, None)
+        return response
+
+    # --- requests of clients -----------------------------------------------------------------------------------------
+
+    async def client(
+        self, request: web.Request, message_bytes_max: int
+    ) -> tuple[web.StreamResponse, WebSocketStream | None]:
+        """Accept a stream on which another node sends requests of the SDK. The caller must close it."""
+        response, stream, peer = await self._accept(request, "client", message_bytes_max)
+        self._open.pop(stream, None)
+        return response, None if peer is None else stream

@@ -1,0 +1,477 @@
+"""The WebSocket streams of the SDK: each client sends requests without waiting for earlier responses.
+
+Requests are started in the order of their arrival, so batches are appended in this order. Responses are sent as they
+complete. If a stream has too many unanswered requests, or too large ones, the node stops reading it until some are
+answered.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, Protocol, cast
+
+import structlog
+
+from ottla.log.errors import LogError
+from ottla.log.model import TopicIdPartition
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchRequest
+from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode_frame, frame_parts, split_batches
+from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
+from ottla.protocol.requests import ErrorResponse
+from ottla.wire.frames import CloseCode, Payload
+from ottla.wire.stream import StreamEnded, WebSocketStream
+from ottla.wire.traffic import sent_bytes
+from ottla.wire.zero_copy import MessagePart, copied_bytes
+
+from ..api.batch_validator import BatchSource
+from ..api.client_quota import ClientQuota
+from ..api.dispatch import Api, ApiResponse
+from ..api.produce import DelayedProduce
+from ..api.security.authorization import RequestAuthorizer
+from ..metrics.request_metrics import RequestTiming, errors_in
+from ..replication.replica_session import RESPONSE_BYTES_MAX
+from ..resources.idle_timer import LazyTimeout
+from ..resources.memory_budget import ArrivingMessage, MemoryBudget
+from ..security.audit import acting
+from ..security.http_logins import BY_HTTP
+from ..settings import Settings
+
+log = structlog.get_logger(__name__)
+
+
+# --- stream budget ----------------------------------------------------------------------------------------------------
+# Limits the requests that a node is answering for one stream.
+
+
+class StreamBudget:
+    """Counts the unanswered requests of one stream, and their bytes. ``full`` is true if the next one must wait."""
+
+    def __init__(self, requests_max: int, bytes_max: int) -> None:
+        self.full = False
+        self._requests_left = requests_max
+        self._bytes_left = bytes_max
+        self._room = asyncio.Event()
+        self._room.set()
+
+    def take(self, size: int) -> None:
+        """Count a request of ``size`` bytes, which is being answered."""
+        self._requests_left -= 1
+        self._bytes_left -= size
+        if self._requests_left <= 0 or self._bytes_left <= 0:
+            self.full = True
+            self._room.clear()
+
+    def give(self, size: int) -> None:
+        """Stop counting a request of ``size`` bytes, which has been answered."""
+        self._requests_left += 1
+        self._bytes_left += size
+        if self.full and self._requests_left > 0 and self._bytes_left > 0:
+            self.full = False
+            self._room.set()
+
+    async def wait(self) -> None:
+        """Wait until there is room for another request."""
+        await self._room.wait()
+
+
+# --- streams ----------------------------------------------------------------------------------------------------------
+
+AWAITED_MAX = 20_000
+"""Limit of the new partitions that one stream waits for in its life."""
+
+WRITE_BUFFER_BYTES = 16 << 10
+"""Unsent bytes up to this size are not counted."""
+UNCOUNTED_TASKS, TASK_BYTES = 4, 4 << 10
+"""The task of each further waiting request counts with this size."""
+
+STREAM_PATH = "/v1/stream"
+UNREAD_S_MAX = 2.0
+"""A client without answers (acks=0) that is over its quota is not read for so long. Its heartbeats may come the same
+way, and it gives up a stream on which no ping is answered."""
+
+
+class DiskBackpressure(Protocol):
+    """Reports whether the disk keeps up with the appended data."""
+
+    @property
+    def has_room(self) -> bool:
+        """Whether more data may be appended now."""
+
+    async def wait_for_room(self) -> None:
+        """Wait until more data may be appended."""
+
+
+async def _refusal(why: str) -> ApiResponse:
+    """Return the error for an invalid frame that has a correlation id."""
+    return ErrorResponse(ErrorCode.INVALID_REQUEST, why), []
+
+
+def _tell_completed(
+    tell: Callable[[ProduceResponse], None],
+    complete: Callable[[ProduceResponse], ProduceResponse],
+    response: ProduceResponse,
+) -> None:
+    """Report a response together with the partitions that the client may not write to."""
+    tell(complete(response))
+
+
+class SdkConnection:
+    """Serves the stream of one SDK client.
+
+    The stream of a node never waits for the memory budget. It serves HTTP requests, which hold a part of a budget.
+    """
+
+    def __init__(
+        self,
+        stream: WebSocketStream,
+        api: Api,
+        settings: Settings,
+        total: MemoryBudget,
+        disk: DiskBackpressure,
+        checks: RequestAuthorizer | None = None,
+    ) -> None:
+        self.requests = 0  # so far
+        self._stream = stream
+        self._api = api
+        self._checks = checks  # None: the client may do everything
+        peer = stream.transport.get_extra_info("peername")
+        permits = None if checks is None else checks.caller.is_permitted
+        self._source = BatchSource(str(peer[0]) if peer else "", "ottla", permits)
+        self._caller = caller = None if checks is None else checks.caller
+        self._quota = ClientQuota(api, caller)
+        is_node = caller is not None and caller.program == BY_HTTP
+        self._metrics = api.request_metrics.node if is_node else api.request_metrics.sdk
+        self._now_s = api.request_metrics.now_s
+        self._late: set[asyncio.TimerHandle] = set()  # answers that wait because of quotas
+        self._own = StreamBudget(settings.stream_requests_max, settings.stream_inflight_bytes_max)
+        self._total = total
+        self._is_node = is_node
+        self._transport = cast(asyncio.Transport, stream.transport)
+        if not is_node:
+            stream.limit_memory(ArrivingMessage(total, self._transport, stream.memory_granted), WRITE_BUFFER_BYTES)
+        self._disk = disk
+        self._send_s = settings.stream_send_timeout_ms / 1000
+        self._sending = 0
+        self._watchdog = LazyTimeout(self._send_s, self._stuck, lambda: sent_bytes(stream.transport))
+        self._answering: set[asyncio.Task[Any]] = set()
+        # by their number on this stream; with the correlation id, and the size for this stream and in the total
+        self._producing: dict[int, tuple[DelayedProduce, int, int, int]] = {}
+        self._pause_s = 0.0  # for so long the stream must not be read, because of quotas
+        self._waiting: asyncio.Task[None] | None = None  # until there is room; meanwhile the stream is not read
+        self._refused: ErrorResponse | None = None  # the last answer
+        # A request with acks=0 that waits for new partitions, since its client would not send it again.
+        self._postponed: tuple[list[TopicIdPartition], RequestTiming, Callable[[], None]] | None = None
+        self._awaited: set[TopicIdPartition] = set()  # each is waited for once, because it may have been deleted
+        self._finished = False
+        self._over = asyncio.Event()
+        self._is_over = False  # a copy of ``_over`` that is faster to read
+
+    async def run(self) -> None:
+        """Answer requests until the client disconnects or sends an invalid frame."""
+        self._stream.deliver(self._take, self._stop)
+        try:
+            await self._over.wait()
+            if self._refused is not None:
+                await self._refuse(self._refused)
+        finally:
+            self._watchdog.stop()
+            for timer in self._late:
+                timer.cancel()
+            self._forget_produces()
+            working = [*self._answering, *([self._waiting] if self._waiting is not None else [])]
+            for task in working:
+                task.cancel()
+            await asyncio.gather(*working, return_exceptions=True)
+
+    def end(self, why: str, error: ErrorCode = ErrorCode.INVALID_REQUEST, kind: type | None = None) -> None:
+        """Tell the client why it is not served any more, and close the stream. ``kind`` is the refused request's."""
+        if not self._is_over:
+            self._metrics[kind].count_errors([error])
+        self._refused = ErrorResponse(error, why, "The node closes this stream. Open another one.")
+        self._stop()
+
+    def _stop(self) -> None:
+        self._is_over = True
+        self._over.set()
+
+    def finish(self) -> None:
+        """Start no more requests. Those that have been started are answered."""
+        self._finished = True
+        self._stream.pause()
+
+    async def leave(self) -> None:
+        """Close the stream because this node stops."""
+        await self._stream.close(CloseCode.GOING_AWAY)
+
+    def _take(self, message: Payload) -> None:
+        if self._is_over:
+            return
+        self.requests += 1
+        received_s = self._now_s()
+        try:
+            self._begin(decode_request(message), len(message), received_s)
+        except BadFrame as error:
+            if error.correlation_id is None:
+                self.end(str(error))
+                return
+            timing = RequestTiming(self._metrics[None], self._caller, received_s)
+            self._answer_later(error.correlation_id, _refusal(str(error)), timing, len(message))
+        is_full = self._own.full or (self._total.full and not self._is_node) or not self._stream.writable
+        if is_full or self._pause_s or not self._disk.has_room or self._postponed:
+            self._stream.pause()
+            self._waiting = asyncio.create_task(self._go_on())
+
+    async def _go_on(self) -> None:
+        """Read from the stream again once there is room."""
+        try:
+            if self._postponed is not None:
+                (keys, timing, begin), self._postponed = self._postponed, None
+                await self._api.new_partitions.wait_by_id(keys)
+                timing.queue_s = self._now_s() - timing.received_s
+                begin()
+            pause_s, self._pause_s = self._pause_s, 0.0
+            await asyncio.sleep(pause_s)
+            await self._own.wait()
+            with contextlib.suppress(StreamEnded):
+                await self._stream.drain()
+            if not self._is_node:
+                await self._total.wait()
+            with contextlib.suppress(LogError):  # each produce request reports a failed disk
+                await self._disk.wait_for_room()
+        except Exception:  # a bug; the client would wait for ever on a stream that is not read
+            log.exception("stream.failed")
+            self._stop()
+        self._waiting = None
+        if not self._finished:
+            self._stream.resume()
+
+    # --- Produce: the hot path, which needs no task ----------------------------------------------------------------
+
+    def _begin_produce(
+        self, correlation_id: int, request: ProduceRequest, body: memoryview, size: int, timing: RequestTiming
+    ) -> None:
+        targets, checks = request.partitions, self._checks
+        if len(targets) == 1 and targets[0].size == len(body):
+            batches = [body]
+        else:
+            batches = split_batches(body, [target.size for target in targets])
+        if request.acks == ACKS_NONE and (keys := self._new_partitions(request)):
+            self._postponed = keys, timing, partial(self._begin_produce, correlation_id, request, body, size, timing)
+            return
+        tell: Callable[[ProduceResponse], None] = partial(self._produced, self.requests, timing)
+        if checks is not None and (mode := checks.caller.mode) != "open":
+            if mode == "trial":
+                checks.try_out(request)
+            else:
+                request, batches, complete, why = checks.permitted(request, batches)
+                if why and request.acks == ACKS_NONE:
+                    self.end(why, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ProduceRequest)  # it gets no response
+                    return
+                if complete is not None:
+                    tell = partial(_tell_completed, tell, complete)
+        has_quota = self._quota.applies
+        started_s = time.thread_time() if has_quota else 0.0
+        if checks is not None and checks.caller.is_node:
+            pending = self._api.begin_produce(request, batches, self._source, by_node=True)
+        else:
+            pending = self._api.begin_produce(request, batches, self._source)
+        wait_s = self._quota.produced(size, time.thread_time() - started_s) if has_quota else 0.0
+        timing.ready_s = self._now_s()
+        timing.local_s = timing.ready_s - timing.received_s - timing.queue_s
+        if request.acks == ACKS_NONE:
+            self._pause_s = timing.throttle_s = min(wait_s, UNREAD_S_MAX)
+            if pending.deferred or pending.failed:  # the batches count as bytes in flight until they are appended
+                self._producing[self.requests] = pending, correlation_id, size, size
+                self._own.take(size)
+                self._total.take(size)
+                self._api.when_produced(pending, partial(self._appended, self.requests, timing))
+            else:
+                timing.finish(timing.ready_s)
+            return
+        self._producing[self.requests] = pending, correlation_id, size, size
+        self._own.take(size)
+        self._total.take(size)
+        if wait_s:
+            tell = partial(self._tell_late, wait_s, self.requests, timing, tell)
+        self._api.when_produced(pending, tell)
+
+    def _tell_late(
+        self,
+        wait_s: float,
+        number: int,
+        timing: RequestTiming,
+        tell: Callable[[ProduceResponse], None],
+        response: ProduceResponse,
+    ) -> None:
+        """Answer after some time. Meanwhile the request does not count in the total, so that others are not stopped."""
+        pending, correlation_id, size, total = self._producing[number]
+        self._total.give(total)
+        self._producing[number] = pending, correlation_id, size, 0
+
+        held_s = self._now_s()
+
+        def now() -> None:
+            self._late.discard(timer)
+            timing.delay(self._now_s() - held_s)
+            tell(response)
+
+        timer = asyncio.get_running_loop().call_later(wait_s, now)
+        self._late.add(timer)
+
+    def _appended(self, number: int, timing: RequestTiming, response: ProduceResponse) -> None:
+        self._give_back(*self._producing.pop(number)[2:])
+        self._api.note_unacknowledged(self._source, response)
+        timing.count_errors(errors_in(response))
+        timing.ready_s = self._now_s()
+        timing.finish(timing.ready_s)
+
+    def _new_partitions(self, request: ProduceRequest) -> list[TopicIdPartition]:
+        keys = [key for key in self._api.new_partitions.missing(request.partitions) if key not in self._awaited]
+        if len(self._awaited) + len(keys) > AWAITED_MAX:
+            return []
+        self._awaited.update(keys)
+        return keys
+
+    def _produced(self, number: int, timing: RequestTiming, response: ProduceResponse) -> None:
+        timing.ready_s = self._now_s()
+        if errors := errors_in(response):
+            timing.count_errors(errors)
+        _, correlation_id, size, total = self._producing.pop(number)
+        if self._is_sent((frame := encode_frame(correlation_id, response),)) and not self._stream.writable:
+            draining = asyncio.create_task(self._drain(len(frame)))
+            draining.add_done_callback(lambda _: timing.finish(self._now_s()))
+            self._total.give(total)
+            self._keep(draining, size, 0)  # for its stream, it counts until the client has read it
+        else:
+            timing.finish(self._now_s())
+            self._give_back(size, total)
+
+    def _forget_produces(self) -> None:
+        """Drop the pending produce requests, because the client has disconnected."""
+        while self._producing:
+            pending, _, size, total = self._producing.popitem()[1]
+            pending.forget()
+            self._give_back(size, total)
+
+    # --- other requests ----------------------------------------------------------------------------------------------
+
+    def _begin(self, frame: RequestFrame, size: int, received_s: float) -> None:
+        correlation_id, request, body = frame
+        timing = RequestTiming(self._metrics[type(request)], self._caller, received_s, request)
+        try:
+            if type(request) is ProduceRequest:
+                self._begin_produce(correlation_id, request, body, size, timing)
+                return
+            if self._checks is not None and not isinstance(request, FetchRequest):
+                acting.set(self._checks.caller)  # for the task that answers
+            answer: Awaitable[ApiResponse]
+            mode = "open" if self._checks is None else self._checks.caller.mode
+            if self._checks is not None and mode == "trial":
+                self._checks.try_out(request)
+            if self._quota.applies:
+                split_batches(body, ())
+                begin = (
+                    self._api.begin if self._checks is None or not self._checks.answers(request) else self._checks.begin
+                )
+                answer = self._quota.answer(request, partial(begin, request, body))
+            elif self._checks is not None and mode != "open" and self._checks.answers(request):
+                answer = self._checks.begin(request, body)
+            else:
+                answer = self._api.begin(request, body, packed=True)
+        except BadFrame as error:
+            raise BadFrame(str(error), correlation_id or None) from error
+        # On its own stream, a fetch counts with all data that it may return. In the total it counts only with the data
+        # that it has returned, so that idle consumers do not stop producers.
+        expected = min(request.max_bytes, RESPONSE_BYTES_MAX) if isinstance(request, FetchRequest) else 0
+        self._answer_later(correlation_id, answer, timing, size, expected)
+
+    def _answer_later(
+        self, correlation_id: int, answer: Awaitable[ApiResponse], timing: RequestTiming, size: int, expected: int = 0
+    ) -> None:
+        if len(self._answering) >= UNCOUNTED_TASKS:
+            size += TASK_BYTES
+        self._own.take(size + expected)
+        self._total.take(size)
+        task = asyncio.create_task(self._answer(correlation_id, answer, timing))
+        self._keep(task, size + expected, size, answer)
+
+    def _keep(
+        self, task: asyncio.Task[Any], bytes_: int, total: int, answer: Awaitable[ApiResponse] | None = None
+    ) -> None:
+        self._answering.add(task)
+        task.add_done_callback(lambda done: self._answered(done, answer, bytes_, total))
+
+    def _give_back(self, bytes_: int, total: int) -> None:
+        self._own.give(bytes_)
+        self._total.give(total)
+
+    def _answered(
+        self, task: asyncio.Task[Any], answer: Awaitable[ApiResponse] | None, bytes_: int, total: int
+    ) -> None:
+        self._answering.discard(task)
+        self._give_back(bytes_, total)
+        if isinstance(answer, Coroutine):
+            answer.close()  # for a task that was cancelled before its first step
+        if not task.cancelled() and (error := task.exception()) is not None:
+            log.error("request.failed", problem=repr(error), exc_info=error)
+
+    async def _answer(self, correlation_id: int, answer: Awaitable[ApiResponse], timing: RequestTiming) -> None:
+        try:
+            response, parts = await timing.run(answer)
+        except Exception as error:
+            log.exception("request.failed")
+            response, parts = ErrorResponse(ErrorCode.UNKNOWN_SERVER_ERROR, f"an internal error: {error!r}"), []
+        if errors := errors_in(response):
+            timing.count_errors(errors)
+        try:
+            await self._send(frame_parts(correlation_id, response, parts))
+        finally:
+            timing.finish(self._now_s())
+
+    async def _send(self, frame: Sequence[MessagePart]) -> bool:
+        """Send a response.
+
+        Returns whether the client accepted it. A client that reads nothing for too long is disconnected.
+        """
+        if not self._is_sent(frame):
+            return False
+        if self._stream.writable:
+            return True
+        return await self._drain(copied_bytes(frame))
+
+    def _is_sent(self, frame: Sequence[MessagePart]) -> bool:
+        try:
+            self._stream.send(*frame)
+        except StreamEnded:  # the client disconnected before the response
+            return False
+        return True
+
+    async def _drain(self, size: int) -> bool:
+        """Wait until the client has read a response that has ``size`` bytes in memory."""
+        self._sending += 1
+        self._watchdog.guard()
+        try:
+            with self._total.reservation("responses") as unsent:
+                unsent.hold(size)
+                unsent.depend_on(None if self._is_node else self._transport)
+                await self._stream.drain()
+        except StreamEnded:
+            return False
+        finally:
+            self._sending -= 1
+            if not self._sending:
+                self._watchdog.rest()
+        return True
+
+    def _stuck(self) -> None:
+        log.warning("stream.stuck", seconds=self._send_s)
+        self._stream.abort()
+
+    async def _refuse(self, answer: ErrorResponse) -> None:
+        is_bad = answer.error is ErrorCode.INVALID_REQUEST  # and not the end of a login, after which clients return
+        (log.warning if is_bad else log.info)("stream.refused", why=answer.message)
+        if await self._send(frame_parts(0, answer)):
+            await self._stream.close(CloseCode.UNSUPPORTED_DATA, answer.message.encode()[:100])

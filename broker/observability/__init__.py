@@ -1,1 +1,0 @@
-"""Metrics and logging of a node."""

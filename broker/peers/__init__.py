@@ -1,0 +1,1 @@
+"""Outbound requests to the controller and to other brokers, and their messages."""

@@ -1,0 +1,591 @@
+"""A broker's connection to the controller: heartbeats, and commands that are retried until their outcome is known.
+
+Every command carries (broker, broker epoch, sequence). The broker may send it again, to the same controller or to the
+next one: the state machine executes it once.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Protocol
+
+import msgspec
+import structlog
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.scheduling import until_tick_s
+from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
+from ottla.protocol.features import READ_INDEX_LEVEL
+from ottla.raft.controller.controller import Controller, SubmitOutcome
+from ottla.raft.controller.log_elections import ENDS_MAX, LogEnd, LogReport
+from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
+from ottla.raft.membership.bootstrap import BootstrapResult
+from ottla.raft.membership.joining import JoinDelayed, JoinRefused
+from ottla.raft.metadata.commands import (
+    AllocateProducerIds,
+    AlterConfigs,
+    AlterConfigs2,
+    AlterGroupConfigs,
+    AlterPartition,
+    AlterPartitionReassignments,
+    AssignNodeId,
+    Body,
+    Command,
+    CreatePartitions,
+    CreateTopic,
+    DeleteTopic,
+    DrainBroker,
+    ElectLeaders,
+    RegisterBroker,
+    RegisterBroker2,
+    RegisterBroker3,
+    ReplicasOffline,
+    ReplicasReturn,
+    Requester,
+    RetireNode,
+    SetDrained,
+)
+from ottla.raft.metadata.digests import ImageDigest
+from ottla.raft.metadata.image import RESULT_WINDOW
+from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, Refused, decode_result
+from ottla.raft.metadata.security.commands import SecurityCommand
+from ottla.raft.peers.feature_levels import KNOWN
+from ottla.raft.peers.handshake import HandshakeRefused
+from ottla.raft.peers.identity import why_strangers
+
+log = structlog.get_logger(__name__)
+
+NOT_REGISTERED = BrokerEpoch(0)
+"""The broker epoch of a broker that is not registered yet. It only asks questions and opens no session."""
+BEATS_MISSED = 4
+"""After so many heartbeat intervals without an answer the stream is closed. This is well within a session, so a
+controller that hangs does not cost a broker its session with the next controller."""
+COMMANDS_MAX = 1_000
+"""Limit of unresolved commands with a timeout, including those whose callers gave up."""
+BARRIERS_MAX = 64
+"""Limit of concurrent barrier requests; more of them wait here. With the commands they stay below the limit of a
+control stream."""
+
+RETRY_S = 0.05
+"""Pause between attempts while there is no controller."""
+FIRST_RETRY_S = 0.005
+"""First pause between attempts at a start; each further one is twice as long. A lone node becomes leader at once."""
+
+
+class ControllerUnavailable(Exception):
+    """No controller answered in time. The command may still be executed."""
+
+
+class LinkLost(Exception):
+    """The stream to the controller broke. The outcome of open requests is unknown."""
+
+
+class SubmitReply(Protocol):
+    """The outcome of one attempt to submit a command; see raft.controller.Submitted."""
+
+    @property
+    def outcome(self) -> SubmitOutcome:
+        """Whether the command was executed, and if not, why."""
+
+    @property
+    def index(self) -> int | None:
+        """The command's index in the quorum's log, if it was executed."""
+
+    @property
+    def result(self) -> bytes | None:
+        """The command's encoded result, if it was executed."""
+
+    @property
+    def reason(self) -> str:
+        """Why the command failed."""
+
+
+class ControllerLink(Protocol):
+    """A connection to one controller, in this process or over a control stream. Methods raise LinkLost."""
+
+    async def submit(self, command: Command) -> SubmitReply:
+        """Submit ``command`` once."""
+
+    async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
+        """Send a heartbeat."""
+
+    async def barrier(self) -> int | None:
+        """Return a metadata index that covers all earlier commits, or None if the controller cannot tell."""
+
+    async def read_index(self) -> int | None:
+        """Return such an index without an entry in the quorum's log. From level 3 on."""
+
+    async def report_logs(self, report: LogReport) -> None:
+        """Report the ends of this broker's logs."""
+
+    def close(self) -> None:
+        """Close the connection."""
+
+
+class LocalLink:
+    """The connection to a controller in this process."""
+
+    def __init__(self, controller: Controller, broker_id: BrokerId) -> None:
+        self._controller = controller
+        self._broker_id = broker_id
+        self._opened_for: BrokerEpoch | None = None
+
+    async def submit(self, command: Command) -> SubmitReply:
+        """Submit ``command`` to the local controller."""
+        return await self._controller.submit(command)
+
+    async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
+        """Hand a heartbeat to the local controller, and open a session for a new broker epoch."""
+        if beat.broker_epoch not in (self._opened_for, NOT_REGISTERED):
+            self.close()
+            self._controller.stream_opened(self._broker_id, beat.broker_epoch)
+            self._opened_for = beat.broker_epoch
+        return self._controller.heartbeat(beat)
+
+    async def barrier(self) -> int | None:
+        """Return the local controller's answer."""
+        return await self._controller.barrier()
+
+    async def read_index(self) -> int | None:
+        """Return the local controller's answer."""
+        return await self._controller.read_index()
+
+    async def report_logs(self, report: LogReport) -> None:
+        """Hand a report to the local controller."""
+        self._controller.note_logs(report)
+
+    def close(self) -> None:
+        """End this broker's session with the local controller."""
+        if self._opened_for is not None:
+            self._controller.stream_closed(self._broker_id, self._opened_for)
+            self._opened_for = None
+
+
+class ControllerChannel:
+    """Finds the controller, keeps a connection to it, and submits commands and heartbeats.
+
+    ``leader`` returns the quorum's leader as far as known. ``dial`` connects to it, and raises LinkLost or OSError.
+    """
+
+    def __init__(
+        self,
+        *,
+        local: BrokerId,
+        leader: Callable[[], int | None],
+        dial: Callable[[int], Awaitable[ControllerLink]],
+        clock: Clock,
+        heartbeat_s: float,
+        digest: Callable[[], ImageDigest | None] = lambda: None,
+        sealed_level: Callable[[], int] = lambda: 1,
+        level: Callable[[], int] = lambda: 1,
+        on_answer: Callable[[HeartbeatResult], None] = lambda answer: None,
+    ) -> None:
+        self._local = local
+        self._leader = leader
+        self._dial = dial
+        self._clock = clock
+        self._heartbeat_s = heartbeat_s
+        self._digest = digest
+        self._sealed_level = sealed_level
+        self._level = level  # whose messages may be sent
+        self._on_answer = on_answer
+        self._link: ControllerLink | None = None
+        self.refusal = ""  # why the controller refuses this node, if it does
+        self._linked_to: int | None = None
+        self._dialing = asyncio.Lock()
+        self._barring = asyncio.Semaphore(BARRIERS_MAX)
+        self._broker_epoch: BrokerEpoch | None = None
+        self._next_sequence = 0
+        self._unresolved: set[int] = set()
+        self._numbering = asyncio.Lock()
+        self._resolved = asyncio.Event()
+        self._tasks: set[asyncio.Task[tuple[CommandResult, int]]] = set()
+        self._limited: set[asyncio.Task[tuple[CommandResult, int]]] = (
+            set()
+        )  # the members of ``_tasks`` that have a timeout
+        self.last_answer: HeartbeatResult | None = None
+        self.heard_at_s: float | None = None
+
+    # --- commands ----------------------------------------------------------------------------------------------------
+
+    async def register(self, body: Body) -> tuple[CommandResult, int]:
+        """Send a registration until its outcome is known.
+
+        Returns the result and its index. It is idempotent by itself.
+        """
+        return await self._until_known(Command(0, None, body))
+
+    def registered(self, broker_epoch: BrokerEpoch) -> None:
+        """Send further commands and heartbeats with this broker epoch."""
+        self._broker_epoch = broker_epoch
+
+    async def commit_index(self) -> int:
+        """Return the quorum's commit index as an active controller knows it. Works before this broker is registered."""
+        rest_s = FIRST_RETRY_S
+        while True:
+            link = await self._connected()
+            if link is not None:
+                try:
+                    answer = await link.heartbeat(Heartbeat(self._local, NOT_REGISTERED, 0))
+                except LinkLost:
+                    self._drop(link)
+                else:
+                    if answer.active:
+                        return answer.commit_index
+            await asyncio.sleep(rest_s)
+            rest_s = min(2 * rest_s, RETRY_S)
+
+    async def barrier(self, timeout_s: float) -> int:
+        """Have the quorum commit an empty entry, and return its index. Raises ControllerUnavailable."""
+        return await self._current_index(timeout_s, with_entry=True)
+
+    async def read_index(self, timeout_s: float) -> int:
+        """Return a metadata index that covers everything committed before this call. Raises ControllerUnavailable.
+
+        From level 3 on, this writes nothing to the quorum's log.
+        """
+        return await self._current_index(timeout_s, with_entry=self._level() < READ_INDEX_LEVEL)
+
+    async def _current_index(self, timeout_s: float, *, with_entry: bool) -> int:
+        try:
+            async with asyncio.timeout(timeout_s), self._barring:
+                while True:
+                    index = await self._ask_index(with_entry=with_entry)
+                    if index is not None:
+                        return index
+                    await asyncio.sleep(RETRY_S)
+        except TimeoutError:
+            raise ControllerUnavailable(f"no controller confirmed the current metadata within {timeout_s} s") from None
+
+    async def _ask_index(self, *, with_entry: bool) -> int | None:
+        link = await self._connected()
+        if link is None:
+            return None
+        try:
+            # None may mean a slow commit. That is no reason to close the stream, which other requests use. The answers
+            # to heartbeats say whether this controller still leads.
+            return await (link.barrier() if with_entry else link.read_index())
+        except LinkLost:
+            self._drop(link)
+            return None
+
+    async def submit(
+        self, body: Body, timeout_s: float | None = None, *, change_id: str | None = None
+    ) -> tuple[CommandResult, int]:
+        """Have the quorum execute ``body`` once. Returns its result and its index in the quorum's log.
+
+        ``change_id`` comes from the client: if another broker sends the same change again, it is executed once.
+
+        Raises ControllerUnavailable after ``timeout_s``. The command continues in the background even then, so that its
+        sequence number does not stay open.
+        """
+        assert self._broker_epoch is not None, "registered before anything is submitted"
+        if timeout_s is not None and len(self._limited) >= COMMANDS_MAX:
+            raise ControllerUnavailable(f"{COMMANDS_MAX} commands already wait for a controller")
+        task = asyncio.create_task(self._resolve(body, self._broker_epoch, change_id))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        if timeout_s is not None:
+            self._limited.add(task)
+            task.add_done_callback(self._limited.discard)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await asyncio.shield(task)
+        except TimeoutError:
+            raise ControllerUnavailable(f"no controller answered within {timeout_s} s") from None
+
+    async def _resolve(self, body: Body, epoch: BrokerEpoch, change_id: str | None) -> tuple[CommandResult, int]:
+        async with self._numbering:  # only one command waits for the event, or each result would wake thousands
+            while self._unresolved and self._next_sequence - min(self._unresolved) >= RESULT_WINDOW:
+                self._resolved.clear()
+                await self._resolved.wait()
+            sequence = self._next_sequence
+            self._next_sequence += 1
+            self._unresolved.add(sequence)
+        try:
+            return await self._until_known(Command(0, Requester(self._local, epoch, sequence), body, change_id))
+        finally:
+            self._unresolved.discard(sequence)
+            self._resolved.set()
+
+    async def _until_known(self, command: Command) -> tuple[CommandResult, int]:
+        while True:
+            link = await self._connected()
+            if link is not None:
+                try:
+                    reply = await link.submit(command)
+                except LinkLost:
+                    self._drop(link)
+                else:
+                    if reply.outcome is SubmitOutcome.OK:
+                        assert reply.result is not None
+                        assert reply.index is not None
+                        return decode_result(reply.result), reply.index
+                    if reply.outcome is SubmitOutcome.FAILED and reply.reason == "COMMAND_TOO_LARGE":
+                        return Refused("INVALID_REQUEST", "the request needs a command above 1 MiB; split it"), 0
+                    if reply.outcome is SubmitOutcome.NOT_CONTROLLER:
+                        self._drop(link)
+            await asyncio.sleep(RETRY_S)
+
+    async def report_logs(self, ends: Sequence[LogEnd]) -> None:
+        """Report the ends of logs to the controller. If that fails, its next answer to a heartbeat asks again."""
+        link, epoch = self._link, self._broker_epoch
+        if link is None or epoch is None:
+            return
+        try:
+            for first in range(0, max(1, len(ends)), ENDS_MAX):
+                is_last = first + ENDS_MAX >= len(ends)
+                await link.report_logs(LogReport(self._local, epoch, ends[first : first + ENDS_MAX], is_last))
+        except LinkLost:
+            self._drop(link)
+
+    # --- the link ----------------------------------------------------------------------------------------------------
+
+    async def _connected(self) -> ControllerLink | None:
+        """Return the connection to the quorum's present leader.
+
+        Connects if needed; returns None while there is no leader. While this node knows of none, the last one may still
+        lead: it sends no more to a voter that it has removed, which must learn that from the answers to its heartbeats.
+        """
+        leader = self._leader()
+        if self._link is not None and leader in (None, self._linked_to):
+            return self._link
+        async with self._dialing:
+            leader = self._leader()
+            if self._link is not None:
+                if leader in (None, self._linked_to):
+                    return self._link
+                self._drop(self._link)
+            if leader is None:
+                return None
+            try:
+                self._link = await self._dial(leader)
+            except (LinkLost, OSError, TimeoutError) as error:
+                log.debug("controller.unreachable", controller=leader, problem=str(error))
+                self.refusal = str(error.__cause__) if isinstance(error.__cause__, HandshakeRefused) else ""
+                return None
+            self.refusal = ""
+            self._linked_to = leader
+            return self._link
+
+    def _drop(self, link: ControllerLink) -> None:
+        link.close()
+        if self._link is link:
+            self._link = self._linked_to = None
+
+    # --- heartbeats --------------------------------------------------------------------------------------------------
+
+    async def beat_forever(self, applied_index: Callable[[], int]) -> None:
+        """Send heartbeats until cancelled. ``applied_index`` returns the metadata index that this node has applied."""
+        while True:
+            started_s = self._clock.monotonic()
+            await self._beat(applied_index())
+            now_s = self._clock.monotonic()
+            pause_s = min(started_s + self._heartbeat_s - now_s, until_tick_s(now_s, self._heartbeat_s))
+            await asyncio.sleep(max(0.0, pause_s) if self._link is not None else RETRY_S)
+
+    async def _beat(self, applied_index: int) -> None:
+        assert self._broker_epoch is not None
+        link = await self._connected()
+        if link is None:
+            return
+        try:
+            async with asyncio.timeout(BEATS_MISSED * self._heartbeat_s):
+                answer = await link.heartbeat(self._make_beat(self._broker_epoch, applied_index))
+        except (LinkLost, TimeoutError):
+            self._drop(link)
+            return
+        self.last_answer, self.heard_at_s = answer, self._clock.monotonic()
+        if answer.active:
+            self._on_answer(answer)
+        else:
+            self._drop(link)
+
+    def _make_beat(self, epoch: BrokerEpoch, applied_index: int) -> Heartbeat:
+        return Heartbeat(self._local, epoch, applied_index, self._digest(), KNOWN, self._sealed_level())
+
+    async def close(self) -> None:
+        """Cancel all unresolved commands and close the connection."""
+        for task in list(self._tasks):
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._link is not None:
+            self._drop(self._link)
+
+
+# --- control messages -------------------------------------------------------------------------------------------------
+# Messages between a broker and the controller: msgpack of [number, message]. Answers come in any order.
+
+
+class SubmitRequest(msgspec.Struct, frozen=True, tag="submit"):
+    """A command that the controller is to propose to the metadata quorum for this broker."""
+
+    command: Command
+
+
+class SubmitResponse(msgspec.Struct, frozen=True, tag="submitted"):
+    """The outcome of a ``SubmitRequest``, with the fields of ``raft.controller.Submitted``."""
+
+    outcome: str
+    leader_id: int | None
+    index: int | None
+    result: bytes | None
+    reason: str
+
+
+class BrokerHeartbeatRequest(msgspec.Struct, frozen=True, tag="beat"):
+    """A broker's heartbeat."""
+
+    beat: Heartbeat
+
+
+class BrokerHeartbeatResponse(msgspec.Struct, frozen=True, tag="beaten"):
+    """The controller's answer to a heartbeat."""
+
+    answer: HeartbeatResult
+
+
+class BarrierRequest(msgspec.Struct, frozen=True, tag="barrier"):
+    """Asks for a metadata index that covers everything committed before this question. It costs a log entry."""
+
+
+class ReadIndexRequest(msgspec.Struct, frozen=True, tag="read_index"):
+    """Asks for such an index without a log entry. From level 3 on."""
+
+
+class BarrierResponse(msgspec.Struct, frozen=True, tag="barred"):
+    """The answer to a ``BarrierRequest`` or ``ReadIndexRequest``. ``index`` is None if this node cannot confirm that it leads."""
+
+    index: int | None
+
+
+class ReportLogsRequest(msgspec.Struct, frozen=True, tag="logs"):
+    """The ends of a broker's logs, after a recovery of the quorum. Only controllers that want them get them."""
+
+    report: LogReport
+
+
+class ReportLogsResponse(msgspec.Struct, frozen=True, tag="logged"):
+    """Says that a ``ReportLogsRequest`` was noted."""
+
+
+ControlRequest = SubmitRequest | BrokerHeartbeatRequest | BarrierRequest | ReadIndexRequest | ReportLogsRequest
+ControlResponse = SubmitResponse | BrokerHeartbeatResponse | BarrierResponse | ReportLogsResponse
+
+_OF_BROKERS = (
+    AllocateProducerIds
+    | AlterConfigs
+    | AlterConfigs2
+    | AlterGroupConfigs
+    | AlterPartition
+    | AlterPartitionReassignments
+    | AssignNodeId
+    | CreatePartitions
+    | CreateTopic
+    | DeleteTopic
+    | DrainBroker
+    | ReplicasOffline
+    | ReplicasReturn
+    | ElectLeaders
+    | SetDrained
+    | RetireNode
+    | SecurityCommand
+)
+
+
+def may_submit(broker_id: BrokerId, command: Command) -> bool:
+    """Return whether this broker may submit ``command``.
+
+    A broker submits commands only in its own name, and none that only the controller decides.
+    """
+    body, requester = command.body, command.requester
+    if isinstance(body, RegisterBroker | RegisterBroker2 | RegisterBroker3):
+        return body.broker_id == broker_id and requester is None
+    if requester is None or requester.broker_id != broker_id or not isinstance(body, _OF_BROKERS):
+        return False
+    return not isinstance(body, DrainBroker | ReplicasOffline | ReplicasReturn) or body.broker_id == broker_id
+
+
+_encoder = msgspec.msgpack.Encoder()
+_asks: msgspec.msgpack.Decoder[tuple[int, ControlRequest]] = msgspec.msgpack.Decoder(tuple[int, ControlRequest])
+_answers: msgspec.msgpack.Decoder[tuple[int, ControlResponse]] = msgspec.msgpack.Decoder(tuple[int, ControlResponse])
+
+
+def encode(number: int, message: ControlRequest | ControlResponse) -> bytes:
+    """Encode a message with its number as one WebSocket message."""
+    return _encoder.encode((number, message))
+
+
+def decode_ask(data: bytes | bytearray) -> tuple[int, ControlRequest]:
+    """Decode a broker's message. Raises msgspec.MsgspecError for any other bytes."""
+    return _asks.decode(data)
+
+
+def decode_answer(data: bytes | bytearray) -> tuple[int, ControlResponse]:
+    """Decode a controller's answer. Raises msgspec.MsgspecError for any other bytes."""
+    return _answers.decode(data)
+
+
+# --- node ids ---------------------------------------------------------------------------------------------------------
+# Assigns node ids to nodes that join the cluster, by asking the quorum for them.
+
+TIMEOUT_S = 5.0
+
+
+class NodeIds:
+    """Assigns node ids. Usable once this node is registered."""
+
+    def __init__(self, channel: ControllerChannel, formed: BootstrapResult) -> None:
+        self._channel = channel
+        self._formed = formed
+        self._asking: dict[str, asyncio.Task[tuple[CommandResult, int]]] = {}  # by data directory id; requests share it
+
+    async def assign(self, cluster_id: str, directory_id: str) -> int:
+        """Return the node id of a new node's data directory. Raises JoinDelayed or JoinRefused."""
+        if cluster_id != self._formed.name:
+            if (why := why_strangers(cluster_id, self._formed.name)) is not None:
+                raise JoinDelayed(why)  # one of the two nodes will follow the other's quorum
+            raise JoinRefused(f"this node belongs to cluster {self._formed.cluster_id}, not to {cluster_id}")
+        if any(voter.directory_id == directory_id for voter in self._formed.voters):
+            raise JoinRefused("this data directory belongs to a voter")
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                result, _ = await asyncio.shield(self._ask(directory_id))
+        except TimeoutError:
+            raise JoinDelayed("the metadata quorum does not answer") from None
+        match result:
+            case NodeIdAssigned(node_id):
+                return node_id
+            case Refused(code, message):
+                raise JoinRefused(f"{code}: {message}")
+            case other:
+                raise JoinDelayed(f"the quorum answered {type(other).__name__}")
+
+    def _ask(self, directory_id: str) -> "asyncio.Task[tuple[CommandResult, int]]":
+        task = self._asking.get(directory_id)
+        if task is None:
+            body = AssignNodeId(DirectoryId(directory_id), BrokerId(len(self._formed.voters) + 1))
+            task = self._asking[directory_id] = asyncio.create_task(self._channel.submit(body))
+            task.add_done_callback(lambda _: self._asking.pop(directory_id, None))
+        return task
+
+
+# --- probe ------------------------------------------------------------------------------------------------------------
+# Check whether a port accepts connections. So the controller distinguishes a dead process from a slow one.
+
+PROBE_TIMEOUT_S = 1.0
+
+
+async def probe(host: str, port: int) -> bool:
+    """Return False only if the port refuses connections.
+
+    In any doubt (no route, no answer) this is True, and the broker's session timeout decides.
+    """
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+    except ConnectionRefusedError:
+        return False
+    except (OSError, TimeoutError):
+        return True
+    transport.close()
+    return True

@@ -1,0 +1,289 @@
+"""Outgoing WebSocket streams to other nodes, after a handshake in which both sides prove the cluster's secret."""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+import aiohttp
+import msgspec
+
+from ottla.log.environment.randomness import RandomSource
+from ottla.protocol.compact_fetch import SHORT, CompactPosition, CompactResponse, decode_answer, encode_question
+from ottla.protocol.fetch import ReplicaFetchRequest
+from ottla.protocol.frames import BadFrame, ResponseFrame, decode_response, encode_frame
+from ottla.raft.controller.controller import SubmitOutcome
+from ottla.raft.controller.log_elections import LogReport
+from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
+from ottla.raft.metadata.commands import Command
+from ottla.raft.peers.handshake import PeerIdentity, StreamPurpose, introduce
+from ottla.raft.peers.session import PeerSession
+from ottla.wire.deadlines import Deadlines
+from ottla.wire.frames import Payload
+from ottla.wire.stream import StreamEnded, WebSocketStream
+from ottla.wire.upgrade import open_stream
+
+from . import controller_channel as control
+from .controller_channel import LinkLost
+
+# --- asking -----------------------------------------------------------------------------------------------------------
+# A stream to another node for questions and answers. Questions are numbered, and their answers come in any order.
+
+AskT = TypeVar("AskT")
+AnswerT = TypeVar("AnswerT")
+
+ANSWER_TIMEOUT_S = 6.0
+"""A stream without an answer for this long is given up. This is longer than a proposal may take."""
+
+
+class RpcChannel(Generic[AskT, AnswerT]):
+    """The asking side of a stream.
+
+    ``encode`` and ``decode`` are the codec of its messages, and ``other`` names the other side in errors.
+    """
+
+    def __init__(
+        self,
+        stream: WebSocketStream,
+        encode: Callable[[int, AskT], bytes],
+        decode: Callable[[bytes | bytearray], tuple[int, AnswerT]],
+        other: str,
+    ) -> None:
+        self._stream = stream
+        self._loop = asyncio.get_running_loop()
+        self._encode = encode
+        self._decode = decode
+        self._other = other
+        self._waiting: dict[int, asyncio.Future[AnswerT]] = {}
+        self._number = 0
+        self._deadlines = Deadlines()
+        self.closed = False
+        stream.deliver(self._take, self._ended)
+
+    async def ask(self, question: AskT) -> AnswerT:
+        """Send a question and return its answer. Raises LinkLost."""
+        self._number += 1
+        number = self._number
+        future: asyncio.Future[AnswerT] = self._loop.create_future()
+        self._waiting[number] = future
+        deadline = self._deadlines.add(ANSWER_TIMEOUT_S, partial(_expire, future))
+        try:
+            self._stream.send(self._encode(number, question))
+            return await future
+        except (StreamEnded, TimeoutError) as error:
+            raise LinkLost(f"{self._other} does not answer: {error or type(error).__name__}") from error
+        finally:
+            self._deadlines.discard(deadline)
+            self._waiting.pop(number, None)
+
+    def _take(self, frame: Payload) -> None:
+        try:
+            number, answer = self._decode(frame)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            self._stream.abort()
+            return
+        future = self._waiting.get(number)
+        if future is not None and not future.done():
+            future.set_result(answer)
+
+    def _ended(self) -> None:
+        self.closed = True
+        for future in self._waiting.values():
+            if not future.done():
+                future.set_exception(LinkLost(f"the stream to {self._other} broke"))
+
+    def close(self) -> None:
+        """Fail the open questions with LinkLost, and close the stream."""
+        self._ended()
+        hang_up(self._stream)
+
+
+def _expire(answer: asyncio.Future[Any]) -> None:
+    if not answer.done():
+        answer.set_exception(TimeoutError())
+
+
+def hang_up(stream: WebSocketStream) -> None:
+    """Close a stream in the background, without waiting for a peer that may be gone."""
+    closing = asyncio.create_task(stream.close())
+    closing.add_done_callback(lambda task: task.cancelled() or task.exception())
+
+
+# --- node streams -----------------------------------------------------------------------------------------------------
+
+CONTROL_PATH = "/internal/control"
+REPLICA_PATH = "/internal/replica"
+TRANSACTION_PATH = "/internal/transaction"
+CLIENT_PATH = "/internal/client"
+PATHS: Mapping[StreamPurpose, str] = {
+    "control": CONTROL_PATH,
+    "replica": REPLICA_PATH,
+    "transaction": TRANSACTION_PATH,
+    "client": CLIENT_PATH,
+}
+CONNECT_TIMEOUT_S = 2.0
+
+
+class Dialer:
+    """Opens streams to other nodes in this node's name."""
+
+    def __init__(
+        self,
+        session: PeerSession,
+        local: PeerIdentity,
+        secret: bytes | None,
+        chance: RandomSource,
+        frame_max: int,
+        cluster_level: Callable[[], int],
+    ) -> None:
+        self._session = session
+        self._local = local
+        self._secret = secret
+        self._chance = chance
+        self._frame_max = frame_max
+        self._cluster_level = cluster_level
+
+    async def dial(
+        self, host: str, port: int, node_id: int | None, purpose: StreamPurpose, *, ping_s: float | None = None
+    ) -> WebSocketStream:
+        """Return an authenticated stream to ``node_id``, or to any node if that is None.
+
+        ``ping_s`` is how long the other node may be silent until it is pinged, and then until it must answer. Raises
+        LinkLost with the reason.
+        """
+        path = PATHS[purpose]
+        shown = f"[{host}]" if ":" in host else host
+        url = f"http://{shown}:{port}{path}"
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                stream = await open_stream(
+                    self._session,
+                    url,
+                    self._chance,
+                    message_bytes_max=self._frame_max,
+                    ping_interval_s=ping_s,
+                    pong_wait_s=ping_s,
+                )
+        except (aiohttp.ClientError, OSError, TimeoutError) as error:
+            raise LinkLost(f"{host}:{port}: {error or type(error).__name__}") from error
+        try:
+            await introduce(
+                stream,
+                self._local,
+                purpose,
+                self._secret,
+                self._chance,
+                CONNECT_TIMEOUT_S,
+                expected=node_id,
+                cluster_level=self._cluster_level(),
+                certificate=stream.server_certificate,
+            )
+        except (OSError, TimeoutError) as error:
+            stream.abort()
+            raise LinkLost(f"{host}:{port}: {error}") from error
+        except BaseException:  # cancelled: nothing else would close the stream
+            stream.abort()
+            raise
+        return stream
+
+
+class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
+    """A control stream to a remote controller."""
+
+    def __init__(self, stream: WebSocketStream) -> None:
+        super().__init__(stream, control.encode, control.decode_answer, "the controller")
+
+    async def submit(self, command: Command) -> "RemoteSubmitReply":
+        """Submit ``command`` once. Raises LinkLost."""
+        answer = await self.ask(control.SubmitRequest(command))
+        if not isinstance(answer, control.SubmitResponse) or answer.outcome not in SubmitOutcome.__members__:
+            raise LinkLost(f"the controller answered {answer}")
+        return RemoteSubmitReply(SubmitOutcome[answer.outcome], answer.index, answer.result, answer.reason)
+
+    async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
+        """Send a heartbeat. Raises LinkLost."""
+        answer = await self.ask(control.BrokerHeartbeatRequest(beat))
+        if not isinstance(answer, control.BrokerHeartbeatResponse):
+            raise LinkLost(f"the controller answered {answer}")
+        return answer.answer
+
+    async def barrier(self) -> int | None:
+        """Return a metadata index that covers all earlier commits, or None if the controller cannot tell.
+
+        Raises LinkLost.
+        """
+        return await self._index(control.BarrierRequest())
+
+    async def read_index(self) -> int | None:
+        """Return an index as ``barrier`` does, without an entry in the quorum's log. Raises LinkLost."""
+        return await self._index(control.ReadIndexRequest())
+
+    async def _index(self, request: control.BarrierRequest | control.ReadIndexRequest) -> int | None:
+        answer = await self.ask(request)
+        if not isinstance(answer, control.BarrierResponse):
+            raise LinkLost(f"the controller answered {answer}")
+        return answer.index
+
+    async def report_logs(self, report: LogReport) -> None:
+        """Report the ends of this node's logs. Raises LinkLost."""
+        await self.ask(control.ReportLogsRequest(report))
+
+
+class RemoteSubmitReply(msgspec.Struct, frozen=True):
+    """The outcome of one attempt to submit a command; see raft.controller.Submitted."""
+
+    outcome: SubmitOutcome
+    index: int | None
+    result: bytes | None
+    reason: str
+
+
+class ReplicaLink:
+    """A replica stream to a partition leader. The answers to fetches come back in order.
+
+    ``short`` says whether both ends may use the short forms.
+    """
+
+    def __init__(self, stream: WebSocketStream, *, short: bool = False) -> None:
+        self.short = short
+        self._stream = stream
+        self._number = 0
+
+    def deliver(
+        self, on_answer: Callable[[ResponseFrame | CompactResponse], None], on_end: Callable[[str], None]
+    ) -> None:
+        """Call ``on_answer`` with each answer, and ``on_end`` once with the reason when no more will come."""
+
+        def take(frame: Payload) -> None:
+            try:
+                answer = decode_answer(frame) if frame and frame[0] >= SHORT else decode_response(frame)
+            except BadFrame as error:
+                self._stream.reason = str(error)
+                self._stream.abort()
+                return
+            on_answer(answer)
+
+        self._stream.deliver(take, lambda: on_end(self._stream.reason))
+
+    def send(self, request: ReplicaFetchRequest) -> None:
+        """Send a fetch. Raises LinkLost."""
+        self._number += 1
+        self._send(encode_frame(self._number, request))
+
+    def send_short(self, positions: Sequence[CompactPosition]) -> None:
+        """Continue to fetch these partitions. Raises LinkLost."""
+        self._send(encode_question(positions))
+
+    def _send(self, message: bytes) -> None:
+        try:
+            self._stream.send(message)
+        except StreamEnded as error:
+            raise LinkLost(str(error)) from error
+
+    def abort(self) -> None:
+        """End the stream now. ``on_end`` is called with the reason."""
+        self._stream.abort()
+
+    async def close(self) -> None:
+        """Close the stream."""
+        await self._stream.close()

@@ -1,0 +1,176 @@
+"""Asks the quorum for the ISR changes that leaders want, one at a time per partition."""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable
+
+import structlog
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.failpoints import failpoint
+from ottla.log.model import BrokerEpoch, BrokerId, TopicIdPartition
+from ottla.raft.metadata.commands import MAX_DAMAGED, AlterPartition, ReplicasOffline
+from ottla.raft.metadata.results import PartitionAltered
+
+from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
+from ..resources.background_tasks import BackgroundTasks
+from .partition_leader import PartitionLeader
+from .replica import Replica
+from .replica_manager import ReplicaManager
+
+log = structlog.get_logger(__name__)
+
+CHECK_INTERVAL_S = 0.1
+"""The pause between two checks while an ISR lacks a replica or is changing."""
+CHECKS_IN_LAG = 10
+"""Number of checks per ``replica.lag.time.max.ms`` while all replicas are in sync, so that none can join."""
+CHECKED_AT_ONCE = 1_000
+"""Number of partitions that are checked in each interval. Thousands at once would block the node."""
+IDLE_S = 1.0
+"""The longest pause between two checks, also on a broker that leads nothing. ``roles_changed`` ends it."""
+
+
+class AlterPartitionManager:
+    """Shrinks and expands the ISR of all partitions that this broker leads. The quorum compares and sets (KIP-497)."""
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        channel: ControllerChannel,
+        clock: Clock,
+        wait_applied: Callable[[int], Awaitable[None]],
+    ) -> None:
+        self._manager = manager
+        self._channel = channel
+        self._clock = clock
+        self._wait_applied = wait_applied
+        self._asking = BackgroundTasks(lambda error: manager.on_bug(error))
+        self._wake = asyncio.Event()
+        self.shrinks = 0
+        self.expands = 0
+
+    async def run(self) -> None:
+        """Check the led partitions until cancelled."""
+        try:
+            while True:
+                self._wake.clear()
+                if not self._manager.image.topics:
+                    await self._wake.wait()
+                    continue
+                led, is_whole = self._manager.led, True
+                for start in range(0, len(led), CHECKED_AT_ONCE):
+                    if start:
+                        await asyncio.sleep(CHECK_INTERVAL_S)
+                    is_whole &= self._check(led[start : start + CHECKED_AT_ONCE])
+                rest_s = min(self._manager.lag_s_max / CHECKS_IN_LAG, IDLE_S) if led else IDLE_S
+                if not is_whole or rest_s <= CHECK_INTERVAL_S or (await self._roles_change_within(rest_s) and led):
+                    await asyncio.sleep(CHECK_INTERVAL_S)  # images may come far more often
+        finally:
+            self._asking.cancel()
+
+    def roles_changed(self) -> None:
+        """Wake ``run``, because a new image may have made this broker a leader, or changed an ISR."""
+        self._wake.set()
+
+    async def _roles_change_within(self, wait_s: float) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self._wake.wait()
+        return self._wake.is_set()
+
+    def check(self) -> None:
+        """Send an AlterPartition for each led partition whose ISR should change. Does not wait for the outcomes."""
+        self._check(self._manager.led)
+
+    def _check(self, replicas: Iterable[Replica]) -> bool:
+        """Check these partitions. Returns whether the ISR of each has all replicas, and is not about to change."""
+        now_s, is_whole = self._clock.monotonic(), True
+        for replica in replicas:
+            leader = replica.leader
+            if leader is None:
+                continue  # it has lost the role since the list was made
+            members = leader.propose_isr(now_s, self._manager.may_join_isr)
+            if members is not None:
+                # The command is created in this step, so its epochs are those in which the decision was made.
+                command = self._command(replica, leader, members)
+                leader.isr.ask(members)
+                self._asking.begin(self._ask(replica, leader, command), f"isr-{replica.name}")
+            if leader.isr.pending is not None or len(leader.isr.committed) <= len(leader.followers):
+                is_whole = False
+        return is_whole
+
+    def _command(self, replica: Replica, leader: PartitionLeader, members: frozenset[BrokerId]) -> AlterPartition:
+        return AlterPartition(
+            topic_id=replica.topic_id,
+            partition=replica.partition,
+            leader_epoch=leader.leader_epoch,
+            partition_epoch=leader.isr.partition_epoch,
+            new_isr=tuple((member, self._epoch_of(leader, member)) for member in sorted(members)),
+        )
+
+    @failpoint("leader.ask_isr")
+    async def _ask(self, replica: Replica, leader: PartitionLeader, command: AlterPartition) -> None:
+        shrunk = len(command.new_isr) < len(leader.isr.committed)
+        result, index = await self._channel.submit(command)
+        if isinstance(result, PartitionAltered):
+            self.shrinks, self.expands = self.shrinks + shrunk, self.expands + (not shrunk)
+        log.info(
+            "isr.asked",
+            partition=str(replica.name),
+            epoch=leader.leader_epoch,
+            isr=[member for member, _ in command.new_isr],
+            result=type(result).__name__,
+            reason=getattr(result, "code", None),
+        )
+        # Until the image shows the outcome, the leader counts on the maximal ISR.
+        await self._wait_applied(index)
+        self._manager.isr_resolved(replica, leader)
+
+    def _epoch_of(self, leader: PartitionLeader, member: BrokerId) -> BrokerEpoch:
+        """Return the broker epoch of the incarnation that fetches from this leader: only its log is known (KIP-903)."""
+        follower = leader.followers.get(member)
+        if follower is not None and follower.session is not None:
+            return follower.session.broker_epoch
+        registration = self._manager.image.brokers.get(member)
+        return registration.broker_epoch if registration is not None else BrokerEpoch(0)
+
+
+# --- offline replicas -------------------------------------------------------------------------------------------------
+# Reports to the quorum which replicas this broker cannot serve, so that other replicas lead (KIP-112).
+
+RETRY_S = 0.5
+
+
+class OfflineReporter:
+    """Reports each offline replica once per broker epoch. Call ``noticed`` when a replica may have gone offline."""
+
+    def __init__(self, manager: ReplicaManager, channel: ControllerChannel) -> None:
+        self._manager = manager
+        self._channel = channel
+        self._told: set[TopicIdPartition] = set()
+        self._wake = asyncio.Event()
+
+    def noticed(self) -> None:
+        """Check for offline replicas that were not reported yet."""
+        self._wake.set()
+
+    async def run(self, epoch: BrokerEpoch) -> None:
+        """Report offline replicas in this broker epoch, until cancelled."""
+        self._told = set(self._manager.out_of_service())  # the registration has reported these
+        while True:
+            self._wake.clear()
+            news = [key for key in self._manager.out_of_service() if key not in self._told][:MAX_DAMAGED]
+            if news:
+                await self._tell(epoch, news)
+                continue
+            await self._wake.wait()
+
+    async def _tell(self, epoch: BrokerEpoch, news: list[TopicIdPartition]) -> None:
+        try:
+            result, _ = await self._channel.submit(ReplicasOffline(self._manager.local, epoch, tuple(news)))
+        except (ControllerUnavailable, TimeoutError) as error:
+            log.warning("offline.untold", partitions=len(news), problem=str(error))
+            await asyncio.sleep(RETRY_S)
+            return
+        log.error("offline.told", partitions=len(news), result=type(result).__name__)
+        self._told.update(news)

@@ -1,0 +1,383 @@
+"""Deletes expired segments and compacts logs, like Kafka's log cleaner.
+
+Each change to a log is one short step on the event loop. Long reads and writes run in an executor, in pieces. After
+each piece they pause for as long as it took: so cleaning uses at most half a core.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import structlog
+
+from ottla.log.cleaning.cleaner import CleanableSegment, SegmentRewriter, note_dirty
+from ottla.log.cleaning.cleaning_plan import CleaningPlan, expired_count, groups_by_size, plan_cleaning
+from ottla.log.cleaning.compaction import CleanedTransactions, CleaningStats, CompactionRules, KeyMap
+from ottla.log.directory.directories import Logs
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.environment.scheduling import RunBlocking, in_turns
+from ottla.log.environment.storage import Storage
+from ottla.log.errors import CorruptBatch, LogError, StorageFull
+from ottla.log.model import Offset, TopicPartition
+from ottla.log.partition.data_directory import NO_SPACE
+from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.segment.segment import Segment
+
+log = structlog.get_logger(__name__)
+
+SEGMENTS_AT_ONCE = 64
+"""Limit of segments that one step removes from a log."""
+_END = object()
+
+
+@dataclass(frozen=True, slots=True)
+class LogCleanerSettings:
+    """The pauses between checks of the logs. ``dedupe_buffer_bytes`` is the memory for the keys of one compaction."""
+
+    retention_check_s: float = 300.0
+    cleaner_backoff_s: float = 15.0
+    dedupe_buffer_bytes: int = 128 << 20
+
+
+@dataclass(slots=True)
+class CleanerTotals:
+    """Counts of deleted segments and cleanings since the start."""
+
+    deleted_segments: int = 0
+    deleted_bytes: int = 0
+    cleanings: int = 0
+    cleaned: CleaningStats = field(default_factory=CleaningStats)
+
+
+class LogCleaner:
+    """Applies retention and compaction to all logs of a node.
+
+    ``high_watermark`` returns None for a log that does not, or no longer, belong to a replica. A log that is being
+    restored is left as it is: it may not have its final settings yet.
+    """
+
+    def __init__(
+        self,
+        *,
+        logs: Logs,
+        storage: Storage,
+        clock: Clock,
+        chance: RandomSource,
+        high_watermark: Callable[[PartitionLog], Offset | None],
+        run_blocking: RunBlocking,
+        settings: LogCleanerSettings,
+        beside: Sequence[Callable[[], Awaitable[None]]] = (),
+        must_rest: Callable[[], bool] = lambda: False,
+        make_room: Callable[[], None] = lambda: None,
+    ) -> None:
+        """``beside`` contains further maintenance tasks, which ``run`` starts as well.
+
+        No compaction begins while ``must_rest`` returns true. ``make_room`` frees a little space on a full disk.
+        """
+        self.tally = CleanerTotals()
+        self._logs = logs
+        self._storage = storage
+        self._clock = clock
+        self._chance = chance
+        self._high_watermark = high_watermark
+        self._run_blocking = run_blocking
+        self._settings = settings
+        self._beside = beside
+        self._must_rest = must_rest
+        self._make_room = make_room
+        self._cleaning: PartitionLog | None = None
+        self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
+        self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the gauges for `/metrics`."""
+        tally = self.tally
+        yield "ottla_log_deleted_segments", "Segments deleted by retention", tally.deleted_segments
+        yield "ottla_log_deleted_bytes", "Bytes of the segments deleted by retention", tally.deleted_bytes
+        yield "ottla_log_cleanings", "Compactions of logs", tally.cleanings
+        yield "ottla_log_cleaner_read_bytes", "Bytes read by compactions", tally.cleaned.read_bytes
+        yield "ottla_log_cleaner_written_bytes", "Bytes written by compactions", tally.cleaned.written_bytes
+        yield "ottla_log_uncleanable", "Damaged logs that cannot be compacted", len(self._uncleanable)
+
+    async def run(self) -> None:
+        """Maintain the logs until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._retain_forever())
+            tasks.create_task(self._clean_forever())
+            for work in self._beside:
+                tasks.create_task(_awaited(work()))
+
+    async def _retain_forever(self) -> None:
+        pause_s = self._settings.retention_check_s
+        while True:
+            # The interval varies, so that several nodes on one machine do not check at the same moment.
+            await asyncio.sleep(pause_s * 0.9)
+            await asyncio.sleep(pause_s * 0.2 * self._chance.random())
+            await self.retain()
+
+    async def _clean_forever(self) -> None:
+        while True:
+            await asyncio.sleep(self._settings.cleaner_backoff_s)
+            await self.clean()
+
+    # --- retention ---------------------------------------------------------------------------------------------------
+
+    async def retain(self) -> None:
+        """Delete all segments that exceed the time or size limits of their topics."""
+        async for some in in_turns(self._logs.logs()):
+            for partition_log in some:
+                while partition_log is not self._cleaning and self._retain_some(partition_log):  # noqa: ASYNC110
+                    await asyncio.sleep(0)  # let other tasks run between the steps
+        await self.checkpoint()
+
+    def _retain_some(self, partition_log: PartitionLog) -> bool:
+        """Delete some expired segments of one log. Returns whether more may be left."""
+        high_watermark = self._high_watermark(partition_log)
+        if high_watermark is None or not _may_expire(partition_log):
+            return False
+        try:
+            count = expired_count(
+                partition_log.facts(),
+                partition_log.config,
+                now_ms=self._clock.now_ms(),
+                log_start_offset=partition_log.log_start_offset,
+                high_watermark=high_watermark,
+            )
+            gone = self._set_aside(partition_log, min(count, SEGMENTS_AT_ONCE)) if count else []
+        except LogError as error:
+            log.warning("retention.failed", partition=str(partition_log.topic_partition), problem=str(error))
+            return False
+        if gone:
+            self._note_gone(partition_log, gone)
+        return count > SEGMENTS_AT_ONCE
+
+    def _set_aside(self, partition_log: PartitionLog, count: int) -> list[Segment]:
+        """Remove the first segments, also on a full disk. Raises LogError."""
+        try:
+            return partition_log.set_aside_first(count)
+        except StorageFull as full:
+            if not isinstance(full.__cause__, OSError) or full.__cause__.errno not in NO_SPACE:
+                raise
+            if count != partition_log.segment_count:
+                raise
+        self._make_room()  # the active segment can only be removed after a new one was started
+        try:
+            return partition_log.set_aside_first(count)
+        except StorageFull:
+            if count == 1:
+                raise
+        return partition_log.set_aside_first(count - 1)
+
+    def _note_gone(self, partition_log: PartitionLog, gone: Sequence[Segment]) -> None:
+        self.tally.deleted_segments += len(gone)
+        self.tally.deleted_bytes += sum(segment.size_bytes for segment in gone)
+        self._throw_away(partition_log, gone)
+        log.info(
+            "log.segments_deleted",
+            partition=str(partition_log.topic_partition),
+            segments=len(gone),
+            log_start_offset=partition_log.log_start_offset,
+        )
+
+    async def checkpoint(self) -> None:
+        """Write the log start offsets to disk, if any has moved.
+
+        An error such as a full disk is only logged: after a crash, old records then become readable again.
+        """
+        try:
+            await self._run_blocking(self._logs.checkpoint_log_starts)
+        except OSError as error:
+            log.warning("checkpoint.failed", problem=str(error))
+
+    # --- unused files ------------------------------------------------------------------------------------------------
+
+    def _throw_away(self, partition_log: PartitionLog, segments: Sequence[Segment]) -> None:
+        due_s = self._clock.monotonic() + partition_log.config.file_delete_delay_ms / 1000
+        for segment in segments:
+            self._garbage.extend((due_s, path) for path in segment.paths)
+
+    async def empty_garbage(self) -> None:
+        """Remove the unused files that are due."""
+        now_s = self._clock.monotonic()
+        due = [path for due_s, path in self._garbage if due_s <= now_s]
+        self._garbage = deque(entry for entry in self._garbage if entry[0] > now_s)
+        for path in due:
+            try:
+                await self._run_blocking(lambda path=path: self._storage.remove(path))  # type: ignore[misc]
+            except OSError as error:  # the next start removes it
+                log.warning("file.not_removed", path=str(path), problem=str(error))
+
+    # --- compaction --------------------------------------------------------------------------------------------------
+
+    async def clean(self) -> None:
+        """Compact every log that is due, the dirtiest first."""
+        await self.empty_garbage()
+        self._uncleanable = [each for each in self._uncleanable if self._high_watermark(each) is not None]
+        tried: set[TopicPartition] = set()
+        while not self._must_rest() and (found := self._dirtiest(tried)) is not None:
+            partition_log, plan = found
+            self._cleaning = partition_log
+            try:
+                if not await self._try_to_clean(partition_log, plan):
+                    tried.add(partition_log.topic_partition)
+            finally:
+                self._cleaning = None
+            await self.checkpoint()
+
+    def _dirtiest(self, tried: set[TopicPartition]) -> tuple[PartitionLog, CleaningPlan] | None:
+        due: list[tuple[PartitionLog, CleaningPlan]] = []
+        for partition_log in self._logs.logs():
+            name, config = partition_log.topic_partition, partition_log.config
+            is_skipped = config.is_restoring or name in tried or partition_log in self._uncleanable
+            if config.compacts and not is_skipped:
+                self._roll_if_old(partition_log)
+                plan = self._plan(partition_log)
+                if plan is not None and plan.is_due:
+                    due.append((partition_log, plan))
+        return max(due, key=lambda found: found[1].dirty_ratio, default=None)
+
+    def _roll_if_old(self, partition_log: PartitionLog) -> None:
+        if self._high_watermark(partition_log) is None or self._logs.failed is not None:
+            return
+        try:
+            partition_log.roll_if_old()
+        except LogError as error:
+            log.warning("log.roll_failed", partition=str(partition_log.topic_partition), problem=str(error))
+
+    def _plan(self, partition_log: PartitionLog) -> CleaningPlan | None:
+        high_watermark = self._high_watermark(partition_log)
+        if high_watermark is None or self._logs.failed is not None:
+            return None
+        return plan_cleaning(
+            partition_log.facts(),
+            partition_log.config,
+            first_dirty=partition_log.first_dirty_offset,
+            # Records that a power cut may take do not count either: the newest record of a key could be lost after
+            # compaction has removed an older one. Records of an open transaction may still be aborted.
+            high_watermark=min(partition_log.last_stable_offset(high_watermark), partition_log.recovery_point),
+            now_ms=self._clock.now_ms(),
+        )
+
+    async def _try_to_clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
+        """Compact one log. Returns whether it is cleaner now."""
+        name, moves = partition_log.topic_partition, partition_log.moves
+        try:
+            return await self._clean(partition_log, plan)
+        except CorruptBatch as error:
+            self._uncleanable.append(partition_log)
+            log.error("log.uncleanable", partition=str(name), problem=str(error))
+        except LogError as error:
+            log.warning("cleaning.failed", partition=str(name), problem=str(error))
+        except OSError as error:
+            if self._is_in_place(partition_log, moves) and not isinstance(error, FileNotFoundError):
+                log.warning("cleaning.failed", partition=str(name), problem=str(error))
+                partition_log.storage_failed(error)
+        return False
+
+    def _is_in_place(self, partition_log: PartitionLog, moves: int) -> bool:
+        """Return whether the log is still in use, and in the directory that it had after so many moves."""
+        return self._high_watermark(partition_log) is not None and partition_log.moves == moves
+
+    async def _clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
+        cuts, last_batches = partition_log.cuts, partition_log.last_batches()
+        segments = partition_log.segments[: plan.cleanable]
+        keys = KeyMap(self._settings.dedupe_buffer_bytes, plan.first_dirty)
+        aborted = partition_log.aborted_transactions(Offset(0), segments[-1].next_offset)
+        transactions = CleanedTransactions(aborted, partition_log.epochs_of_markers())
+        dirty = [CleanableSegment.of(segment) for segment in segments[plan.cleanable - plan.dirty :]]
+        await self._in_pieces(note_dirty(self._storage, dirty, keys, transactions))
+        rules = CompactionRules(
+            keys,
+            self._clock.now_ms(),
+            partition_log.config.delete_retention_ms,
+            last_batches=last_batches,
+            transactions=transactions,
+        )
+        reached = [segment for segment in segments if segment.base_offset < keys.end]
+        stats = CleaningStats()
+        sizes = groups_by_size(partition_log.facts()[: len(reached)], partition_log.config.segment_bytes)
+        for size in sizes:
+            group, reached = reached[:size], reached[size:]
+            if not await self._replace(partition_log, group, rules, stats):
+                return False
+        if partition_log.cuts != cuts:
+            return False
+        partition_log.first_dirty_offset = max(partition_log.first_dirty_offset, keys.end)
+        self._note_cleaned(partition_log, stats)
+        return True
+
+    async def _replace(
+        self, partition_log: PartitionLog, group: Sequence[Segment], rules: CompactionRules, stats: CleaningStats
+    ) -> bool:
+        """Compact adjacent segments into one. Returns False if the log has changed meanwhile or disk space is short."""
+        needed = sum(segment.size_bytes for segment in group)
+        if await self._run_blocking(self._logs.room_bytes) < needed:
+            log.warning("cleaning.no_room", partition=str(partition_log.topic_partition), needed_bytes=needed)
+            return False
+        interval, moves = partition_log.config.index_interval_bytes, partition_log.moves
+        rewriting = SegmentRewriter(self._storage, [CleanableSegment.of(s) for s in group], rules, interval, stats)
+        await self._in_pieces(rewriting.run())
+        new = rewriting.segment
+        if new is None:
+            return True
+        if not self._is_in_place(partition_log, moves) or not partition_log.prepare_swap(group, new):
+            new.close()
+            await self._run_blocking(new.delete)
+            return False
+        await self._sync_swap(partition_log, new)
+        if self._high_watermark(partition_log) is None or not partition_log.swap(group, new):
+            return False
+        self._throw_away(partition_log, group)
+        return True
+
+    async def _sync_swap(self, partition_log: PartitionLog, new: Segment) -> None:
+        """Make a prepared swap durable, or else abandon it: a log cannot move while it has one. Raises OSError."""
+        try:
+            await self._run_blocking(lambda: self._storage.sync_directory(partition_log.directory))
+        except OSError:
+            partition_log.abandon_swap(new)
+            with suppress(OSError):
+                await self._run_blocking(new.delete)
+            raise
+
+    def _note_cleaned(self, partition_log: PartitionLog, stats: CleaningStats) -> None:
+        total = self.tally.cleaned
+        self.tally.cleanings += 1
+        total.read_bytes += stats.read_bytes
+        total.written_bytes += stats.written_bytes
+        total.read_records += stats.read_records
+        total.kept_records += stats.kept_records
+        log.info(
+            "log.cleaned",
+            partition=str(partition_log.topic_partition),
+            first_dirty_offset=partition_log.first_dirty_offset,
+            read_bytes=stats.read_bytes,
+            kept_bytes=stats.written_bytes,
+            read_records=stats.read_records,
+            kept_records=stats.kept_records,
+        )
+
+    async def _in_pieces(self, work: Iterator[None]) -> None:
+        while True:
+            began_s = self._clock.monotonic()
+            if await self._run_blocking(lambda: next(work, _END)) is _END:
+                return
+            await asyncio.sleep(self._clock.monotonic() - began_s)
+
+
+async def _awaited(work: Awaitable[None]) -> None:
+    await work
+
+
+def _may_expire(partition_log: PartitionLog) -> bool:
+    """Return whether the log can have expired segments. This check is cheap; looking at every segment is not."""
+    config, first = partition_log.config, partition_log.segments[0]
+    limited = config.deletes and not (config.retention_ms is None and config.retention_bytes is None)
+    return not config.is_restoring and (limited or first.next_offset <= partition_log.log_start_offset)
+
+
+__all__ = ["LogCleaner", "LogCleanerSettings", "CleanerTotals"]

@@ -1,0 +1,169 @@
+"""Searches this broker's logs for bytes that have changed on disk.
+
+All logs are read periodically. A log is also checked at once if a reader reports damaged data. If a replica is damaged,
+it goes out of service (``fail``), and its log does not open again. Another replica leads, and this one is fetched anew.
+The log is never repaired in place, because other damage may be undetected.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+
+import structlog
+
+from ottla.log.cleaning.cleaner import CleanableSegment
+from ottla.log.cleaning.scrub import check_read, scrub
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.environment.storage import Storage
+from ottla.log.errors import CorruptBatch, CorruptLog, LogError
+from ottla.log.model import Offset, TopicPartition
+from ottla.log.segment.segment import Segment
+
+from .replica import Replica
+
+log = structlog.get_logger(__name__)
+
+SUSPECT_BYTES = 1 << 20
+"""Bytes that are read again after a report of damage, or one larger batch."""
+SUSPECT_PAUSE_S = 5.0
+"""After a report that proved wrong, further reports about the partition are ignored for this long."""
+SUSPECTS_MAX = 1000
+_END = object()
+
+
+class Scrubber:
+    """Checks the logs of this broker's replicas. ``interval_s`` is the pause between two passes over all of them."""
+
+    def __init__(
+        self,
+        *,
+        replicas: Callable[[], Iterable[Replica]],
+        fail: Callable[[Replica, LogError], None],
+        storage: Storage,
+        clock: Clock,
+        chance: RandomSource,
+        run_blocking: RunBlocking,
+        interval_s: float,
+    ) -> None:
+        self.scrubbed_bytes = 0
+        self.suspicions = 0
+        self.found = 0
+        self._replicas = replicas
+        self._fail = fail
+        self._storage = storage
+        self._clock = clock
+        self._chance = chance
+        self._run_blocking = run_blocking
+        self._interval_s = interval_s
+        self._suspects: dict[Replica, Offset] = {}
+        self._cleared: dict[TopicPartition, float] = {}  # when a report about the partition proved wrong
+        self._suspected = asyncio.Event()
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield the gauges for `/metrics`."""
+        yield "ottla_log_scrubbed_bytes", "Bytes of logs read to find damage", self.scrubbed_bytes
+        yield "ottla_log_suspicions", "Reports of damaged data from readers of this broker", self.suspicions
+        yield "ottla_log_damaged", "Replicas taken out of service because their logs were damaged", self.found
+
+    def suspect(self, replica: Replica, offset: Offset) -> None:
+        """Check the replica soon: a reader reported that data from ``offset`` was damaged."""
+        cleared_s = self._cleared.get(replica.name)
+        if cleared_s is not None and self._clock.monotonic() - cleared_s < SUSPECT_PAUSE_S:
+            return
+        if replica not in self._suspects and len(self._suspects) < SUSPECTS_MAX:
+            self.suspicions += 1
+            self._suspects[replica] = offset
+            self._suspected.set()
+
+    async def run(self) -> None:
+        """Check logs until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._look_at_suspects())
+            tasks.create_task(self._scrub_forever())
+
+    async def _look_at_suspects(self) -> None:
+        while True:
+            await self._suspected.wait()
+            self._suspected.clear()
+            while self._suspects:
+                replica = next(iter(self._suspects))
+                await self.look(replica, self._suspects[replica])
+                self._suspects.pop(replica, None)
+
+    async def _scrub_forever(self) -> None:
+        while True:
+            # The interval varies, so that the nodes of a cluster do not all read at the same moment.
+            await asyncio.sleep(self._interval_s * (0.9 + 0.2 * self._chance.random()))
+            await self.scrub()
+
+    async def look(self, replica: Replica, offset: Offset) -> None:
+        """Read and check the data that a reader at ``offset`` gets. A damaged replica goes out of service."""
+        partition_log = replica.log
+        cuts, epochs = partition_log.cuts, partition_log.epochs
+        try:
+            # A reader below the log's start, or above its end, got an error and no data.
+            wanted = max(offset, partition_log.log_start_offset)
+            data = b""
+            if wanted < partition_log.log_end_offset:
+                data = partition_log.read(wanted, SUSPECT_BYTES, partition_log.log_end_offset)
+            await self._run_blocking(lambda: check_read(data, wanted, epochs, gaps=partition_log.has_gaps))
+        except (CorruptBatch, CorruptLog) as error:
+            await self._give_up(replica, cuts, error)
+        except OSError as error:
+            self._disk_failed(replica, error)
+        except LogError as error:  # the log was truncated meanwhile
+            log.debug("scrub.put_off", partition=str(replica.name), problem=str(error))
+        else:
+            log.info("log.suspicion_unfounded", partition=str(replica.name), offset=offset)
+            self._cleared[replica.name] = self._clock.monotonic()
+
+    async def scrub(self) -> None:
+        """Read and check every log once."""
+        for replica in list(self._replicas()):
+            if replica in self._replicas():
+                await self._scrub_one(replica)
+
+    async def _scrub_one(self, replica: Replica) -> None:
+        for segment in replica.log.segments:
+            # Meanwhile segments may be deleted, or replaced by a compacted one of the same name.
+            if replica not in self._replicas():
+                return
+            if segment in replica.log.segments:
+                await self._scrub_segment(replica, segment)
+
+    async def _scrub_segment(self, replica: Replica, segment: Segment) -> None:
+        partition_log = replica.log
+        cuts, epochs, source = partition_log.cuts, partition_log.epochs, CleanableSegment.of(segment)
+        moves = partition_log.moves
+        try:
+            gaps = await self._run_blocking(lambda: partition_log.has_gaps)
+            await self._in_pieces(scrub(self._storage, [source], epochs, gaps=gaps))
+        except CorruptBatch as error:
+            if segment in partition_log.segments:
+                await self._give_up(replica, cuts, error)
+        except OSError as error:
+            if partition_log.moves == moves:  # otherwise the error is of a disk that the log has left
+                self._disk_failed(replica, error)
+        else:
+            self.scrubbed_bytes += source.size_bytes
+
+    async def _give_up(self, replica: Replica, cuts: int, error: LogError) -> None:
+        if replica.log.cuts != cuts or replica not in self._replicas():
+            return  # the log was truncated or removed while it was read
+        self.found += 1
+        log.error("log.damaged", partition=str(replica.name), problem=str(error))
+        self._fail(replica, CorruptLog(f"{replica.log.directory}: {error}"))
+        await self._run_blocking(lambda: replica.log.condemn(str(error)))
+
+    def _disk_failed(self, replica: Replica, error: OSError) -> None:
+        if replica in self._replicas():
+            replica.log.storage_failed(error)
+
+    async def _in_pieces(self, work: Iterator[None]) -> None:
+        """Run ``work`` in an executor, and pause after each piece for as long as it took."""
+        while True:
+            began_s = self._clock.monotonic()
+            if await self._run_blocking(lambda: next(work, _END)) is _END:
+                return
+            await asyncio.sleep(self._clock.monotonic() - began_s)

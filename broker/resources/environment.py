@@ -1,0 +1,69 @@
+"""The interfaces through which a node uses disk, clock, randomness, network and threads. Tests replace them."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import TypeVar
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.environment.storage import Storage
+from ottla.raft.peers.session import PeerSession, PeerTls
+
+from ..tls.certificates import Certificates
+from .file_budget import Budgets
+
+
+@dataclass(frozen=True, slots=True)
+class Environment:
+    """One node's disk, clock, random source, HTTP session and thread pools."""
+
+    storage: Storage
+    clock: Clock
+    chance: RandomSource
+    session: PeerSession
+    run_for_raft: RunBlocking  # one call at a time: only for the Raft log
+    run_for_logs: RunBlocking
+    run_for_schemas: RunBlocking
+    budgets: Budgets
+    set_log_level: Callable[[str], None] = lambda level: None  # sets it for the whole process
+    certificates: Certificates | None = None  # None: this node cannot use TLS
+    peer_tls: PeerTls | None = None
+
+
+# --- threads ----------------------------------------------------------------------------------------------------------
+# A node's thread pools: blocking disk work runs there, so that the event loop goes on.
+
+T = TypeVar("T")
+
+LOG_WORKERS = 2
+SCHEMA_WORKERS = 2
+
+
+class Executors:
+    """One thread for the Raft log, which takes one call at a time, and pools for partition logs and schemas."""
+
+    def __init__(self) -> None:
+        self._raft = ThreadPoolExecutor(1, "raft-wal")
+        self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
+        self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
+
+    def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:
+        """Run ``call`` in the Raft log's thread."""
+        return asyncio.get_running_loop().run_in_executor(self._raft, call)
+
+    def run_for_logs(self, call: Callable[[], T]) -> Awaitable[T]:
+        """Run ``call`` in one of the threads for partition logs."""
+        return asyncio.get_running_loop().run_in_executor(self._logs, call)
+
+    def run_for_schemas(self, call: Callable[[], T]) -> Awaitable[T]:
+        """Run ``call`` in one of the registry's threads, where it delays no disk work."""
+        return asyncio.get_running_loop().run_in_executor(self._schemas, call)
+
+    def stop(self) -> None:
+        """Wait for the running calls, then end all threads. Blocks."""
+        self._schemas.shutdown(wait=True, cancel_futures=True)
+        self._logs.shutdown(wait=True)
+        self._raft.shutdown(wait=True)

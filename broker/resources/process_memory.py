@@ -1,0 +1,157 @@
+"""Keeps the memory of large messages in the process during a load, and returns it to the system afterwards.
+
+A node receives, stores and sends messages of a megabyte, and frees each of them soon. By default, glibc returns such
+memory at once. Then the system clears new pages for the next message, which took a quarter of a leader's processor
+time. On the other hand, glibc never returns free memory that lies between allocated blocks, unless it is asked to.
+"""
+
+import asyncio
+import ctypes
+import gc
+import mmap
+import sys
+from collections.abc import Callable, Mapping
+from itertools import count
+from pathlib import Path
+
+from ottla.log.environment.scheduling import next_tick
+
+from .memory_budget import MemoryBudget
+
+KEPT_BYTES = 32 << 20
+"""So much free memory stays in the process. Larger messages are rare."""
+GROWTH_BYTES = KEPT_BYTES + (16 << 20)
+"""Free memory is returned when the process has grown by so much."""
+GARBAGE_BYTES = 48 << 20
+"""Garbage is collected when the process is so much larger than expected."""
+USED_BYTES_MIN = 8 << 20
+"""A node whose clients use less has no load."""
+CHECK_S = 5.0
+CHECKS_PER_TRIM = 6
+"""A process that is larger than at its start returns its free memory at least so often."""
+_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of malloc.h
+
+
+def keep_freed_memory() -> bool:
+    """Keep up to KEPT_BYTES of free memory. Returns False if the system's C library has no such setting."""
+    if not sys.platform.startswith("linux"):
+        return False
+    try:
+        mallopt = ctypes.CDLL(None).mallopt
+    except (OSError, AttributeError):  # musl
+        return False
+    return bool(mallopt(_MMAP_THRESHOLD, KEPT_BYTES) and mallopt(_TRIM_THRESHOLD, KEPT_BYTES))
+
+
+async def return_freed_memory(budget: MemoryBudget, collect_garbage: Callable[[], None]) -> None:
+    """Return free memory to the system when the process has grown, and again when the load has ended.
+
+    Clients leave objects that refer to each other, which a full garbage collection must free. That is worth its pause
+    when a load has ended, or when the process is about to exceed its budget.
+    """
+    try:
+        trim, smallest = ctypes.CDLL(None).malloc_trim, _resident_bytes()
+    except (OSError, AttributeError):  # not glibc on Linux
+        return
+    trimmed = at_rest = collected = smallest  # the size after the last trim, before the load, and after a collection
+    for check in count():
+        await next_tick(CHECK_S)
+        trimmed = min(trimmed, now := _resident_bytes())
+        is_loaded, was_loaded = budget.used > USED_BYTES_MIN, budget.peak > USED_BYTES_MIN
+        has_grown = now > (trimmed if check % CHECKS_PER_TRIM else smallest) + GROWTH_BYTES
+        if has_grown or (was_loaded and not is_loaded):
+            await asyncio.to_thread(trim, 0)
+            trimmed = _resident_bytes()
+        expected = max(collected, at_rest + budget.limit) if is_loaded else at_rest
+        if was_loaded and trimmed > expected + GARBAGE_BYTES:
+            collect_garbage()
+            await asyncio.to_thread(trim, 0)
+            trimmed = collected = _resident_bytes()
+        if not is_loaded:
+            budget.peak, collected = budget.used, 0
+            if not was_loaded or trimmed > at_rest + GARBAGE_BYTES:  # it has changed for other reasons
+                at_rest = trimmed
+
+
+def _resident_bytes() -> int:
+    return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
+
+
+# --- garbage ----------------------------------------------------------------------------------------------------------
+# Keeps garbage collections short, however many partitions a node has.
+#
+# A full collection looks at every object, so it would stop a node with 10,000 partitions for a quarter of a second. But
+# what has survived one usually lives as long as its partition. So such objects are frozen: later collections skip them.
+#
+# Frozen objects are still freed when nothing refers to them, except if they refer to each other. All objects are
+# therefore looked at again when the number of frozen ones has grown much.
+
+GROWTH_MAX = 1_000_000
+"""Number of new frozen objects, besides a doubling, after which all are looked at again. They need about 100 MB."""
+FULL = 2
+"""The generation of a full collection."""
+LARGE = 200_000
+"""After so many new frozen objects, which 3,000 partitions have, full collections come more often."""
+OFTEN = (700, 10, 2)
+"""The thresholds for that: a full collection follows about 23,000 new objects, and takes some 20 ms.
+
+By default it follows 85,000 and may take 100 ms. But each one also empties Python's lists of free objects, which costs
+throughput. So nodes with few partitions keep the default.
+"""
+NEW_OBJECTS = 23_000
+"""The most objects that a full collection can freeze."""
+
+
+class GcFreezer:
+    """Freezes what survives a full collection, from ``start`` on."""
+
+    def __init__(self, growth_max: int = GROWTH_MAX, new_objects: int = NEW_OBJECTS) -> None:
+        self._growth_max = growth_max
+        self._new_objects = new_objects
+        self._uncounted = 0  # full collections before the frozen objects are counted again, which takes a while
+        self._alive = 0  # number of objects after the last collection that looked at all of them
+        self._thawed = False  # whether the next full collection looks at all objects
+        self._thresholds = gc.get_threshold()
+        self._at_first = 0
+        self._is_large = False
+
+    def start(self) -> None:
+        """Freeze all present objects, which are mostly loaded modules, and from now on the survivors."""
+        gc.freeze()
+        self._alive = self._at_first = gc.get_freeze_count()  # this takes 10 ms, since it walks through all of them
+        self._plan(self._alive)
+        gc.callbacks.append(self._collected)
+
+    def stop(self) -> None:
+        """Let the collector look at all objects again."""
+        gc.callbacks.remove(self._collected)
+        gc.set_threshold(*self._thresholds)
+        gc.unfreeze()
+
+    def collect_all(self) -> None:
+        """Look at all objects now, the frozen ones included."""
+        gc.unfreeze()
+        self._thawed = True
+        gc.collect()
+
+    def _collected(self, phase: str, info: Mapping[str, int]) -> None:
+        if phase != "stop" or info["generation"] != FULL:
+            return
+        gc.freeze()
+        if not self._is_large and gc.get_freeze_count() > self._at_first + LARGE:
+            self._is_large = True
+            gc.set_threshold(*OFTEN)
+        self._uncounted -= 1
+        if self._thawed:
+            self._thawed, self._alive = False, gc.get_freeze_count()
+            self._plan(self._alive)
+        elif self._uncounted <= 0:
+            self._plan(gc.get_freeze_count())
+
+    def _plan(self, frozen: int) -> None:
+        """Thaw all objects if too many are frozen. Otherwise, put off the next count until that is possible."""
+        room = 2 * self._alive + self._growth_max - frozen
+        self._thawed = room < 0
+        if self._thawed:
+            gc.unfreeze()
+        self._uncounted = room // self._new_objects

@@ -1,5 +1,0 @@
-"""The schema registry: subjects with their versions, kept in the internal topic `__schemas`.
-
-table.py is the state that records.py stores, and decisions.py answers requests. Neither does I/O. registrar.py runs
-them on the node that leads the topic's partition.
-"""

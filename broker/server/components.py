@@ -1,0 +1,573 @@
+"""Creates a node's parts and connects them, once the node belongs to a cluster."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+import msgspec
+
+from ottla.log.directory.directories import DirectoryOwner, LogDirectories
+from ottla.log.directory.manager import LogManager, restore_ballast
+from ottla.log.model import BrokerId
+from ottla.protocol.addresses import Address
+from ottla.protocol.admin import CreateTopicRequest
+from ottla.protocol.features import REPLACED_LOGS_LEVEL
+from ottla.protocol.message import AUDIT_TOPIC
+from ottla.protocol.nodes import DescribeNodeResponse
+from ottla.protocol.offsets import ListOffsetsRequest, ListOffsetsResponse, OffsetResult
+from ottla.raft.controller.log_elections import LogEnd
+from ottla.raft.membership.bootstrap import BootstrapResult
+from ottla.raft.membership.identity import DowngradeGuard
+from ottla.raft.metadata.commands import Body
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import MetadataImage, Topic
+from ottla.raft.metadata.results import CommandResult
+from ottla.raft.peers.handshake import PeerIdentity
+from ottla.wire.stream import WebSocketStream
+
+from ..api.backups import BackupApi
+from ..api.configs import ConfigsApi
+from ..api.controller_client import ControllerClient
+from ..api.dispatch import Api
+from ..api.feature_levels import FeatureLevelsApi
+from ..api.groups import GroupsApi
+from ..api.list_offsets import list_offsets
+from ..api.log_directories import LogDirectoriesApi
+from ..api.metadata import MetadataApi
+from ..api.partitions import PartitionsApi
+from ..api.security.audited_changes import changes_of
+from ..api.security.handlers import SecurityApi
+from ..api.share import QueueDefaults
+from ..api.topics import TopicsApi, check_replica_limit
+from ..api.transactions import ProducerIdManager
+from ..coordinator.group.coordinator import GroupCoordinator
+from ..coordinator.runtime import BackupHold
+from ..errors import ApiError
+from ..http.audit_writer import AuditWriter
+from ..http.group_metrics import GROUPS_MAX, OFFSETS_MAX, GroupLagSample, GroupMetrics, figures_of
+from ..http.kafka_metrics import KafkaMetrics
+from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
+from ..metrics.kafka_names import QuorumGauges
+from ..metrics.logs import LogLevel
+from ..metrics.node_metrics import Metrics
+from ..metrics.topic_traffic import MetricsHistory, UnderReplicatedCount
+from ..network.node_connections import InternalStreams
+from ..peers.controller_channel import LinkLost
+from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse, decode_answer, encode
+from ..peers.node_streams import ReplicaLink, RpcChannel
+from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
+from ..replication.damaged_replicas import DamagedReplicas, log_ends
+from ..replication.directory_moves import DirectoryMoves
+from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
+from ..replication.removed_replicas import RemovedReplicas
+from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager
+from ..replication.replica_manager import ReplicaManager, changed_topics, replaced_topics
+from ..replication.scrubber import Scrubber
+from ..resources.environment import Environment
+from ..security.audit import SecurityLog
+from ..settings import Settings
+from .coordinators import SchemaComponents, ShareComponents, TransactionComponents, make_coordinator
+from .quorum import QuorumComponents
+
+if TYPE_CHECKING:
+    from ..http.rest.cluster_metrics import ClusterMetrics
+    from ..http.rest.context import NodeContext
+
+
+# --- group metrics ----------------------------------------------------------------------------------------------------
+# Creates the metrics of the groups that a node coordinates.
+
+ASK_TIMEOUT_S = 3.0
+
+
+def make_group_metrics(
+    manager: ReplicaManager, groups: GroupsApi, coordinator: GroupCoordinator, sdk: SdkHandlers
+) -> GroupMetrics:
+    """Create the metrics. The SDK is only loaded if another node leads a partition that a group reads."""
+
+    async def ask(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
+        if leader == manager.local:
+            return (await list_offsets(manager, request)).partitions
+        response = await sdk.ask(leader, request, ASK_TIMEOUT_S)
+        return response.partitions if isinstance(response, ListOffsetsResponse) else ()
+
+    async def measure() -> Mapping[str, GroupLagSample] | None:
+        try:
+            found = await groups.progress(GROUPS_MAX, OFFSETS_MAX)
+        except ApiError:  # another node may be the coordinator
+            return None
+        return await figures_of(found, manager.image, ask)
+
+    return GroupMetrics(measure, coordinator.coordinates, manager.clock)
+
+
+# --- settling ---------------------------------------------------------------------------------------------------------
+# Notes which replicas of a node were not in sync since it started: ``/health/settled``.
+#
+# An operator who restarts all nodes of a cluster waits for this between two of them. Otherwise the next one might have
+# the only complete copy of a partition.
+
+
+class IsrCatchUp:
+    """The replicas that this node had when it became ready, without those that were in sync since then.
+
+    A replica that falls behind later does not return to the list, nor do new replicas enter it.
+    """
+
+    def __init__(self, local: BrokerId) -> None:
+        self._local = local
+        self._waiting: dict[str, list[int]] = {}  # partitions by topic name, never empty
+
+    def begin(self, topics: Iterable[Topic]) -> None:
+        """Note the replicas in these topics that are not in sync. Call this when the node becomes ready."""
+        for topic in topics:
+            self._look(topic, range(len(topic.partitions)))
+
+    def follow(self, before: Mapping[str, Topic], now: Mapping[str, Topic]) -> None:
+        """Remove the replicas that are in sync in the newer topics ``now``, or are not on this node any more."""
+        if not self._waiting:
+            return
+        changed = changed_topics(before, now)
+        for name in replaced_topics(before, now, changed):
+            self._waiting.pop(name, None)
+        for topic in changed:
+            self._look(topic, self._waiting.pop(topic.name, ()))
+
+    def _look(self, topic: Topic, numbers: Iterable[int]) -> None:
+        if left := [number for number in numbers if self._is_behind(topic, number)]:
+            self._waiting[topic.name] = left
+
+    def _is_behind(self, topic: Topic, number: int) -> bool:
+        partition = topic.partitions[number]
+        return self._local in partition.replicas and self._local not in partition.isr
+
+    @property
+    def missing(self) -> str | None:
+        """The replicas for which the node still waits, as a text with an example. None if all were in sync."""
+        if not self._waiting:
+            return None
+        count = sum(map(len, self._waiting.values()))
+        name, numbers = next(iter(self._waiting.items()))
+        if count == 1:
+            return f"the replica of {name}-{numbers[0]} was not in sync since this node started"
+        return f"{count} replicas were not in sync since this node started, such as {name}-{numbers[0]}"
+
+
+# --- assembly ---------------------------------------------------------------------------------------------------------
+
+T = TypeVar("T")
+AUDIT_CONFIGS = {"retention.ms": str(30 * 86_400_000)}
+CLIENT_PING_S = 5.0
+"""As the SDK's clients do, a node pings another one that is silent for so long."""
+
+
+class Components(QuorumComponents):
+    """All parts of a node: logs, replicas, groups, API and internal streams.
+
+    Created when the node belongs to a cluster.
+    """
+
+    def __init__(
+        self,
+        *,
+        settings: Settings,
+        doors: Environment,
+        formed: BootstrapResult,
+        local: PeerIdentity,
+        port: int,
+        secret: bytes | None,
+        metrics: Metrics,
+        describe: Callable[[], Awaitable[DescribeNodeResponse]],
+        on_fatal: Callable[[BaseException], None],
+        seal: DowngradeGuard,
+        security_log: SecurityLog,
+    ) -> None:
+        super().__init__(settings, doors, formed, local, secret, on_fatal, seal)
+        self._has_secret = secret is not None
+        self._security_log = security_log
+        security_log.audit.with_data = settings.audit_data
+        self.on_directory_failed: Callable[[], None] = lambda: None
+        self.on_security: list[Callable[[], None]] = []  # called when users, ACLs, tokens or the mode have changed
+        self._log_level = LogLevel(self.node_id, settings.log_level, doors.set_log_level)
+        self.settling = IsrCatchUp(self.node_id)
+        self.logs = self._open_directories(formed)
+        for directory in self.logs.managers:
+            directory.time_syncs(metrics.partition_syncs.observe)
+        self.manager = self._make_manager()
+        self.directory_moves = DirectoryMoves(self.manager, self.logs, doors.storage, doors.chance)
+        self.scrubber = self._make_scrubber()
+        self.backup_hold = BackupHold(doors.clock)
+        metrics.add_gauges(self.backup_hold)
+        self.housekeeper = self._make_housekeeper()
+        metrics.add_gauges(self.housekeeper)
+        metrics.add_gauges(self.scrubber)
+        self.fetchers = ReplicaFetcherManager(self._make_fetcher)
+        self.offline_reporter = OfflineReporter(self.manager, self.channel)
+        self.damaged_replicas = DamagedReplicas(self.manager, self.channel)
+        self.isr_keeper = AlterPartitionManager(self.manager, self.channel, doors.clock, self.wait_applied)
+        self.api = self._make_api(metrics, describe)
+        self.internal = self._make_internal(local, secret, metrics)
+        own = LocalNode(self.node_id, formed.cluster_id, settings.advertised_address(port))
+        transaction_s_max = settings.transaction_max_timeout_ms / 1000
+        self.sdk_doors = SdkHandlers(
+            own, doors.clock, doors.run_for_logs, transaction_s_max, self._client_dialer, self.budgets.files.users_max
+        )
+        self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_doors)
+        metrics.registry.register(self.group_metrics)
+        self.kafka_metrics = KafkaMetrics(
+            self.manager, self.group_metrics, self._quorum_figures, self.sdk_doors, metrics.by_request
+        )
+        self.api.kafka_metrics = self.kafka_metrics.answer
+        self.history = self.api.history = MetricsHistory(
+            self.manager.traffic, metrics, UnderReplicatedCount(lambda: self.manager.image), self.group_metrics.lag
+        )
+        self.schemas = SchemaComponents(
+            self.manager,
+            self.topics,
+            self.transactions.confirm,
+            self.sdk_doors.ask,
+            doors.run_for_schemas,
+            self.founder_count,
+        )
+        self.api.schemas = self.schemas.answer
+        self.sdk_doors.known_schema = self.schemas.known.get
+        self._figures: ClusterMetrics | None = None
+        self.sdk_doors.surroundings = partial(self._surroundings, formed.cluster_id)
+        self._connect(on_fatal)
+
+    def _surroundings(self, cluster_id: str) -> "NodeContext":
+        from ..http.rest.cluster_metrics import ClusterMetrics
+        from ..http.rest.context import NodeContext
+
+        if self._figures is None:
+            self._figures = ClusterMetrics(self.kafka_metrics.of_cluster, self._doors.clock)
+        return NodeContext(
+            cluster_id, lambda: self.manager.image, lambda: frozenset(dict(self.voters.items())), self._figures
+        )
+
+    def _quorum_figures(self) -> tuple[QuorumGauges, int]:
+        quorum = self.quorum
+        figures = QuorumGauges(
+            quorum.is_leader, quorum.leader_id, quorum.term, quorum.commit_index, quorum.applied_index
+        )
+        return figures, self.unclean_elections
+
+    def _connect(self, on_fatal: Callable[[BaseException], None]) -> None:
+        """Register the parts' callbacks with each other."""
+        self.manager.on_bug = on_fatal
+        self.logs.on_failed = self._directory_failed
+        self.manager.suspect = self.scrubber.suspect
+        self.manager.fetchers = self.fetchers
+        self.manager.on_offline = self.offline_reporter.noticed
+        self.manager.on_roles = self._roles_changed
+
+    def _open_directories(self, formed: BootstrapResult) -> LogDirectories:
+        settings, doors = self._settings, self._doors
+        return LogDirectories.open(
+            doors.storage,
+            Path(settings.data),
+            settings.log_directories,
+            DirectoryOwner(formed.cluster_id, formed.node_id),
+            doors.clock,
+            doors.chance,
+            reserve_bytes=settings.disk_reserve_bytes,
+            producer_expiration_ms=settings.producer_id_expiration_ms,
+        )
+
+    def restore_ballast(self) -> None:
+        """Write the ballast file again if it is missing and the disk has room. Blocks."""
+        if self.machine.image.feature_level >= REPLACED_LOGS_LEVEL:
+            restore_ballast(self._doors.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
+
+    def _make_manager(self) -> ReplicaManager:
+        return ReplicaManager(
+            local=self.node_id,
+            logs=self.logs,
+            clock=self._doors.clock,
+            run_blocking=self._doors.run_for_logs,
+            lag_s_max=self._settings.replica_lag_time_max_ms / 1000,
+        )
+
+    def _make_scrubber(self) -> Scrubber:
+        doors = self._doors
+        return Scrubber(
+            replicas=self.manager.replicas.values,
+            fail=self.manager.fail,
+            storage=doors.storage,
+            clock=doors.clock,
+            chance=doors.chance,
+            run_blocking=doors.run_for_logs,
+            interval_s=self._settings.log_scrub_interval_ms / 1000,
+        )
+
+    def _make_housekeeper(self) -> LogCleaner:
+        settings, doors = self._settings, self._doors
+        cleaner_backoff_s = settings.log_cleaner_backoff_ms / 1000
+        removed = RemovedReplicas(self.manager, self.logs, doors.clock, doors.run_for_logs, cleaner_backoff_s)
+        return LogCleaner(
+            logs=self.logs,
+            storage=doors.storage,
+            clock=doors.clock,
+            chance=doors.chance,
+            high_watermark=self.manager.high_watermark_of,
+            run_blocking=doors.run_for_logs,
+            settings=LogCleanerSettings(
+                retention_check_s=settings.log_retention_check_interval_ms / 1000,
+                cleaner_backoff_s=cleaner_backoff_s,
+                dedupe_buffer_bytes=settings.log_cleaner_dedupe_buffer_size,
+            ),
+            beside=(self.scrubber.run, removed.run),
+            must_rest=lambda: self.backup_hold.keeps,
+            make_room=self.logs.make_room,
+        )
+
+    def _make_internal(self, local: PeerIdentity, secret: bytes | None, metrics: Metrics) -> InternalStreams:
+        return InternalStreams(
+            local=local,
+            secret=secret,
+            chance=self._doors.chance,
+            directories=self._known_directories,
+            # a recovered quorum may not know nodes that joined shortly before
+            admits_others=self.generation.number > 0,
+            controller=self.controller,
+            manager=self.manager,
+            metrics=metrics,
+            handshake_s=self._settings.handshake_timeout_ms / 1000,
+            cluster_level=self.cluster_level,
+            answer_transactions=self.api.transactions.answer_broker,
+        )
+
+    def _known_directories(self) -> dict[int, str]:
+        """Return the id of the data directory of each node, by node id."""
+        image = self.machine.image
+        voters = {number: voter.directory_id for number, voter in self.voters.items() if voter.directory_id is not None}
+        members = {int(broker_id): broker.directory_id for broker_id, broker in image.brokers.items()}
+        return {**members, **{int(node_id): home for home, node_id in image.node_ids.items()}, **voters}
+
+    def _make_api(self, metrics: Metrics, describe: Callable[[], Awaitable[DescribeNodeResponse]]) -> Api:
+        settings, quorum = self._settings, self.quorum
+        door = ControllerClient(
+            manager=self.manager,
+            channel=self.channel,
+            wait_applied=quorum.wait_applied,
+            timeout_s=settings.request_timeout_ms / 1000,
+            changed=self._changed,
+        )
+        topics = self.topics = TopicsApi(
+            door=door,
+            chance=self._doors.chance,
+            default_partitions=settings.num_partitions,
+            default_replication_factor=settings.default_replication_factor,
+            check_limit=partial(check_replica_limit, self.manager, self.budgets.files),
+        )
+        self.audit = self._make_audit(topics)
+        metrics.add_gauges(self.audit)
+        metadata = MetadataApi(
+            manager=self.manager,
+            topics=topics,
+            quorum=lambda: (quorum.leader_id, quorum.term),
+            wait_applied=quorum.wait_applied,
+            barrier=self.channel.read_index,
+            auto_create=settings.auto_create_topics_enable,
+        )
+        producer_ids = ProducerIdManager(self.channel, settings.request_timeout_ms / 1000)
+        self._make_coordinators(door, topics, producer_ids, metrics)
+        self._groups_api = self._make_groups_api(door, topics)
+        levels = self._make_levels(door)
+        return Api(
+            groups=self._groups_api,
+            transactions=self.transactions.api,
+            jobs=self.queues.api,
+            security=self._make_security(door),
+            security_log=self._security_log,
+            manager=self.manager,
+            metadata=metadata,
+            topics=topics,
+            partitions=PartitionsApi(manager=self.manager, door=door),
+            directories=LogDirectoriesApi(self.manager, self.directory_moves, self._security_log.audit),
+            levels=levels,
+            backups=BackupApi(
+                manager=self.manager,
+                hold=self.backup_hold,
+                transactions=self.transactions.coordinator,
+                states=self.queues.states,
+                read_metadata=levels.read,
+            ),
+            configs=ConfigsApi(manager=self.manager, door=door, settings=settings),
+            producer_ids=producer_ids,
+            describe=describe,
+            memory=self.budgets.memory,
+            metrics=metrics,
+            settings=settings,
+        )
+
+    def _make_coordinators(
+        self, door: ControllerClient, topics: TopicsApi, producer_ids: ProducerIdManager, metrics: Metrics
+    ) -> None:
+        """Create what coordinates queues, groups and transactions."""
+        settings = self._settings
+        self.queues = ShareComponents(
+            manager=self.manager,
+            topics=topics,
+            settings=settings,
+            voters=self.founder_count,
+            chance=self._doors.chance,
+            ask=lambda broker, question: self.transactions.ask(broker, question),
+            bury=lambda served, offset: self.sdk_doors.bury(served, offset),
+            hold=self.backup_hold,
+        )
+        metrics.add_gauges(self.queues.keeper)
+        metrics.registry.register(self.queues.queues.metrics)
+        self.groups = make_coordinator(
+            self.manager, topics, settings, self._doors.chance, self.founder_count, self.queues.states
+        )
+        metrics.add_gauges(self.groups)
+        self.transactions = TransactionComponents(
+            self.manager,
+            self.groups,
+            topics,
+            door,
+            producer_ids,
+            settings,
+            self.founder_count,
+            self._dial_transactions,
+            self.backup_hold,
+        )
+        metrics.add_gauges(self.transactions.coordinator)
+        self.transactions.api.answer_about_queues = self.queues.answer_broker
+
+    def _make_groups_api(self, door: ControllerClient, topics: TopicsApi) -> GroupsApi:
+        return GroupsApi(
+            manager=self.manager,
+            coordinator=self.groups,
+            barrier=self.channel.read_index,
+            wait_applied=self.quorum.wait_applied,
+            join=self.transactions.api.join,
+            create_topic=partial(topics.create, auto_created=True),
+            prepare_queue=QueueDefaults(self.manager, self.groups, door).prepare,
+        )
+
+    def _make_audit(self, topics: TopicsApi) -> AuditWriter:
+        return AuditWriter(
+            self._security_log.audit,
+            self.node_id,
+            has_topic=lambda: self.manager.image.security.mode != "open",
+            create_topic=partial(topics.create_internal, CreateTopicRequest(AUDIT_TOPIC, 1, configs=AUDIT_CONFIGS)),
+            producer=lambda: self.sdk_doors.producer(),
+        )
+
+    def _make_security(self, door: ControllerClient) -> SecurityApi:
+        return SecurityApi(
+            manager=self.manager,
+            door=door,
+            has_secret=self._has_secret,
+            trial=self._security_log.trial,
+            certificates=self._doors.certificates,
+            without_tls=self._nodes_without_tls,
+            password_length_min=self._settings.password_length_min,
+        )
+
+    async def _nodes_without_tls(self) -> list[str]:
+        """Ask all other nodes that take part whether they answer TLS. Returns the problems."""
+        others = [each for each in self.manager.image.brokers.values() if each.broker_id != self.node_id]
+        asked = (self._doors.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
+        return [problem for problem in await asyncio.gather(*asked) if problem]
+
+    def _changed(self, body: Body, result: CommandResult, before: MetadataImage) -> None:
+        """Note a change of the metadata that this node has sent to the quorum."""
+        for change in changes_of(body, result, before):
+            self._security_log.audit.changed(*change)
+
+    def _make_levels(self, door: ControllerClient) -> FeatureLevelsApi:
+        return FeatureLevelsApi(
+            manager=self.manager,
+            door=door,
+            controller=self.controller,
+            storage=self._doors.storage,
+            directory=Path(self._settings.data),
+            term=lambda: self.quorum.term,
+            run_blocking=self._doors.run_for_logs,
+        )
+
+    async def _dial_transactions(self, broker_id: BrokerId) -> RpcChannel[CoordinatorRequest, CoordinatorResponse]:
+        broker = self.manager.image.brokers.get(broker_id)
+        if broker is None:
+            raise LinkLost(f"there is no node {broker_id}")
+        stream = await self._dialer.dial(broker.host, broker.port, broker_id, "transaction")
+        return RpcChannel(stream, encode, decode_answer, f"node {broker_id}")
+
+    def _client_dialer(self, who: Principal) -> Dial:
+        """Return how this node's SDK connects to nodes when it sends requests for ``who``."""
+
+        async def dial(address: Address) -> WebSocketStream | None:
+            if level_to_use(self.manager.image) < 2:
+                return None  # older releases do not know such streams, and check nothing
+            try:
+                stream = await self._dialer.dial(*address, None, "client", ping_s=CLIENT_PING_S)
+            except LinkLost as lost:
+                raise ConnectionError(str(lost)) from lost
+            await stream.send_bytes(msgspec.msgpack.encode(who))
+            return stream
+
+        return dial
+
+    def _make_fetcher(self, leader: BrokerId) -> ReplicaFetcher:
+        async def connect_replica() -> ReplicaLink:
+            broker = self.manager.image.brokers[leader]
+            short = level_to_use(self.manager.image) >= 2
+            return ReplicaLink(await self._dialer.dial(broker.host, broker.port, leader, "replica"), short=short)
+
+        return ReplicaFetcher(
+            leader,
+            connect_replica,
+            wait_s_max=self._settings.replica_fetch_wait_max_ms / 1000,
+            partition_bytes_max=self._settings.replica_fetch_max_bytes,
+            on_bug=self.manager.on_bug,
+            taking=self.manager.taking,
+        )
+
+    def _directory_failed(self, failed: LogManager) -> None:
+        """Take the replicas of one failed log directory out of service. The node's other directories continue."""
+        assert failed.failed is not None
+        self.manager.fail_directory(failed.path, failed.failed)
+        self.on_directory_failed()
+
+    def _take(self, image: MetadataImage) -> None:
+        before = self.manager.image
+        self.manager.apply_image(image)
+        self.settling.follow(before.topics, image.topics)
+        self._roles_changed()
+        if image.group_configs is not before.group_configs:
+            self.queues.queues.configs_changed()
+        self.api.meter.change(image.quotas)
+        if image.security is not before.security:
+            self._security_log.mode_is(image.security.shown_mode)
+            self.api.polls.answer_now()  # a waiting reader may have lost its permission
+            for tell in self.on_security:
+                tell()
+        self._log_level.follow(image)
+
+    def _log_ends(self) -> list[LogEnd]:
+        return log_ends(self.manager)
+
+    def _roles_changed(self) -> None:
+        self.isr_keeper.roles_changed()
+        self.groups.roles_changed()
+        self.transactions.coordinator.roles_changed()
+        self.queues.keeper.roles_changed()
+        self.api.new_partitions.roles_changed()
+
+    async def stop(self) -> None:
+        """Stop all parts that communicate with clients or other nodes."""
+        await self.group_metrics.stop()
+        await self.groups.stop()
+        await self.queues.stop()
+        await self.schemas.stop()
+        await self.transactions.stop()
+        await self.manager.stop_syncing()
+        await self.sdk_doors.close()
+        await self.channel.close()
+        await self.quorum.stop()
+        await self.internal.close()

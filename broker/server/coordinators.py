@@ -1,0 +1,412 @@
+"""Creates a broker's group coordinator from its settings."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.errors import LogError
+from ottla.log.model import BrokerId, Offset, ProducerId
+from ottla.protocol.admin import CreateTopicRequest
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import SCHEMA_REGISTRY_LEVEL
+from ottla.protocol.message import SCHEMA_TOPIC
+from ottla.protocol.produce import InitProducerIdRequest
+from ottla.protocol.requests import Request, Response
+from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.placement import count_machines
+
+from ..api.controller_client import ControllerClient
+from ..api.list_offsets import first_at_time
+from ..api.share import ShareApi
+from ..api.topics import TopicsApi
+from ..api.transactions import ProducerIdManager, TransactionsApi
+from ..coordinator.group.coordinator import GroupCoordinator
+from ..coordinator.group.decision import INTERNAL_TOPIC, OFFSETS_TOPIC_CONFIGS, GroupLimits
+from ..coordinator.runtime import BackupHold
+from ..coordinator.schemas.response_cache import ResponseCache
+from ..coordinator.share.coordinator import SHARE_TOPIC_CONFIGS, STATE_TOPIC, ShareCoordinator
+from ..coordinator.share.interface import Persister, SinceTimestamp
+from ..coordinator.share.persister import RemotePersister
+from ..coordinator.transaction.coordinator import TRANSACTION_TOPIC, TRANSACTION_TOPIC_CONFIGS, TransactionCoordinator
+from ..coordinator.transaction.coordinator_client import CoordinatorChannel, CoordinatorClient
+from ..coordinator.transaction.hanging import HangingTransactionMonitor
+from ..coordinator.transaction.markers import MarkerSender
+from ..coordinator.transaction.shard import TransactionLimits
+from ..errors import ApiError
+from ..peers.controller_channel import LinkLost
+from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse
+from ..peers.share_messages import (
+    FindEndRequest,
+    FindEndResponse,
+    SharePartitionKey,
+    ShareRequest,
+    ShareResponse,
+    ShareStateRequest,
+    UnloadPartitionRequest,
+    UnloadPartitionResponse,
+)
+from ..replication.replica_manager import ReplicaManager
+from ..settings import Settings
+from ..share.limits import ShareLimits, share_limits
+from ..share.retention import ConsumedRetention
+from ..share.share_partition import SharePartition
+from ..share.share_partition_manager import SharePartitionManager
+
+if TYPE_CHECKING:
+    from ..coordinator.schemas.coordinator import SchemaCoordinator
+
+
+REPLICATION_FACTOR = 3
+
+
+def make_coordinator(
+    manager: ReplicaManager,
+    topics: TopicsApi,
+    settings: Settings,
+    chance: RandomSource,
+    voters: int,
+    share_states: Persister,
+) -> GroupCoordinator:
+    """Create the group coordinator.
+
+    ``voters`` is the number of voters, registered or not. It counts for the replication factor of
+    ``__consumer_offsets``, so that a new cluster does not store its groups only on the broker that registered first.
+    """
+
+    async def create_topic() -> None:
+        brokers = max(voters, count_machines(manager.image.brokers))
+        factor = settings.offsets_topic_replication_factor or min(REPLICATION_FACTOR, brokers)
+        partitions = settings.offsets_topic_num_partitions
+        await topics.create_internal(CreateTopicRequest(INTERNAL_TOPIC, partitions, factor, OFFSETS_TOPIC_CONFIGS))
+
+    return GroupCoordinator(
+        manager=manager,
+        chance=chance,
+        limits=limits_of(settings),
+        create_topic=create_topic,
+        commit_timeout_s=settings.offsets_commit_timeout_ms / 1000,
+        sweep_s=settings.offsets_retention_check_interval_ms / 1000,
+        share_states=share_states,
+    )
+
+
+def limits_of(settings: Settings) -> GroupLimits:
+    """Return the limits for groups that ``settings`` define."""
+    policy = settings.group_consumer_migration_policy.lower()
+    return GroupLimits(
+        groups_max=settings.group_max_groups,
+        size_max=settings.group_max_size,
+        consumer_size_max=settings.group_consumer_max_size,
+        upgrade=policy in ("bidirectional", "upgrade"),
+        downgrade=policy in ("bidirectional", "downgrade"),
+        session_min_s=settings.group_min_session_timeout_ms / 1000,
+        session_max_s=settings.group_max_session_timeout_ms / 1000,
+        initial_delay_s=settings.group_initial_rebalance_delay_ms / 1000,
+        consumer_session_s=settings.group_consumer_session_timeout_ms / 1000,
+        consumer_heartbeat_s=settings.group_consumer_heartbeat_interval_ms / 1000,
+        streams_size_max=settings.group_streams_max_size,
+        streams_session_s=settings.group_streams_session_timeout_ms / 1000,
+        streams_heartbeat_s=settings.group_streams_heartbeat_interval_ms / 1000,
+        streams_standbys=settings.group_streams_num_standby_replicas,
+        streams_initial_delay_s=settings.group_streams_initial_rebalance_delay_ms / 1000,
+        share_size_max=settings.group_share_max_size,
+        share_session_s=settings.group_share_session_timeout_ms / 1000,
+        share_heartbeat_s=settings.group_share_heartbeat_interval_ms / 1000,
+        metadata_bytes_max=settings.offset_metadata_max_bytes,
+        retention_ms=settings.offsets_retention_minutes * 60_000,
+    )
+
+
+# --- transaction parts ------------------------------------------------------------------------------------------------
+# Creates a broker's transaction coordinator and what it needs.
+
+TRANSACTION_SWEEP_S = 3_600.0
+
+
+class TransactionComponents:
+    """The coordinator, its requests, and the streams on which it asks other brokers. ``dial`` opens one."""
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        groups: GroupCoordinator,
+        topics: TopicsApi,
+        door: ControllerClient,
+        producer_ids: ProducerIdManager,
+        settings: Settings,
+        voters: int,
+        dial: Callable[[BrokerId], Awaitable[CoordinatorChannel]],
+        hold: BackupHold,
+    ) -> None:
+        self._manager = manager
+        self._topics = topics
+        self._door = door
+        self._producer_ids = producer_ids
+        self._voters = voters
+        self._settings = settings
+        timeout_s = settings.offsets_commit_timeout_ms / 1000
+        self._peers = CoordinatorClient(manager.local, dial, self._answer)
+        self._sender = MarkerSender(lambda: manager.image, self._peers, self._count)
+        self.coordinator = TransactionCoordinator(
+            manager=manager,
+            limits=TransactionLimits(settings.transaction_max_timeout_ms, settings.transactional_id_expiration_ms),
+            create_topic=self._create_topic,
+            end=self._sender.end,
+            new_id=self._new_id,
+            confirm=self.confirm,
+            commit_timeout_s=timeout_s,
+            sweep_s=TRANSACTION_SWEEP_S,
+            hold=hold,
+        )
+        self.api = TransactionsApi(
+            manager=manager,
+            coordinator=self.coordinator,
+            groups=groups,
+            ask=self._peers.ask,
+            commit_timeout_s=timeout_s,
+        )
+        self.ask = self._peers.ask  # asks another broker, or this one
+        self.watch = HangingTransactionMonitor(manager, self.api.hanging, settings.transaction_max_timeout_ms / 1000)
+
+    async def _answer(self, question: CoordinatorRequest) -> CoordinatorResponse:
+        return await self.api.answer_broker(question)
+
+    async def _create_topic(self) -> None:
+        settings, brokers = self._settings, max(self._voters, count_machines(self._manager.image.brokers))
+        factor = settings.transaction_state_log_replication_factor or min(REPLICATION_FACTOR, brokers)
+        partitions = settings.transaction_state_log_num_partitions
+        await self._topics.create_internal(
+            CreateTopicRequest(TRANSACTION_TOPIC, partitions, factor, TRANSACTION_TOPIC_CONFIGS)
+        )
+
+    async def _new_id(self) -> ProducerId:
+        return (await self._producer_ids.init_producer_id(InitProducerIdRequest())).producer_id
+
+    async def _count(self, topic: str) -> int | None:
+        """Return how many partitions a topic has, as the quorum knows; None if it does not answer."""
+        try:
+            return len((await self._door.topic(topic)).partitions)
+        except ApiError as refused:
+            return 0 if refused.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION else None
+
+    async def confirm(self) -> None:
+        """Return once this node has applied all earlier changes of the metadata. Raises ApiError."""
+        try:
+            await self._door.catch_up()
+        except ApiError as refused:
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(refused)) from refused
+
+    async def stop(self) -> None:
+        """End all streams and tasks."""
+        await self.coordinator.stop()
+        await self._sender.stop()
+        await self._peers.close()
+
+
+# --- queue parts ------------------------------------------------------------------------------------------------------
+# Creates a broker's queues and the keeper of their progress, and what these need.
+
+PARTITIONS = 6
+"""Partitions of `__share_group_state`. Their number can never change, since it decides where a progress is stored."""
+SHARE_SWEEP_S = 60.0
+
+
+class ShareComponents:
+    """The queues, the keeper, and the requests of workers.
+
+    ``ask`` asks another broker, and raises LinkLost. ``bury`` writes a dead letter.
+    """
+
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        topics: TopicsApi,
+        settings: Settings,
+        voters: int,
+        chance: RandomSource,
+        ask: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        bury: Callable[[SharePartition, Offset], Awaitable[None]],
+        hold: BackupHold,
+    ) -> None:
+        self._manager = manager
+        self._topics = topics
+        self._settings = settings
+        self._voters = voters
+        self._ask = ask
+        self._known: dict[str, tuple[dict[str, str], ShareLimits]] = {}
+        self.keeper = ShareCoordinator(
+            manager=manager,
+            create_topic=self._create_topic,
+            commit_timeout_s=settings.offsets_commit_timeout_ms / 1000,
+            sweep_s=SHARE_SWEEP_S,
+            hold=hold,
+        )
+        self.states = RemotePersister(self.keeper, ask, self._find_start, self._forget_jobs)
+        self.queues = SharePartitionManager(
+            manager=manager, carry_out=self.states.carry_out, bury=bury, limits=self.limits, chance=chance
+        )
+        self.trimming = ConsumedRetention(manager, self.queues)
+        self.api = ShareApi(manager, self.queues)
+
+    def limits(self, group: str) -> ShareLimits:
+        """Return the limits of a share group, from its present configs."""
+        configs = self._manager.image.group_configs.get(group, {})
+        known = self._known.get(group)
+        if known is None or known[0] is not configs:
+            known = self._known[group] = configs, share_limits(configs, self._settings)
+        return known[1]
+
+    async def answer_broker(self, asked: ShareRequest) -> ShareResponse:
+        """Answer another broker, or this one."""
+        if isinstance(asked, ShareStateRequest):
+            return await self.states.answer(asked)
+        if isinstance(asked, UnloadPartitionRequest):
+            try:
+                self.queues.forget(asked)
+            except ApiError as refused:
+                return UnloadPartitionResponse(refused.error, str(refused))
+            return UnloadPartitionResponse(ErrorCode.NONE)
+        try:
+            replica = self._manager.require(asked.topic_id, asked.partition)
+            end = replica.require_leader().high_watermark
+            found = None
+            if asked.since_ms is not None:
+                found = await first_at_time(replica, end, asked.since_ms, self._manager.run_blocking)
+            return FindEndResponse(ErrorCode.NONE, end if found is None else found.offset)
+        except ApiError as refused:
+            return FindEndResponse(refused.error, None, str(refused))
+        except LogError as error:
+            return FindEndResponse(ErrorCode.named(error.code), None, str(error))
+
+    async def _find_start(self, key: SharePartitionKey, start: str | SinceTimestamp) -> Offset:
+        if start == "earliest":
+            return Offset(0)  # the leader raises it to the start of its log
+        leader, _ = self._manager.leader_of(key.topic_id, key.partition)
+        if leader is None:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"partition {key.partition} of {key.topic_id} has no leader")
+        try:
+            since_ms = start.timestamp_ms if isinstance(start, SinceTimestamp) else None
+            found = await self._ask(leader, FindEndRequest(key.topic_id, key.partition, since_ms))
+        except LinkLost as lost:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(lost)) from lost
+        if not isinstance(found, FindEndResponse) or found.end is None:
+            message = found.message if isinstance(found, FindEndResponse) else f"the leader answered {found}"[:300]
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, message)
+        return found.end
+
+    async def _forget_jobs(self, asked: UnloadPartitionRequest) -> None:
+        """Tell the partition's leader. One that is elected later loads the newest progress anyway. Raises ApiError."""
+        leader, epoch = self._manager.leader_of(asked.key.topic_id, asked.key.partition)
+        if epoch is None or (leader is None and epoch >= asked.leader_epoch):
+            return
+        if leader is None:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "this node does not know the partition's leader yet")
+        try:
+            answer = await self._ask(leader, asked)
+        except LinkLost as lost:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(lost)) from lost
+        if not isinstance(answer, UnloadPartitionResponse) or answer.error is not ErrorCode.NONE:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"the partition's leader answered {answer}"[:300])
+
+    async def _create_topic(self) -> None:
+        brokers = max(self._voters, count_machines(self._manager.image.brokers))
+        factor = min(REPLICATION_FACTOR, brokers)
+        await self._topics.create_internal(CreateTopicRequest(STATE_TOPIC, PARTITIONS, factor, SHARE_TOPIC_CONFIGS))
+
+    async def stop(self) -> None:
+        """End all tasks."""
+        await self.queues.stop()
+        await self.states.stop()
+        await self.keeper.stop()
+
+
+# --- schema parts -----------------------------------------------------------------------------------------------------
+# Creates the schema registry when somebody first asks for it. A node whose registry nobody uses does not load it.
+
+ASK_S = 8.0
+WAIT_S = 5.0
+"""Requests wait so long for a node that leads the registry, for example while it reads the registry."""
+PAUSE_S = 0.05
+
+
+ForwardRequest = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
+
+
+def _may_repeat(request: SchemasRequest, response: SchemasResponse) -> bool:
+    """Return whether to try again: no node leads the registry, or the one that did has not answered.
+
+    It may have carried out the request. Only deletions would have another answer the second time.
+    """
+    if response.status != 500:
+        return False
+    return b"50004" in response.body or (b"50002" in response.body and request.method != "DELETE")
+
+
+class SchemaComponents:
+    """The registry, and what it needs. ``confirm`` is that of the transaction coordinator."""
+
+    def __init__(
+        self,
+        manager: ReplicaManager,
+        topics: TopicsApi,
+        confirm: Callable[[], Awaitable[None]],
+        ask: ForwardRequest,
+        run_blocking: RunBlocking,
+        voters: int,
+    ) -> None:
+        self._manager = manager
+        self._topics = topics
+        self._confirm = confirm
+        self._ask = ask
+        self._run_blocking = run_blocking
+        self._voters = voters
+        self._registrar: SchemaCoordinator | None = None
+        self.known = ResponseCache(manager.clock.monotonic)
+
+    async def answer(self, request: SchemasRequest) -> SchemasResponse:
+        """Answer a request to the registry. Until a node leads it, this waits for a few seconds."""
+        response = self.known.get(request)
+        if response is None:
+            response = await self._ask_leader(request)
+            self.known.saw(request, response)
+        return response
+
+    async def _ask_leader(self, request: SchemasRequest) -> SchemasResponse:
+        if level_to_use(self._manager.image) < SCHEMA_REGISTRY_LEVEL:
+            why = "the registry needs level 2: when all nodes run the new release, type: ottla upgrade finalize"
+            return SchemasResponse(500, msgspec.json.encode({"error_code": 50004, "message": why}))
+        if self._registrar is None:
+            made = await self._run_blocking(self._make)
+            self._registrar = self._registrar or made
+        until_s = self._manager.clock.monotonic() + WAIT_S
+        while True:
+            response = await self._registrar.answer(request)
+            if not _may_repeat(request, response) or self._manager.clock.monotonic() > until_s:
+                return response
+            await asyncio.sleep(PAUSE_S)
+
+    def _make(self) -> "SchemaCoordinator":
+        from ..coordinator.schemas.coordinator import SchemaCoordinator
+
+        return SchemaCoordinator(self._manager, self._create_topic, self._confirm, self._pass_on, self._run_blocking)
+
+    async def _create_topic(self) -> None:
+        from ..coordinator.schemas.coordinator import CONFIGS
+
+        factor = min(REPLICATION_FACTOR, max(self._voters, count_machines(self._manager.image.brokers)))
+        await self._topics.create_internal(CreateTopicRequest(SCHEMA_TOPIC, 1, factor, CONFIGS))
+
+    async def _pass_on(self, leader: BrokerId, request: SchemasRequest) -> SchemasResponse | None:
+        answer: Any = await self._ask(leader, request, ASK_S)
+        return answer if isinstance(answer, SchemasResponse) else None
+
+    async def stop(self) -> None:
+        """End the registry."""
+        if self._registrar is not None:
+            await self._registrar.stop()

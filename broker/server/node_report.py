@@ -1,0 +1,141 @@
+"""The facts that a node reports about itself: for `ottla status`, `/v1/node` and `/metrics`."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.scheduling import in_turns
+from ottla.log.environment.storage import Storage
+from ottla.log.model import BrokerId
+from ottla.protocol.nodes import DescribeNodeResponse, TlsDescription
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.peers.feature_levels import KNOWN
+
+from ..metrics.node_metrics import ClusterView
+from ..replication.replica import Replica
+from .components import Components
+
+
+@dataclass(slots=True)
+class PartitionTotals:
+    """Numbers that depend on each partition."""
+
+    led: int = 0
+    under_replicated: int = 0
+    leaderless: int = 0
+    log_bytes: int = 0
+    unstable_records: int = 0
+
+
+class NodeReporter:
+    """Reads a node's parts for reports. It changes nothing."""
+
+    def __init__(
+        self,
+        parts: Components,
+        *,
+        storage: Storage,
+        clock: Clock,
+        path: Path,
+        version: str,
+        describe_tls: Callable[[], TlsDescription | None] = lambda: None,
+    ) -> None:
+        self._parts = parts
+        self._describe_tls = describe_tls
+        self._storage = storage
+        self._clock = clock
+        self._path = path
+        self._version = version
+        self._started_s = clock.monotonic()
+        self._tally = PartitionTotals()
+
+    async def renew(self) -> None:
+        """Count again what ``gauges`` yields, without blocking the node if it has thousands of partitions."""
+        manager, tally = self._parts.manager, PartitionTotals()
+        async for replicas in in_turns(manager.replicas.values()):
+            tally.led += sum(replica.leader is not None for replica in replicas)
+            tally.under_replicated += sum(map(_under_replicated, replicas))
+            tally.unstable_records = max([tally.unstable_records, *map(_unstable_records, replicas)])
+            tally.log_bytes += sum(replica.log.size_bytes for replica in replicas)
+        async for topics in in_turns(manager.image.topics.values()):
+            tally.leaderless += sum(state.leader is None for topic in topics for state in topic.partitions)
+        self._tally = tally
+
+    async def describe(self, state: str) -> DescribeNodeResponse:
+        """Return the node's present description. ``state`` is its stage, such as ``ready``."""
+        await self.renew()
+        parts, quorum = self._parts, self._parts.quorum
+        leader = quorum.leader_id
+        return DescribeNodeResponse(
+            node_id=parts.node_id,
+            state=state,
+            version=self._version,
+            quorum_leader=BrokerId(leader) if leader is not None else None,
+            quorum_term=quorum.term,
+            commit_index=quorum.commit_index,
+            applied_index=quorum.applied_index,
+            voters=tuple((number, voter.host, voter.port) for number, voter in sorted(parts.voters.items())),
+            partitions_led=self._tally.led,
+            partitions_held=len(parts.manager.replicas),
+            log_bytes=self._tally.log_bytes,
+            free_bytes=self._storage.free_bytes(self._path),
+            uptime_s=self._clock.monotonic() - self._started_s,
+            room_bytes=parts.logs.room_bytes(),
+            levels=KNOWN,
+            cluster_level=parts.cluster_level(),
+            sealed=parts.seal.level == parts.cluster_level() > 1,
+            open_level=level_to_use(parts.manager.image),
+            tls=self._describe_tls(),
+            offline_replicas=len(parts.manager.offline),
+            offline_reason=str(next(iter(parts.manager.offline.values()), "")),
+            files_problem=parts.budgets.files.problem(),
+        )
+
+    def view(self) -> ClusterView:
+        """Return what this node knows of its cluster now."""
+        parts = self._parts
+        return ClusterView(parts.manager.image, parts.voters.keys(), parts.quorum.leader_id is not None)
+
+    def directories(self) -> list[Path]:
+        """Return the data directory, and the log directories that are in service."""
+        return [self._path, *(manager.path for manager in self._parts.logs.healthy)]
+
+    def gauges(self) -> Iterable[tuple[str, str, float]]:
+        """Yield name, description and value of the gauges for a scrape. Call ``renew`` before."""
+        parts, quorum, tally = self._parts, self._parts.quorum, self._tally
+        yield "ottla_raft_term", "Current Raft term", quorum.term
+        yield "ottla_raft_commit_index", "Commit index of the metadata quorum, as known here", quorum.commit_index
+        yield "ottla_raft_applied_index", "Index up to which this node has applied the metadata", quorum.applied_index
+        yield "ottla_raft_is_leader", "1 if this node leads the metadata quorum, else 0", float(quorum.is_leader)
+        yield "ottla_partitions_led", "Partitions that this node leads", tally.led
+        yield "ottla_partitions_held", "Partitions with a replica on this node", len(parts.manager.replicas)
+        yield "ottla_partitions_offline", "Partitions whose log here is out of service", len(parts.manager.offline)
+        yield "ottla_log_directories_failed", "Log directories that are out of service", parts.logs.failed_count
+        yield "ottla_partitions_quarantined", "Damaged logs set aside since the start", len(parts.logs.quarantined)
+        yield (
+            "ottla_partitions_under_replicated",
+            "Partitions led by this node that have replicas out of sync",
+            tally.under_replicated,
+        )
+        yield (
+            "ottla_partition_unstable_records_max",
+            "Most committed records of a partition here that readers get only after a transaction has ended",
+            tally.unstable_records,
+        )
+        yield "ottla_partitions_leaderless", "Partitions of the cluster without a leader", tally.leaderless
+        yield "ottla_isr_shrinks", "Removals from the ISR of partitions that this node led", parts.isr_keeper.shrinks
+        yield "ottla_isr_expands", "Additions to the ISR of partitions that this node led", parts.isr_keeper.expands
+        yield "ottla_log_bytes", "Bytes of all partition logs on this node", tally.log_bytes
+        yield "ottla_disk_room_bytes", "Bytes that fit on the fullest disk above its reserve", parts.logs.room_bytes()
+        yield "ottla_log_unsynced_bytes", "Bytes appended to logs and not yet synced to disk", parts.logs.unsynced_bytes
+
+
+def _unstable_records(replica: Replica) -> int:
+    high_watermark = replica.high_watermark
+    return high_watermark - replica.log.last_stable_offset(high_watermark)
+
+
+def _under_replicated(replica: Replica) -> bool:
+    leader = replica.leader
+    return leader is not None and len(leader.isr.committed) < 1 + len(leader.followers)

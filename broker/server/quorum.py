@@ -1,0 +1,373 @@
+"""A node's part in the metadata quorum: state machine, Raft (voter or observer), and the controller."""
+
+import asyncio
+import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import structlog
+
+from ottla.log.model import BrokerId
+from ottla.protocol.addresses import Address
+from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.raft.consensus.compaction import CompactionSettings
+from ottla.raft.consensus.proposals import AppliedIndex
+from ottla.raft.consensus.recovery import has_gone_back, takes_part
+from ottla.raft.consensus.snapshot_manager import Captured, StateHooks
+from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
+from ottla.raft.controller.controller import Controller, ControllerSettings
+from ottla.raft.controller.log_elections import LogEnd
+from ottla.raft.controller.sessions import HeartbeatResult
+from ottla.raft.controller.voter_manager import VoterManager
+from ottla.raft.controller.voter_planner import VoterPolicy
+from ottla.raft.membership.bootstrap import BootstrapResult
+from ottla.raft.membership.identity import DowngradeGuard, founders_of, read_known_voters, save_known_voters
+from ottla.raft.membership.observer_snapshots import ObserverSnapshots
+from ottla.raft.membership.observer_transport import TailClient
+from ottla.raft.membership.place import LogPosition
+from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings
+from ottla.raft.membership.quorum_role import QuorumRole, find_removal
+from ottla.raft.metadata.events import Event, PartitionChanged
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.image import MetadataImage, empty_image
+from ottla.raft.metadata.image_codec import decode_image, image_pieces
+from ottla.raft.metadata.state_machine import MetadataStateMachine
+from ottla.raft.peers.handshake import PeerIdentity
+
+from ..peers.controller_channel import (
+    ControllerChannel,
+    ControllerLink,
+    ControllerUnavailable,
+    LinkLost,
+    LocalLink,
+    probe,
+)
+from ..peers.node_streams import ControlLink, Dialer
+from ..resources.environment import Environment
+from ..settings import Settings
+from .startup import is_old_copy, note_old_copy
+
+if TYPE_CHECKING:
+    from ottla.raft.membership.observer import MetadataObserver
+
+log = structlog.get_logger(__name__)
+
+FRAME_ROOM = 1 << 20
+"""A replica response may exceed a data frame by this much: it may contain one whole batch and its header."""
+LONG_WAIT_S = 60.0
+RETRY_S = 0.05
+
+
+def _grown_topics(settings: Settings) -> frozenset[str]:
+    """Return the internal topics whose number of replicas the operator has not chosen."""
+    chosen = set()
+    if settings.offsets_topic_replication_factor is not None:
+        chosen.add("__consumer_offsets")
+    if settings.transaction_state_log_replication_factor is not None:
+        chosen.add("__transaction_state")
+    return INTERNAL_TOPICS - chosen
+
+
+class QuorumComponents(ABC):
+    """The parts of a node that maintain the cluster's metadata.
+
+    Each new image is passed to ``_take`` when it is applied.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        doors: Environment,
+        formed: BootstrapResult,
+        local: PeerIdentity,
+        secret: bytes | None,
+        on_fatal: Callable[[BaseException], None],
+        seal: DowngradeGuard,
+    ) -> None:
+        self.seal = seal
+        self.refused: Callable[[], None] = lambda: None  # called when a voter follows another generation of the quorum
+        self.find_voters: Callable[[list[str]], Awaitable[VoterRecord | None]] | None = None  # asks these nodes, too
+        self.on_voters: list[Callable[[VoterRecord], None]] = []  # called with the voters that replace the founders
+        self._saving: set[asyncio.Future[None]] = set()
+        self._reporting: asyncio.Task[None] | None = None
+        self._settings = settings
+        self._doors = doors
+        self.budgets = doors.budgets
+        self._logged_leader: tuple[int, int] | None = None  # with its term
+        self.node_id = BrokerId(formed.node_id)
+        self.generation = formed.generation
+        self._raft = Path(settings.data) / formed.generation.directory
+        self._founders = formed.founders
+        self.founder_count = len(formed.voters)
+        self.machine = MetadataStateMachine(empty_image(formed.cluster_id, formed.founded_level), self._note_events)
+        self.unclean_elections = 0  # that this node has seen
+        self.known_voters = read_known_voters(Path(settings.data), doors.storage, formed.generation)
+        known = self.known_voters or VoterRecord(0, founders_of(formed.voters))
+        self._was_old_copy = is_old_copy(doors.storage, Path(settings.data))
+        self._is_registered = False
+        self.quorum = QuorumRole(
+            self.node_id,
+            doors.clock,
+            votes=takes_part(self._raft, doors.storage, is_founder=formed.is_founder),
+            make_voter=lambda applied: self._make_quorum(local, secret, on_fatal, applied),
+            make_observer=lambda applied, place, contacts: self._make_observer(
+                local, secret, on_fatal, applied, place, contacts or known
+            ),
+            catch_up=self._apply_new_entry,
+            went_back=has_gone_back(self._raft, doors.storage),
+            changed=self._remember_voters,
+            on_fatal=on_fatal,
+        )
+        self.copies = ObserverSnapshots(
+            directory=self._raft,
+            storage=doors.storage,
+            cluster_id=formed.name,
+            look=lambda: None if self.quorum.takes_part else self.quorum.place,
+            capture=self._capture,
+            run_blocking=doors.run_for_raft,
+        )
+        self._asker = TailClient(doors.session, secret, formed.name, doors.chance)
+        self.controller = self._make_controller()
+        frame_max = settings.frame_bytes_max + FRAME_ROOM
+        self._dialer = Dialer(doors.session, local, secret, doors.chance, frame_max, self.cluster_level)
+        self.channel = self._make_channel()
+
+    def _note_events(self, image: MetadataImage, events: Sequence[Event]) -> None:
+        for event in events:
+            if isinstance(event, PartitionChanged) and event.elected_from == "unclean":
+                self.unclean_elections += 1
+
+    @abstractmethod
+    def _take(self, image: MetadataImage) -> None:
+        """Apply the roles and settings in ``image`` to this node."""
+
+    @abstractmethod
+    def _log_ends(self) -> list[LogEnd]:
+        """Return the ends of this node's logs, for a recovered quorum."""
+
+    @property
+    def voters(self) -> VoterSet:
+        """The newest voters that this node knows, by node id."""
+        return self.quorum.voters
+
+    def members(self, *, silent: bool = False) -> list[str]:
+        """Return the addresses of all members, or only of those that the quorum does not hear."""
+        brokers = self.machine.image.brokers.values()
+        return [str(Address(each.host, each.port)) for each in brokers if each.fenced or not silent]
+
+    async def _find_voters(self) -> VoterRecord | None:
+        return None if self.find_voters is None else await self.find_voters(self.members())
+
+    def _remember_voters(self, known: VoterRecord) -> None:
+        if known.index > (0 if self.known_voters is None else self.known_voters.index):
+            self.known_voters = known
+            for told in self.on_voters:
+                told(known)
+            save = partial(save_known_voters, Path(self._settings.data), self._doors.storage, known, self.generation)
+            saving = asyncio.ensure_future(self._doors.run_for_raft(save))
+            self._saving.add(saving)
+            saving.add_done_callback(self._note_saved)
+
+    def _note_saved(self, saving: "asyncio.Future[None]") -> None:
+        self._saving.discard(saving)
+        if not saving.cancelled() and (problem := saving.exception()) is not None:
+            log.warning("quorum.voters_not_saved", problem=str(problem))  # the file only says where to look first
+
+    async def watch_seat(self) -> None:
+        """Leave the quorum if it removed this node while it was away. Runs until cancelled."""
+
+        async def look(place: LogPosition) -> VoterRecord | None:
+            members = [VoterEndpoint(each.host, each.port) for each in self.machine.image.brokers.values()]
+            return await find_removal(self._asker, [*place.voters.voters.values(), *members], place, self.node_id)
+
+        await self.quorum.watch(look)
+
+    def _make_quorum(
+        self,
+        local: PeerIdentity,
+        secret: bytes | None,
+        on_fatal: Callable[[BaseException], None],
+        applied: AppliedIndex,
+    ) -> MetadataQuorum:
+        settings, doors = self._settings, self._doors
+        return MetadataQuorum(
+            local=local,
+            voters=self._founders,
+            directory=self._raft,
+            storage=doors.storage,
+            clock=doors.clock,
+            chance=doors.chance,
+            secret=secret,
+            apply=self._apply,
+            state=StateHooks(self._capture, self._read_state),
+            settings=QuorumSettings(
+                heartbeat_s=settings.raft_heartbeat_ms / 1000,
+                election_min_s=settings.raft_election_min_ms / 1000,
+                election_max_s=settings.raft_election_max_ms / 1000,
+                compaction=CompactionSettings(
+                    entries=settings.raft_snapshot_entries,
+                    bytes=settings.raft_snapshot_bytes,
+                    kept=settings.raft_log_entries_kept,
+                ),
+            ),
+            run_blocking=doors.run_for_raft,
+            on_fatal=on_fatal,
+            cluster_level=self.cluster_level,
+            tls=doors.peer_tls,
+            applied=applied,
+            refused=lambda: self.refused(),
+        )
+
+    def _make_observer(
+        self,
+        local: PeerIdentity,
+        secret: bytes | None,
+        on_fatal: Callable[[BaseException], None],
+        applied: AppliedIndex,
+        place: LogPosition | None,
+        contacts: VoterRecord | None,
+    ) -> "MetadataObserver":
+        from ottla.raft.membership.observer import MetadataObserver  # voters do not need it
+
+        doors = self._doors
+        return MetadataObserver(
+            local=local,
+            founders=self._founders,
+            contacts=contacts,
+            session=doors.session,
+            clock=doors.clock,
+            chance=doors.chance,
+            secret=secret,
+            apply=self._apply,
+            state=StateHooks(self._capture, self._read_state),
+            committed=self._heard_of_commits,
+            run_blocking=doors.run_for_raft,
+            on_fatal=on_fatal,
+            place=place,
+            applied=applied,
+            find_voters=self._find_voters,
+        )
+
+    def _make_controller(self) -> Controller:
+        settings = self._settings
+        balance_s = settings.leader_imbalance_check_interval_ms / 1000
+        return Controller(
+            quorum=self.quorum,
+            machine=self.machine,
+            clock=self._doors.clock,
+            settings=ControllerSettings(
+                session_s=settings.broker_session_timeout_ms / 1000,
+                balance_s=balance_s if settings.auto_leader_rebalance_enable else None,
+                grown_topics=_grown_topics(settings),
+            ),
+            probe=probe,
+            voters=lambda: self.voters.keys(),
+            seats=VoterManager(self.quorum, VoterPolicy()),
+        )
+
+    def _make_channel(self) -> ControllerChannel:
+        return ControllerChannel(
+            local=self.node_id,
+            leader=lambda: self.quorum.leader_id,
+            dial=self._dial_controller,
+            clock=self._doors.clock,
+            heartbeat_s=self._settings.broker_heartbeat_interval_ms / 1000,
+            digest=lambda: self.machine.digest,
+            sealed_level=lambda: self.seal.level,
+            level=lambda: level_to_use(self.machine.image),
+            on_answer=self._answered,
+        )
+
+    def _answered(self, answer: HeartbeatResult) -> None:
+        """Do what the controller wants of this node."""
+        self.quorum.wanted(answer.takes_part)
+        if answer.wants_logs and (self._reporting is None or self._reporting.done()):
+            self._reporting = asyncio.create_task(self.channel.report_logs(self._log_ends()), name="report-logs")
+
+    async def _dial_controller(self, leader: int) -> ControllerLink:
+        if self._logged_leader != (leader, self.quorum.term):
+            self._logged_leader = leader, self.quorum.term
+            log.info("quorum.leader", leader=leader, term=self.quorum.term)
+        if leader == self.node_id:
+            return LocalLink(self.controller, self.node_id)
+        voter = self._address_of(leader)
+        return ControlLink(await self._dialer.dial(voter.host, voter.port, leader, "control"))
+
+    def _address_of(self, leader: int) -> VoterEndpoint:
+        """Return a leader's address. A voter that lags may not have the record with its vote yet."""
+        known = self.quorum.address_of(leader) or self.voters.get(leader)
+        if known is not None:
+            return known
+        broker = self.machine.image.brokers.get(BrokerId(leader))
+        if broker is None:
+            raise LinkLost(f"node {leader} leads the quorum, but its address is not known yet")
+        return VoterEndpoint(broker.host, broker.port)
+
+    def _heard_of_commits(self) -> int:
+        answer = self.channel.last_answer
+        return 0 if answer is None else answer.commit_index
+
+    def _apply(self, index: int, term: int, command: bytes) -> bytes:
+        result = self.machine.apply(index, term, command)
+        self.seal.follow(self.machine.image.feature_level)
+        self._take(self.machine.image)
+        return result
+
+    def _capture(self) -> Captured:
+        image = self.machine.image
+        return Captured(image.feature_level, lambda: image_pieces(image))
+
+    def _read_state(self, data: bytes) -> Callable[[], None]:
+        image = decode_image(data)
+        return lambda: self._restore(image)
+
+    def _restore(self, image: MetadataImage) -> None:
+        """Install a snapshot.
+
+        It replaces many commands at once, so roles depend on the image alone, never on single events.
+        """
+        self.machine.restore(image)
+        self.seal.follow(image.feature_level)
+        self._take(image)
+
+    def cluster_level(self) -> int:
+        """Return the cluster's level. After a restart the sealed directory knows it before the metadata do."""
+        return max(self.seal.level, self.machine.image.feature_level)
+
+    async def _apply_new_entry(self) -> None:
+        """Have the quorum commit an entry, and wait until this node has applied it, without a time limit.
+
+        Afterwards Raft's files no longer show that they went back. So another file says it until the registration.
+        """
+        while True:
+            with contextlib.suppress(ControllerUnavailable, OSError):
+                if not self._is_registered:
+                    await self._note_old_copy(is_old=True)
+                return await self.wait_applied(await self.channel.barrier(LONG_WAIT_S))
+            await asyncio.sleep(RETRY_S)
+
+    @property
+    def is_old_copy(self) -> bool:
+        """Whether the data directory has gone back in time, so that its replicas may lack acknowledged records."""
+        return self._was_old_copy or self.quorum.went_back
+
+    async def note_registered(self) -> None:
+        """Note that the quorum knows whether this run began on an old copy. Raises OSError."""
+        self._is_registered = True
+        if self.is_old_copy:
+            await self._note_old_copy(is_old=False)
+
+    async def _note_old_copy(self, *, is_old: bool) -> None:
+        path = Path(self._settings.data)
+        await self._doors.run_for_raft(partial(note_old_copy, self._doors.storage, path, is_old=is_old))
+
+    async def wait_applied(self, index: int) -> None:
+        """Wait until this node has applied the metadata up to ``index``, without a time limit."""
+        while True:
+            try:
+                return await self.quorum.wait_applied(index, LONG_WAIT_S)
+            except TimeoutError:
+                await asyncio.sleep(RETRY_S)  # if Raft has stopped, the next call returns at once

@@ -1,0 +1,287 @@
+"""Registers a run of the node with the quorum, and records it on disk for the next start."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from ottla.log.directory.manager import release_ballast
+from ottla.log.environment.failpoints import failpoint
+from ottla.log.environment.scheduling import RunBlocking, next_tick
+from ottla.log.environment.storage import Storage
+from ottla.log.errors import LogError, StorageFailed
+from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
+from ottla.log.partition.data_directory import NO_SPACE
+from ottla.log.partition.partition_log import PartitionLog
+from ottla.protocol.admin import MAX_PLACES
+from ottla.protocol.features import REPLACED_LOGS_LEVEL
+from ottla.raft.metadata.broker_decisions import DECOMMISSIONED
+from ottla.raft.metadata.commands import (
+    MAX_DAMAGED,
+    MAX_INTACT,
+    Election,
+    ElectLeaders,
+    RegisterBroker3,
+    RegisterBroker4,
+)
+from ottla.raft.metadata.feature_levels import level_of, level_to_use
+from ottla.raft.metadata.image import Listener
+from ottla.raft.metadata.results import PartitionsChanged, Refused, Registered
+from ottla.raft.peers.handshake import PeerIdentity
+
+from ..peers.controller_channel import ControllerUnavailable
+from ..settings import Settings
+from .components import Components
+from .startup import NodeStopped, RunRecord, power_was_lost, read_run_record, was_unclean, write_run_record
+
+log = structlog.get_logger(__name__)
+
+FULL_PAUSE_S = 1.0
+"""Pause between attempts to write while the disk is full."""
+
+
+class RunRegistration:
+    """One run of a node. Call ``recover`` first, then ``register``, which sets ``broker_epoch``."""
+
+    def __init__(
+        self, parts: Components, local: PeerIdentity, settings: Settings, storage: Storage, run_blocking: RunBlocking
+    ) -> None:
+        self._parts = parts
+        self._local = local
+        self._settings = settings
+        self._storage = storage
+        self._path = Path(settings.data)
+        self._run_blocking = run_blocking
+        self._record: RunRecord | None = None
+        self._returned: list[TopicIdPartition] = []
+        self.broker_epoch: BrokerEpoch | None = None
+        self.on_directory_failed: Callable[[], None] = lambda: None  # called once the node is registered
+
+    @failpoint("node.recover")
+    async def recover(self) -> bool:
+        """Open all logs. Returns whether the last stop was unclean."""
+        logs = self._parts.logs
+        clean_epoch = logs.read_clean_shutdown()
+        self._record = read_run_record(self._storage, self._path)
+        unclean = was_unclean(self._record, clean_epoch, self._storage.boot_id())
+        if unclean:
+            log.warning("node.unclean_stop", last_epoch=self._record.broker_epoch if self._record else None)
+        logs.set_power_was_lost(power_was_lost(self._record, self._storage.boot_id()))
+        for path, problem in logs.broken.items():
+            log.error("directory.offline", path=str(path), problem=problem)
+        await self._parts.manager.open_all(self._parts.machine.image)
+        for manager in logs.returned:
+            hint = "records that were written to this path while the disk was not mounted are below its mount point"
+            log.warning("directory.returned", path=str(manager.path), hint=hint)
+        for manager in filter(logs.on_probation, logs.managers):
+            hint = "check that its disk is mounted; for a day, new partitions go to other directories if possible"
+            log.warning("directory.replaced", path=str(manager.path), hint=hint)
+        for lost in logs.quarantined:
+            log.error(
+                "partition.quarantined",
+                partition=str(lost.topic_partition),
+                moved_to=lost.path.name,
+                problem=lost.reason,
+            )
+        return unclean
+
+    @failpoint("node.register")
+    async def register(self, port: int, listeners: Iterable[Listener], unclean: bool) -> None:
+        """Register with the quorum, and take the replicas' roles under the new broker epoch.
+
+        The registration reports damaged and offline logs. Raises NodeStopped if the quorum refuses it.
+        """
+        parts = self._parts
+        registration = self._with_machine(self._registration(port, listeners, unclean))
+        self._returned = self._sole_returned_replicas()
+        result, index = await parts.channel.register(registration)
+        if result == Refused("POLICY_VIOLATION", DECOMMISSIONED):
+            raise _decommissioned()
+        if not isinstance(result, Registered):
+            raise NodeStopped(f"the quorum refused this node: {result}", code="OTTLA-REGISTRATION-REFUSED")
+        await self._when_there_is_space(self._note_registration)
+        epoch = self.broker_epoch = result.broker_epoch
+        # Written before any role is taken, because the next start needs it to judge this run.
+        await self._write(RunRecord(epoch, self._storage.boot_id()))
+        await parts.note_registered()
+        await parts.wait_applied(index)
+        parts.channel.registered(epoch)
+        parts.on_directory_failed = self.on_directory_failed
+        parts.manager.activate(epoch)
+
+    def _note_registration(self) -> None:
+        self._parts.logs.damage_reported(
+            store_replacements=self._parts.machine.image.feature_level >= REPLACED_LOGS_LEVEL
+        )
+        self._parts.restore_ballast()
+
+    def _returned_replicas(self) -> list[TopicIdPartition]:
+        """Return the replicas on disks that were missing in the last run. They may lack committed records.
+
+        If no directory is lost now, an unused log hides nothing: a start that was interrupted may have created it.
+        """
+        logs = self._parts.logs
+        paths = {manager.path for manager in logs.returned}
+        return [
+            key
+            for key, replica in self._parts.manager.replicas.items()
+            if replica.log.directory.parent in paths and (logs.lost or _was_used(replica.log))
+        ]
+
+    def _sole_returned_replicas(self) -> list[TopicIdPartition]:
+        """Return those of them that are a partition's only replica, if nobody has led it since its log was lost.
+
+        No record was committed meanwhile, so they are complete. Call this before the registration changes the state.
+        """
+        parts, found = self._parts, []
+        for key in self._returned_replicas():
+            state, stored = parts.machine.image.partition(*key), parts.manager.replicas[key].log
+            if state is None:
+                continue  # its topic was deleted meanwhile
+            has_candidate = state.isr or state.elr or state.last_known_leader is not None
+            if _was_used(stored) and state.replicas == (parts.node_id,) and not has_candidate:
+                found.append(key)
+        return found
+
+    async def elect_returned(self) -> None:
+        """Let the complete logs on a disk that was mounted late lead again. The node must be unfenced.
+
+        The quorum regards these logs as lost, so this is an unclean election. If it fails, an operator can repeat it.
+        """
+        parts = self._parts
+        for first in range(0, len(self._returned), MAX_PLACES):
+            elections = tuple(Election(*key) for key in self._returned[first : first + MAX_PLACES])
+            body = ElectLeaders(elections, True, parts.node_id)
+            try:
+                result, _ = await parts.channel.submit(body, self._settings.request_timeout_ms / 1000)
+            except (ControllerUnavailable, TimeoutError) as error:
+                log.error("directory.not_elected", partitions=len(elections), problem=str(error))
+                return
+            if isinstance(result, PartitionsChanged) and not result.failed:
+                log.info("directory.elected", partitions=result.changed)
+            else:
+                log.error("directory.not_elected", partitions=len(elections), problem=str(result))
+
+    def _registration(self, port: int, listeners: Iterable[Listener], unclean: bool) -> RegisterBroker3:
+        parts, manager = self._parts, self._parts.manager
+        offline = manager.out_of_service()[:MAX_DAMAGED]
+        damaged = {
+            *(key for key, error in manager.offline.items() if not isinstance(error, StorageFailed)),
+            *(TopicIdPartition(lost.topic_id, lost.topic_partition.partition) for lost in parts.logs.quarantined),
+            *self._returned_replicas(),
+        }
+        too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
+        intact = [key for key, replica in sorted(manager.replicas.items()) if replica.log.survives_power_loss]
+        # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.
+        last = None if parts.is_old_copy else self._record
+        return RegisterBroker3(
+            broker_id=parts.node_id,
+            incarnation_id=self._local.incarnation,
+            directory_id=DirectoryId(self._local.directory_id),
+            host=self._settings.advertised_host,
+            port=port,
+            rack=self._settings.rack,
+            unclean=unclean or too_many,
+            damaged=tuple(sorted(damaged))[:MAX_DAMAGED],
+            offline=tuple(offline),
+            intact=tuple(intact[:MAX_INTACT]) if unclean and not too_many else (),
+            previous_broker_epoch=None if last is None else last.broker_epoch,
+            listeners=tuple(listeners),
+        )
+
+    def _with_machine(self, plain: RegisterBroker3) -> RegisterBroker3:
+        """Add what only clusters of level 2 know, if the settings ask for it. Raises NodeStopped at level 1."""
+        machine, eligible = self._settings.machine or "", self._settings.quorum_eligible
+        if not machine and eligible:
+            return plain
+        registration = RegisterBroker4(**msgspec.structs.asdict(plain), machine=machine, eligible=eligible)
+        if level_to_use(self._parts.machine.image) < level_of(registration):
+            raise NodeStopped(
+                "the cluster's level is too low for the settings processes, machine and quorum.eligible.",
+                code="OTTLA-UNSUPPORTED-VERSION",
+                hint="Start the node without them, and finish the upgrade: ottla upgrade finalize",
+            )
+        return registration
+
+    async def watch(self) -> None:
+        """Check the controller's answers until cancelled. Raises NodeStopped if this node must end."""
+        parts = self._parts
+        while True:
+            await next_tick(1.0)
+            if self._local.directory_id in parts.machine.image.retired:
+                raise _decommissioned()
+            answer = parts.channel.last_answer
+            if answer is None or not answer.active:
+                continue
+            if answer.stale and not parts.manager.active:
+                raise NodeStopped("another process runs as this node. Stop one of the two.", code="OTTLA-REPLACED")
+            if answer.diverged:
+                raise NodeStopped(
+                    "this node's metadata differs from that of a majority of the voters.",
+                    code="OTTLA-METADATA-DIVERGED",
+                    hint="Start the node again: it replays its log. If it stops again, test its disk and memory.",
+                )
+
+    async def note_directory_failed(self) -> None:
+        """Record that a log directory failed, so that the next start knows that unsynced data may be lost."""
+        assert self._record is not None
+        await self._write(msgspec.structs.replace(self._record, failed=True))
+
+    def note_failed(self, error: BaseException) -> None:
+        """Lay down all roles because of a fatal error. If the disk failed, try to record that for the next start."""
+        if self.broker_epoch is None:
+            return
+        self._parts.manager.deactivate()
+        if isinstance(error, OSError | LogError) or self._parts.logs.failed is not None:
+            record = RunRecord(self.broker_epoch, self._storage.boot_id(), failed=True)
+            with suppress(OSError):
+                write_run_record(self._storage, self._path, record)
+
+    async def _write(self, record: RunRecord) -> None:
+        """Write the record of this run. If the disk is full, wait for space."""
+        self._record = record
+        await self._when_there_is_space(lambda: write_run_record(self._storage, self._path, record))
+
+    async def _when_there_is_space(self, write: Callable[[], None]) -> None:
+        """Repeat a write while the disk is full, and free what can be freed."""
+        is_reported = False
+        while True:
+            try:
+                await self._run_blocking(write)
+                return
+            except OSError as error:
+                if error.errno not in NO_SPACE:
+                    raise
+                if not is_reported:
+                    is_reported = True
+                    log.warning("node.waiting_for_space", path=str(self._path), problem=str(error))
+            await self._run_blocking(self._free_space)
+            await asyncio.sleep(FULL_PAUSE_S)
+
+    def _free_space(self) -> None:
+        """Delete the ballast, or else the files of deleted topics without their delay. The metadata is up to date."""
+        if release_ballast(self._storage, self._path):
+            log.warning("disk.ballast_released", path=str(self._path))
+            return
+        logs, image = self._parts.logs, self._parts.machine.image
+        for stray in logs.strays():
+            if image.topic_by_id(stray.topic_id) is None:
+                with suppress(OSError):  # the next round tries again
+                    logs.delete_stray(stray)
+                    log.info("replica.files_deleted", path=str(stray.path))
+
+
+def _was_used(stored: PartitionLog) -> bool:
+    """Return whether a log has had records or has led, unlike one that was created in place of a lost one."""
+    return bool(stored.log_end_offset or stored.epochs.entries)
+
+
+def _decommissioned() -> NodeStopped:
+    return NodeStopped(
+        "the node of this data directory was removed from the cluster.",
+        code="OTTLA-DECOMMISSIONED",
+        hint="To add this machine again, start it with an empty data directory.",
+    )

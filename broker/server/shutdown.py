@@ -1,0 +1,123 @@
+"""A node's clean shutdown: hand over leaderships, answer open requests, and make the logs durable."""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
+
+import structlog
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.failpoints import failpoint
+from ottla.log.environment.scheduling import RunBlocking
+from ottla.log.errors import LogError
+from ottla.log.model import BrokerEpoch
+from ottla.raft.metadata.commands import DrainBroker
+
+from ..peers.controller_channel import ControllerUnavailable
+from .components import Components
+
+log = structlog.get_logger(__name__)
+
+
+# --- checkpoints ------------------------------------------------------------------------------------------------------
+# Checkpoints of high watermarks and log start offsets, written every few seconds and when the node stops.
+
+CHECKPOINT_INTERVAL_S = 5.0
+
+
+async def checkpoint_forever(parts: Components, run_blocking: RunBlocking) -> None:
+    """Write the checkpoints periodically, until cancelled."""
+    while True:
+        await asyncio.sleep(CHECKPOINT_INTERVAL_S)
+        await checkpoint(parts, run_blocking)
+
+
+async def checkpoint(parts: Components, run_blocking: RunBlocking) -> None:
+    """Write the high watermarks and log start offsets of all replicas. An OSError is only logged."""
+    marks = await parts.manager.high_watermarks()
+
+    def write() -> None:
+        parts.logs.checkpoint_high_watermarks(marks)
+        parts.logs.checkpoint_log_starts()
+        parts.restore_ballast()
+
+    try:
+        await run_blocking(write)
+    except OSError as error:  # a full disk: with an old checkpoint the next start is only slower
+        log.warning("checkpoint.failed", problem=str(error))
+
+
+# --- shutdown ---------------------------------------------------------------------------------------------------------
+
+LOOK_S = 0.05
+ANSWER_WAIT_S = 1.0
+"""How long a draining node waits until its open requests are answered."""
+NO_QUORUM_S = 2.0
+"""After this long without a quorum, a stopping node hands over no leaderships. When all nodes stop at once, no other
+node can take them."""
+
+
+class ControlledShutdown:
+    """Drains and finishes a node.
+
+    Call ``drain`` while it still serves clients, and ``finish`` after its connections closed.
+    """
+
+    def __init__(self, parts: Components, epoch: BrokerEpoch, clock: Clock, run_blocking: RunBlocking) -> None:
+        self._parts = parts
+        self._epoch = epoch
+        self._clock = clock
+        self._run_blocking = run_blocking
+
+    async def drain(self, timeout_s: float, answered: Callable[[], Awaitable[None]]) -> None:
+        """Hand over every leadership that another replica can take, then wait for open requests.
+
+        ``answered`` returns when all of them have been answered.
+        """
+        led = self._parts.manager.led
+        log.info("node.draining", leading=len(led))
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._unless_without_quorum(self._hand_over())
+        except (ControllerUnavailable, TimeoutError) as error:
+            log.warning("node.drain.incomplete", problem=str(error), leading=len(self._parts.manager.led))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(ANSWER_WAIT_S):
+                await answered()
+
+    @failpoint("node.hand_over")
+    async def _hand_over(self) -> None:
+        _, index = await self._parts.channel.submit(DrainBroker(self._parts.node_id, self._epoch))
+        await self._parts.wait_applied(index)
+
+    async def _unless_without_quorum(self, work: Coroutine[Any, Any, None]) -> None:
+        """Do ``work``. Raises TimeoutError, and cancels it, if the quorum has had no leader for ``NO_QUORUM_S``."""
+        task = asyncio.create_task(work)
+        with_leader_s = self._clock.monotonic()
+        try:
+            while not task.done():
+                now_s = self._clock.monotonic()
+                if self._parts.quorum.leader_id is not None:
+                    with_leader_s = now_s
+                if now_s - with_leader_s > NO_QUORUM_S:
+                    raise TimeoutError("the metadata quorum has no leader, so the leaderships were not handed over")
+                await asyncio.wait({task}, timeout=LOOK_S)
+            await task
+        finally:
+            task.cancel()
+
+    @failpoint("node.finish")
+    async def finish(self) -> None:
+        """Make all logs durable, then write the clean-shutdown file."""
+        logs = self._parts.logs
+        await checkpoint(self._parts, self._run_blocking)
+        try:
+            # Each log waits for the disk a few times, so they are settled in parallel. This leaves little to do for the
+            # next step.
+            await asyncio.gather(*(self._run_blocking(each.settle) for each in logs.logs()))
+            await self._run_blocking(lambda: logs.write_clean_shutdown(self._epoch))
+        except (LogError, OSError) as error:
+            log.warning("node.stopped", clean=False, problem=str(error))
+        else:
+            log.info("node.stopped", clean=True, epoch=self._epoch)

@@ -1,0 +1,196 @@
+"""The steps of a node before it listens: it reads its secret, locks its data directory, and prepares its cluster."""
+
+import errno
+import stat
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from ottla.log.directory.manager import release_ballast
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.environment.storage import Storage
+from ottla.log.model import BrokerEpoch
+from ottla.log.partition.checkpoint import write_atomically
+from ottla.log.partition.data_directory import NO_SPACE
+from ottla.protocol.errors import ConfigError, OttlaError
+from ottla.raft.membership.bootstrap import BootstrapHandler
+from ottla.raft.membership.identity import IdentityRefused, LockedDirectory, open_directory
+from ottla.raft.peers.identity import ClusterSecret
+
+from ..settings import Settings, setting_name
+
+log = structlog.get_logger(__name__)
+
+SECRET_BYTES_MIN = 16
+READABLE_HINT = "Hide it from other users: chmod o-r {path}"
+DISK_ERRORS = (*NO_SPACE, errno.EIO, errno.EROFS, errno.EACCES, errno.EPERM)
+
+
+class NodeStopped(OttlaError):
+    """The node cannot start or continue. The message says why."""
+
+    code = "OTTLA-NODE-STOPPED"
+
+
+class RestartRequired(NodeStopped):
+    """The node must end, and its process starts another one at once: the quorum was recovered."""
+
+    code = "OTTLA-QUORUM-RECOVERED"
+
+
+def disk_refused(path: Path, error: OSError) -> NodeStopped:
+    """Return the error of a node whose data directory could not be written while it started."""
+    hint = "Free some space, and start the node again." if error.errno in NO_SPACE else ""
+    return NodeStopped(f"{path}: {error.strerror}.", code="OTTLA-DATA-UNUSABLE", hint=hint)
+
+
+def read_secret(settings: Settings, storage: Storage) -> ClusterSecret | None:
+    """Return the secret that nodes prove to each other, or None if none is set. Raises ConfigError."""
+    if settings.secret_file is None:
+        return None
+    previous = settings.secret_file_previous
+    other = None if previous is None else _read(Path(previous), "secret.file.previous", storage)
+    return ClusterSecret.of(_read(Path(settings.secret_file), "secret.file", storage), other)
+
+
+def _read(path: Path, setting: str, storage: Storage) -> bytes:
+    try:
+        secret = storage.read_bytes(path).strip()
+    except OSError as error:
+        raise ConfigError(f"{setting} {path}: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
+    if len(secret) < SECRET_BYTES_MIN:
+        raise ConfigError(
+            f"{setting} {path} has {len(secret)} bytes; at least {SECRET_BYTES_MIN} are needed.",
+            code="OTTLA-SECRET-TOO-SHORT",
+            hint="Create one: head -c 32 /dev/urandom | base64 > cluster.key",
+        )
+    return secret
+
+
+def exposed_files(settings: Settings) -> Iterator[tuple[str, str]]:
+    """Yield each file with a secret that every user of this machine can read, after the name of its setting."""
+    key = "tls_cert" if settings.tls_key is None else "tls_key"  # the key may be in the file of the certificate
+    for field in ("secret_file", "secret_file_previous", key):
+        path = getattr(settings, field)
+        with suppress(OSError):
+            if path is not None and Path(path).stat().st_mode & stat.S_IROTH:
+                yield setting_name(field), path
+
+
+def check_secrets_are_hidden(settings: Settings, *, is_on: bool) -> None:
+    """Warn if every user of the machine could pose as this node. Raises NodeStopped in mode ``on``."""
+    for setting, path in exposed_files(settings):
+        hint = READABLE_HINT.format(path=path)
+        if is_on:
+            why = f"{setting} {path} can be read by every user of this machine."
+            raise NodeStopped(why, code="OTTLA-SECRET-READABLE", hint=hint)
+        log.warning("secret.readable", file=path, hint=hint)
+
+
+def lock_directory(stack: ExitStack, path: Path, storage: Storage, chance: RandomSource) -> LockedDirectory:
+    """Open the data directory, locked for this process until ``stack`` is closed. Raises NodeStopped."""
+    try:
+        return stack.enter_context(open_directory(path, storage, chance))
+    except IdentityRefused as refused:
+        raise NodeStopped(refused.message, code=refused.code) from refused
+    except OSError as error:
+        raise disk_refused(path, error) from error
+
+
+def make_room(settings: Settings, storage: Storage) -> None:
+    """Delete the ballast if the disk is too full for what a start must write. Raises NodeStopped."""
+    path = Path(settings.data)
+    try:
+        if storage.free_bytes(path) < settings.disk_ballast_bytes and release_ballast(storage, path):
+            log.warning("disk.ballast_released", path=str(path))
+    except OSError as error:
+        raise disk_refused(path, error) from error
+
+
+def make_desk(
+    settings: Settings, directory: LockedDirectory, secret: bytes | None, chance: RandomSource
+) -> BootstrapHandler:
+    """Return the endpoint through which this node and the nodes in ``join`` form a cluster. Raises ConfigError."""
+    join = [f"{host}:{port}" for host, port in settings.join_addresses]
+    try:
+        return BootstrapHandler(directory, join, secret, chance)
+    except ValueError as error:
+        raise ConfigError(f"join: {error}.") from error
+
+
+# --- run record -------------------------------------------------------------------------------------------------------
+# The file ``run.json``, by which a node's next start judges how the last run ended (docs/guarantees.md).
+#
+# A stop is unclean only if acknowledged records may have been lost. The page cache survives a killed process, so that
+# stop counts as clean while the same kernel runs. After a power cut, or a failed write or sync, the stop is unclean.
+
+FILE_NAME = "run.json"
+OLD_COPY_NAME = "old-copy"
+
+
+class RunRecord(msgspec.Struct, frozen=True):
+    """A run of the node: its broker epoch, the boot id of its kernel, and whether a disk failed."""
+
+    broker_epoch: BrokerEpoch
+    boot_id: str | None
+    failed: bool = False
+
+
+def read_run_record(storage: Storage, directory: Path) -> RunRecord | None:
+    """Return the last run's record, or None before the first run.
+
+    An unreadable record counts as a failed disk.
+    """
+    path = directory / FILE_NAME
+    if not storage.exists(path):
+        return None
+    try:
+        return msgspec.json.decode(storage.read_bytes(path), type=RunRecord)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        log.warning("run.record.unreadable", path=str(path), problem=str(error))
+        return RunRecord(BrokerEpoch(0), None, failed=True)
+
+
+def write_run_record(storage: Storage, directory: Path, record: RunRecord) -> None:
+    """Write the record durably. Blocks. Raises OSError."""
+    write_atomically(storage, directory / FILE_NAME, msgspec.json.encode(record))
+
+
+def was_unclean(record: RunRecord | None, clean_epoch: BrokerEpoch | None, boot_id: str | None) -> bool:
+    """Return whether the last stop may have lost acknowledged records.
+
+    ``clean_epoch`` is the broker epoch in the clean-shutdown file, None without such a file. ``boot_id`` is the present
+    kernel's.
+    """
+    if record is None:
+        return False  # the first run; the quorum recognises a lost disk by the directory id
+    if record.failed:
+        return True
+    if clean_epoch == record.broker_epoch:
+        return False
+    return boot_id is None or record.boot_id != boot_id
+
+
+def power_was_lost(record: RunRecord | None, boot_id: str | None) -> bool:
+    """Return whether unsynced data of the last run may be missing or incomplete.
+
+    That is impossible while the same kernel runs and every write succeeded.
+    """
+    return record is None or record.failed or boot_id is None or record.boot_id != boot_id
+
+
+def is_old_copy(storage: Storage, directory: Path) -> bool:
+    """Return whether an earlier start found the directory to be an old copy, and could not tell the quorum. Blocks."""
+    return storage.exists(directory / OLD_COPY_NAME)
+
+
+def note_old_copy(storage: Storage, directory: Path, *, is_old: bool) -> None:
+    """Note durably whether the quorum must still learn that the directory is an old copy. Blocks. Raises OSError."""
+    if is_old:
+        storage.open(directory / OLD_COPY_NAME, create=True).close()
+    else:
+        storage.remove(directory / OLD_COPY_NAME)
+    storage.sync_directory(directory)

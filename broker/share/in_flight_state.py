@@ -1,0 +1,642 @@
+"""The jobs of one partition for one share group, as the partition's leader hands them out. No I/O.
+
+| event | available | delayed | held by this taking | held by another | dying | done | dead |
+|---|---|---|---|---|---|---|---|
+| take | held, taking + 1 | | | | | | |
+| ack | refused | refused | done | refused | refused | ok | refused |
+| retry; the lock ends | refused | refused | available or delayed; dying after the last attempt | refused | ... | | |
+| reject | refused | refused | dying | refused | ok | refused | ok |
+| renew | refused | refused | the lock begins anew | refused | refused | refused | refused |
+| give back | refused | refused | available; the taking does not count | refused | refused | refused | refused |
+
+Each decision changes the state here at once, and the next write to the group's keeper has it. The service around this
+sends jobs and answers only when that write is committed.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from heapq import heappop, heappush
+from math import inf
+
+from ottla.log.model import Offset
+
+from ..coordinator.share.records import merged
+from ..peers.share_messages import StateBatch, StateResult, StoredState
+from .limits import ShareLimits
+from .record_states import (
+    AcknowledgeType,
+    AcquiredRange,
+    AcquiredRun,
+    AcquiredRuns,
+    FinishedRanges,
+    InFlightRecord,
+    RecordState,
+    StateUpdate,
+    UndeliveredRanges,
+)
+
+# --- job states -------------------------------------------------------------------------------------------------------
+# The states of a partition's jobs, the steps by which events change them, and what the keeper must store of them.
+
+GRACE_S = 1.0
+"""A lock ends here later than its worker was told, because the answer took some time."""
+
+
+class InFlightStates:
+    """The jobs from ``start`` on. All before it are finished, and those from ``end`` on have not been looked at.
+
+    ``limits`` returns the group's present configs, and ``jitter`` a random number from 0 to 1. ``counts`` counts what
+    happens: "taken", the names of ``AcknowledgeType``, "timeout", "dead" and "expired" (removed by retention, undone).
+    """
+
+    def __init__(
+        self,
+        start: Offset,
+        limits: Callable[[], ShareLimits],
+        jitter: Callable[[], float],
+        counts: Counter[str] | None = None,
+    ) -> None:
+        self.start = start
+        self.end = start
+        self.number = 0  # of the last write
+        self.held = 0
+        self.delayed = 0
+        self.dying: dict[Offset, InFlightRecord] = {}
+        self.counts: Counter[str] = Counter() if counts is None else counts
+        self._limits = limits
+        self._jitter = jitter
+        self._jobs: dict[Offset, InFlightRecord] = {}
+        self._finished = FinishedRanges()
+        self._runs = AcquiredRuns()  # jobs that are in none of the others
+        self.new = UndeliveredRanges()
+        self._available: list[Offset] = []  # other jobs that can be taken
+        self._times: list[tuple[int, Offset]] = []  # of delayed jobs
+        self._locks: list[tuple[float, int, Sequence[int]]] = []  # jobs whose locks began together, and a number
+        self._locks_begun = 0
+        self._changed: list[tuple[Offset, Offset]] = []
+        self._also_changed: list[StateBatch] = []
+        self._loaded_end = start  # jobs below it may be known from the stored state
+
+    def in_hand(self) -> Iterator[tuple[Offset, InFlightRecord]]:
+        """Yield the jobs that workers have."""
+        for offset, job in self._jobs.items():
+            if job.stage is RecordState.HELD:
+                yield offset, job
+        for run in self._runs:
+            for each in range(run.first, run.last + 1):
+                yield Offset(each), _job_of(run)
+
+    def _job(self, offset: Offset) -> InFlightRecord | None:
+        """Return the job, with a state of its own from now on; None if it is finished or was never taken."""
+        job = self._jobs.get(offset)
+        if job is None and (run := self._runs.find(offset)) is not None:
+            self._runs.cut(run, offset, offset)
+            job = self._jobs[offset] = _job_of(run)
+        return job
+
+    # --- steps that several events share -----------------------------------------------------------------------------
+
+    def _change(self, offset: Offset) -> None:
+        self._changed.append((offset, offset))
+
+    def _make_available(self, offset: Offset, job: InFlightRecord, not_before_ms: int, now_ms: int) -> None:
+        job.stage = RecordState.AVAILABLE
+        if not_before_ms > now_ms:
+            job.not_before_ms = not_before_ms
+            self.delayed += 1
+            heappush(self._times, (not_before_ms, offset))
+        else:
+            job.not_before_ms = 0
+            heappush(self._available, offset)
+
+    def _end_later(self, until_s: float, offsets: Sequence[int]) -> None:
+        self._locks_begun += 1
+        heappush(self._locks, (until_s, self._locks_begun, offsets))
+
+    def _lock(self, offset: Offset, job: InFlightRecord, now_s: float) -> None:
+        queued = job.until_s is not None
+        job.until_s = now_s + self._limits().lock_s + GRACE_S
+        if not queued:
+            self._end_later(job.until_s, (offset,))
+
+    def _let_go(self, job: InFlightRecord) -> None:
+        self.held -= 1
+        job.until_s = None
+        job.member = ""
+
+    def _bury(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
+        """Give a job up. It is dying until its dead letter is written."""
+        self.counts["dead"] += 1
+        self._change(offset)
+        if self._limits().dead_letter_topic:
+            self._die(offset, job, reason)
+            return
+        self._jobs.pop(offset)
+        self._finished.add(offset, offset, is_dead=True)
+        self._advance()
+
+    def _die(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
+        job.stage, job.reason = RecordState.DYING, reason
+        self.dying[offset] = job
+
+    def _finish(self, offset: Offset, job: InFlightRecord | None) -> None:
+        if job is not None:
+            del self._jobs[offset]
+            if job.stage is RecordState.HELD:
+                self.held -= 1
+            elif job.not_before_ms:
+                self.delayed -= 1
+        self._change(offset)
+        self._finished.add(offset, offset)
+
+    def _advance(self) -> None:
+        """Raise ``start`` over all finished jobs."""
+        after = self._finished.end_of(self.start)
+        if after > self.start:
+            self.start = after
+            self._finished.drop_below(after)
+            self.end = max(self.end, after)
+
+    # --- writing -----------------------------------------------------------------------------------------------------
+
+    @property
+    def is_changed(self) -> bool:
+        """Return whether there are decisions that the last write did not contain."""
+        return bool(self._changed or self._also_changed)
+
+    def write(self) -> StateUpdate:
+        """Return everything that was decided since the last write."""
+        self.number += 1
+        jobs: list[StateBatch] = []
+        at = self.start
+        for first, last in sorted(self._changed):
+            at = max(at, first)
+            while at <= last:
+                now = self._stored(at, last)
+                if now is not None:
+                    jobs.append(now)
+                at = Offset(at + 1 if now is None else now.last + 1)
+        jobs = self._also_changed + merged(jobs)
+        self._changed, self._also_changed = [], []
+        return StateUpdate(self.number, self.start, tuple(jobs), len(self._finished))
+
+    def _stored(self, first: Offset, last: Offset) -> StateBatch | None:
+        """Return what the keeper stores of the first of these jobs, and of those behind it that are in the same state.
+
+        None stands for a job that was never taken.
+        """
+        run = self._runs.find(first)
+        if run is not None:
+            return StateBatch(first, min(last, run.last), StoredState.AVAILABLE, 1, True)
+        job = self._jobs.get(first)
+        if job is None:
+            state = self._finished.state_of(first)
+            end = Offset(min(last + 1, self._finished.end_of_range(first)))
+            return None if state is None else StateBatch(first, Offset(end - 1), state, 1)
+        if job.stage is RecordState.DYING:
+            return StateBatch(first, first, StoredState.DYING, job.taking, False, 0, job.uncounted)
+        is_held = job.stage is RecordState.HELD
+        return StateBatch(first, first, StoredState.AVAILABLE, job.taking, is_held, job.not_before_ms, job.uncounted)
+
+
+def _job_of(run: AcquiredRun) -> InFlightRecord:
+    return InFlightRecord(1, 0, RecordState.HELD, 0, run.until_s, run.member)
+
+
+# --- jobs -------------------------------------------------------------------------------------------------------------
+
+DELAYED_MAX = 20_000
+"""With more delayed jobs than this, later records of the partition wait."""
+TAKINGS_MAX = 32_767
+"""Kafka's format has no room for a higher number. A job that reaches it is dead, even if most takings did not count."""
+TOGETHER_MAX = 500
+"""Jobs that a careful worker gets together after some failures. The number halves with each further attempt."""
+
+
+class InFlightRecords(InFlightStates):
+    """The jobs of a partition, with a method for each event."""
+
+    # --- the stored state --------------------------------------------------------------------------------------------
+
+    def restore(self, stored: StateResult, cut: Offset | None, now_s: float, now_ms: int) -> None:
+        """Continue the work of the leader before. Each held job gets a full lock from now on.
+
+        From ``cut`` on, the log has other records than that leader's had, so that nothing is known of them.
+        """
+        self.number = stored.number
+        for jobs in stored.jobs:
+            if cut is not None and jobs.last >= cut:
+                self._also_changed.append(StateBatch(max(jobs.first, cut), jobs.last, StoredState.AVAILABLE, 0))
+                if jobs.first >= cut:
+                    continue
+                jobs = jobs.between(jobs.first, Offset(cut - 1))
+            self._loaded_end = Offset(jobs.last + 1)
+            if jobs.state in (StoredState.DONE, StoredState.DEAD):
+                self._finished.add(jobs.first, jobs.last, is_dead=jobs.state is StoredState.DEAD)
+                continue
+            for offset in range(jobs.first, jobs.last + 1):
+                self._restore_one(Offset(offset), jobs, now_s, now_ms)
+        self._advance()
+
+    def _restore_one(self, offset: Offset, stored: StateBatch, now_s: float, now_ms: int) -> None:
+        job = self._jobs[offset] = InFlightRecord(stored.taking, stored.uncounted)
+        job.expiries = max(0, job.attempts - stored.held)  # how its attempts have ended is not known
+        if stored.state is StoredState.DYING:
+            self._die(offset, job, "")
+        elif stored.held:
+            self.held += 1
+            job.stage = RecordState.HELD
+            self._lock(offset, job, now_s)
+        else:
+            self._make_available(offset, job, stored.not_before_ms, now_ms)
+
+    # --- what the log has --------------------------------------------------------------------------------------------
+
+    @property
+    def next_to_look_at(self) -> Offset:
+        """The first offset of which nothing is known."""
+        self.end = max(self.end, self._finished.end_of(self.end))
+        return self.end
+
+    @property
+    def may_look_further(self) -> bool:
+        """Whether more records can be looked at now."""
+        return self.delayed < DELAYED_MAX
+
+    def found(self, end: Offset, offsets: Sequence[Offset], delayed: dict[Offset, int], now_ms: int) -> None:
+        """Add the records from ``next_to_look_at`` to ``end``; offsets between them are no jobs.
+
+        ``delayed`` has the time (ms) from which on some of them are available.
+        """
+        at = self.end
+        if (
+            offsets
+            and offsets[0] == at >= self._loaded_end
+            and offsets[-1] + 1 == end == at + len(offsets)
+            and not delayed
+        ):
+            self.new.add(at, end)
+            self.end = end
+            return
+        for offset in offsets:
+            if offset < at:
+                continue
+            if offset > at:
+                self._nothing_at(at, Offset(offset - 1))
+            at = Offset(offset + 1)
+            if offset < self._loaded_end and (offset in self._jobs or self._finished.state_of(offset) is not None):
+                continue
+            if delayed and delayed.get(offset, 0) > now_ms:
+                self._jobs[offset] = job = InFlightRecord()
+                self._make_available(offset, job, delayed[offset], now_ms)
+            else:
+                self.new.add(offset, at)
+        if end > at:
+            self._nothing_at(at, Offset(end - 1))
+        self.end = end
+        self._advance()
+
+    def _nothing_at(self, first: Offset, last: Offset) -> None:
+        """Count offsets without a job as done."""
+        if first < self._loaded_end:
+            for offset in [offset for offset in self._jobs if first <= offset <= last]:
+                self.gone(offset)
+        self._finished.fill(first, last, keep=self.dying)
+
+    def gone(self, offset: Offset) -> None:
+        """Count a job as done, because its record was removed. Its dead letter is still written."""
+        job = self._job(offset)
+        if job is None or job.stage is not RecordState.DYING:
+            self._finish(offset, job)
+
+    def removed(self, offset: Offset) -> None:
+        """Count a job as done that was just taken, because its record was removed from the log."""
+        self.gone(offset)
+        self._advance()
+
+    def trim(self, log_start: Offset) -> None:
+        """Count all jobs below ``log_start`` as done, because retention has removed them."""
+        if log_start <= self.start:
+            return
+        waiting = log_start - self.start - self._finished.count_below(log_start)
+        gone = [offset for offset in self._jobs if offset < log_start and offset not in self.dying]
+        self.counts["expired"] += max(0, waiting - sum(offset < log_start for offset in self.dying))
+        for offset in gone:
+            self._finish(offset, self._jobs[offset])
+        self.held -= self._runs.drop_below(log_start)
+        self.new.drop_below(log_start)
+        if self.start < log_start:
+            self._finished.fill(self.start, Offset(log_start - 1), keep=self.dying)
+            self._change(Offset(log_start - 1))
+        self.end = max(self.end, log_start)
+        self._advance()
+
+    def count_waiting(self, log_end: Offset) -> int:
+        """Return the number of jobs below ``log_end`` that can be taken now. Holes in the log further on count too."""
+        return max(0, log_end - self.start - len(self._finished) - self.held - self.delayed - len(self.dying))
+
+    # --- taking ------------------------------------------------------------------------------------------------------
+
+    @property
+    def has_available(self) -> bool:
+        """Whether a job can be taken now."""
+        heap = self._available
+        while heap and not self._is_available(heap[0]):
+            heappop(heap)
+        return bool(heap or self.new) and self.held + len(self.dying) < self._limits().locks_max
+
+    def _is_available(self, offset: Offset) -> bool:
+        job = self._jobs.get(offset)
+        return job is not None and job.stage is RecordState.AVAILABLE
+
+    def take(
+        self,
+        member: str,
+        count: int,
+        *,
+        careful: bool = False,
+        batch_end: Callable[[Offset], Offset] | None = None,
+    ) -> list[AcquiredRange]:
+        """Give up to ``count`` available jobs to a worker, the lowest offsets first.
+
+        A job whose locks have expired comes with few others, whoever takes it: see ``_together_after_expiries``.
+        With ``careful``, each attempt from half of the limit on halves the number of jobs, and a last attempt comes
+        alone. For some workers give up all their jobs because of a single one. ``batch_end`` returns the end of the
+        batch with a job. Where it is given, the worker may get more jobs than it wants, if these complete a batch.
+        """
+        limits = self._limits()
+        taken: list[AcquiredRange] = []
+        left = count
+        while left > 0 and self.has_available:
+            if self.new and not (self._available and self._available[0] < self.new.next.start):
+                taken.append(self._take_new(member, left, limits, batch_end))
+                left -= taken[-1].size
+                continue
+            offset = heappop(self._available)
+            job = self._jobs[offset]
+            if self._is_spent(job):
+                self._bury(offset, job, "it was tried as often as the group allows")
+                continue
+            allowed = together = _together_after_expiries(job, limits.attempts_max)
+            if careful and job.attempts:
+                allowed = min(together or TOGETHER_MAX, _together(job.attempts + 1, limits.attempts_max))
+            if allowed:
+                if count - left >= allowed:
+                    heappush(self._available, offset)
+                    break
+                left -= max(0, count - allowed)
+                count = min(count, allowed)
+            job.taking += 1
+            job.stage, job.until_s, job.member = RecordState.HELD, None, member
+            self.held += 1
+            self._change(offset)
+            taken.append(
+                AcquiredRange(offset, offset, job.taking, job.attempts, job.attempts >= limits.attempts_max, together)
+            )
+            left -= 1
+        return taken
+
+    def _take_new(
+        self, member: str, count: int, limits: ShareLimits, batch_end: Callable[[Offset], Offset] | None
+    ) -> AcquiredRange:
+        """Take jobs that nobody had before, from the lowest one on. There is room for at least one."""
+        new, room = self.new.next, limits.locks_max - self.held - len(self.dying)
+        first, end = Offset(new.start), min(new.stop, new.start + min(count, room))
+        if batch_end is not None and end < new.stop:
+            whole = batch_end(Offset(end - 1))
+            if whole - first <= room and whole - end <= count // 2:
+                end = min(new.stop, whole)
+        self.new.take(end)
+        last = Offset(end - 1)
+        self.held += end - first
+        self._runs.add(AcquiredRun(first, last, member))
+        self._changed.append((first, last))
+        return AcquiredRange(first, last, 1, 1, limits.attempts_max <= 1)
+
+    def _is_spent(self, job: InFlightRecord) -> bool:
+        """Return whether a job may not be taken again. The limit may be lower than at its last taking."""
+        return job.attempts >= self._limits().attempts_max or job.taking >= TAKINGS_MAX
+
+    def untake(self, jobs: Sequence[AcquiredRange]) -> None:
+        """Undo takings in the step in which they were decided, because the answer has no room for these jobs."""
+        for each in reversed(jobs):
+            run = self._runs.find(each.first)
+            if run is not None:
+                self._runs.cut(run, each.first, each.last)
+                self.held -= each.size
+                self.new.put_back(each.first, each.last)
+                continue
+            for offset in map(Offset, range(each.first, each.last + 1)):
+                job = self._jobs[offset]
+                job.taking -= 1
+                job.stage = RecordState.AVAILABLE
+                self.held -= 1
+                heappush(self._available, offset)
+
+    def begin_locks(self, jobs: Sequence[AcquiredRange], now_s: float) -> None:
+        """Begin the locks of jobs whose answer is being sent."""
+        until_s = now_s + self._limits().lock_s + GRACE_S
+        for each in jobs:
+            self.counts["taken"] += each.size
+            at = each.first
+            while at <= each.last:
+                held: AcquiredRun | InFlightRecord | None = self._runs.find(at)
+                last = at
+                if isinstance(held, AcquiredRun):
+                    last = min(held.last, each.last)
+                else:
+                    held = self._jobs.get(at)
+                    if held is None or held.stage is not RecordState.HELD or held.taking != each.taking:
+                        at = Offset(at + 1)
+                        continue
+                if held.until_s is None:
+                    self._end_later(until_s, range(at, last + 1))
+                held.until_s = until_s
+                at = Offset(last + 1)
+
+    # --- settling ----------------------------------------------------------------------------------------------------
+
+    def settle(
+        self,
+        offset: Offset,
+        how: AcknowledgeType,
+        now_s: float,
+        now_ms: int,
+        *,
+        taking: int | None = None,
+        member: str | None = None,
+        delay_ms: int | None = None,
+        reason: str = "",
+    ) -> bool:
+        """Carry out what a worker says of a job. Returns False if the job is not this worker's any more.
+
+        The worker names the taking, or itself. A delay of None is the group's usual one.
+        """
+        if offset < self.start:
+            return how is not AcknowledgeType.RENEW
+        job = self._job(offset)
+        if job is None:
+            state = self._finished.state_of(offset)
+            return (state is StoredState.DONE and how is AcknowledgeType.ACK) or (
+                state is StoredState.DEAD and how is AcknowledgeType.REJECT
+            )
+        if job.stage is RecordState.DYING:
+            return how is AcknowledgeType.REJECT
+        if job.stage is not RecordState.HELD or (taking is not None and taking != job.taking):
+            return False
+        if member is not None and member != job.member:
+            return False
+        self.counts[how.value] += 1
+        if how is AcknowledgeType.RENEW:
+            self._lock(offset, job, now_s)
+        elif how is AcknowledgeType.ACK:
+            self._finish(offset, job)
+            self._advance()
+        elif how is AcknowledgeType.REJECT:
+            self._let_go(job)
+            self._bury(offset, job, reason or "the worker has rejected it")
+        elif how is AcknowledgeType.GIVE_BACK:
+            job.uncounted += 1
+            self._let_go(job)
+            self._change(offset)
+            self._make_available(offset, job, 0, now_ms)
+        else:
+            self._change(offset)
+            self._fail(offset, job, now_ms, delay_ms, reason or "its last attempt failed")
+        return True
+
+    def acknowledge(self, first: Offset, last: Offset, *, taking: int | None, member: str | None) -> bool:
+        """Finish neighbouring jobs together, as ``settle`` does one by one.
+
+        Returns False, and changes nothing, unless the worker has all of them.
+        """
+        runs: list[tuple[AcquiredRun, Offset, Offset]] = []
+        single: list[Offset] = []
+        at = first
+        while at <= last:
+            run = self._runs.find(at)
+            if run is not None:
+                if taking not in (None, 1) or member not in (None, run.member):
+                    return False
+                runs.append((run, at, min(last, run.last)))
+                at = Offset(run.last + 1)
+                continue
+            job = self._jobs.get(at)
+            if job is None or job.stage is not RecordState.HELD:
+                return False
+            if taking not in (None, job.taking) or member not in (None, job.member):
+                return False
+            single.append(at)
+            at = Offset(at + 1)
+        for run, begin, end in runs:
+            self._runs.cut(run, begin, end)
+        for offset in single:
+            del self._jobs[offset]
+        self.held -= last - first + 1
+        self.counts[AcknowledgeType.ACK.value] += last - first + 1
+        self._changed.append((first, last))
+        self._finished.add(first, last)
+        self._advance()
+        return True
+
+    def _fail(self, offset: Offset, job: InFlightRecord, now_ms: int, delay_ms: int | None, reason: str) -> None:
+        self._let_go(job)
+        if job.attempts >= self._limits().attempts_max:
+            self._bury(offset, job, reason)
+            return
+        delay_ms = self._usual_delay_ms(job.attempts) if delay_ms is None else delay_ms
+        self._make_available(offset, job, now_ms + delay_ms if delay_ms else 0, now_ms)
+
+    def _usual_delay_ms(self, attempts: int) -> int:
+        """Return the delay before the next attempt, which doubles each time. Up to a half of it is random."""
+        limits = self._limits()
+        delay_s = min(limits.retry_s * 2.0 ** min(attempts - 1, 30), max(limits.retry_s_max, limits.retry_s))
+        return int(delay_s * 1000 * (1 - self._jitter() / 2))
+
+    def expire(self, now_s: float, now_ms: int) -> None:
+        """End the locks and delays that are over.
+
+        Only the end of a last attempt is written. Otherwise the next taking is, which says the same.
+        """
+        while self._locks and self._locks[0][0] <= now_s:
+            for offset in map(Offset, heappop(self._locks)[2]):
+                job = self._job(offset) if offset >= self.start else None
+                if job is None or job.stage is not RecordState.HELD or job.until_s is None:
+                    continue
+                if job.until_s > now_s:
+                    self._end_later(job.until_s, (offset,))
+                    continue
+                self.counts["timeout"] += 1
+                job.expiries += 1
+                self._fail(offset, job, now_ms, None, "its worker did not settle it in time")
+        while self._times and self._times[0][0] <= now_ms:
+            time_ms, offset = heappop(self._times)
+            job = self._jobs.get(offset)
+            if job is not None and job.stage is RecordState.AVAILABLE and job.not_before_ms == time_ms:
+                job.not_before_ms = 0
+                self.delayed -= 1
+                heappush(self._available, offset)
+
+    @property
+    def next_lock_s(self) -> float:
+        """The time at which the next lock ends, or an earlier one."""
+        return self._locks[0][0] if self._locks else inf
+
+    def next_event(self, now_s: float, now_ms: int) -> float | None:
+        """Return the time at which to call ``expire`` again, or None."""
+        times = [self._locks[0][0]] if self._locks else []
+        if self._times:
+            times.append(now_s + max(0, self._times[0][0] - now_ms) / 1000)
+        return min(times, default=None)
+
+    # --- dead letters ------------------------------------------------------------------------------------------------
+
+    def buried(self, offset: Offset) -> None:
+        """End a dying job, because its dead letter is committed."""
+        job = self.dying.pop(offset, None)
+        if job is not None:
+            self._jobs.pop(offset)
+            self._change(offset)
+            self._finished.add(offset, offset, is_dead=True)
+            self._advance()
+
+    def revive(self, offset: Offset, taking: int, now_ms: int) -> bool:
+        """Make a dead job available again, with all its attempts. Returns False if it is not dead.
+
+        ``taking`` is the number of times that it was taken, as its dead letter says.
+        """
+        if offset >= self.end or offset in self._jobs:
+            return False
+        if offset < self.start:
+            if offset + 1 < self.start:
+                self._finished.add(Offset(offset + 1), Offset(self.start - 1))
+                self._also_changed.append(StateBatch(Offset(offset + 1), Offset(self.start - 1), StoredState.DONE, 1))
+            self.start = offset
+        elif self._finished.state_of(offset) is not StoredState.DEAD:
+            return False
+        else:
+            self._finished.remove(offset)
+        job = self._jobs[offset] = InFlightRecord(taking, taking)
+        self._change(offset)
+        self._make_available(offset, job, 0, now_ms)
+        return True
+
+
+def _together_after_expiries(job: InFlightRecord, attempts_max: int) -> int:
+    """Return how many jobs a worker may have at once with the next attempt of this one, or 0 for any number.
+
+    A worker that dies loses all its jobs, so each of them is suspected. One crash is ordinary. After the second, the
+    number halves with each attempt. The last one is alone, so only the job that kills its worker dies of that.
+    """
+    left = attempts_max - job.attempts - 1
+    if not job.expiries or (job.expiries == 1 and left):
+        return 0
+    return 1 << min(left, 6)
+
+
+def _together(attempt: int, attempts_max: int) -> int:
+    """Return how many jobs may go to a worker together with one that is tried for this time."""
+    if attempt >= attempts_max:
+        return 1
+    half = attempts_max // 2
+    return TOGETHER_MAX if attempt <= half else max(1, TOGETHER_MAX >> (attempt - half))

@@ -1,0 +1,69 @@
+"""The limits and times of a share group's records, from the group's configs and the node's settings. No I/O."""
+
+from collections.abc import Mapping
+
+import msgspec
+
+from ottla.raft.metadata.config_rules import canonical
+from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
+
+from ..settings import Settings
+
+
+class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
+    """How the records of a share group are handed out. Times are seconds.
+
+    A record is handed out up to ``attempts_max`` times, each time for ``lock_s``. ``locks_max`` limits the records of
+    one partition that workers have at a time. The wait before a further attempt doubles from ``retry_s`` to
+    ``retry_s_max``. The group begins to read a topic at ``start``; see ``protocol.share_starts``.
+    Without a ``dead_letter_topic``, dead records are only finished. No records of the ``paused`` topics are handed out.
+    """
+
+    lock_s: float = 30.0
+    attempts_max: int = 5
+    locks_max: int = 2_000
+    retry_s: float = 0.0
+    retry_s_max: float = 0.0
+    release_on_disconnect: bool = False
+    isolation_committed: bool = True
+    start: str = "latest"
+    dead_letter_topic: str = ""
+    copy_dead_records: bool = True
+    renew_enabled: bool = True
+    paused: frozenset[str] = frozenset()
+
+
+def value_for_all_groups(settings: Settings, name: str) -> str:
+    """Return the value of a group config that a group has not set.
+
+    The node's setting for ``share.x.ms`` is ``group.share.x.ms``. If there is none, it is the default.
+    """
+    return str(getattr(settings, f"group_{name.replace('.', '_')}", NEWEST_GROUP_CONFIGS[name].default))
+
+
+def share_limits(configs: Mapping[str, str], settings: Settings) -> ShareLimits:
+    """Return the limits of a group. ``configs`` are its own ones, which the image has in ``group_configs``."""
+
+    def text(name: str) -> str:
+        if name in configs:  # level 2 has stored blanks around some values
+            return canonical(NEWEST_GROUP_CONFIGS[name], configs[name])
+        return value_for_all_groups(settings, name)
+
+    def seconds(name: str) -> float:
+        return int(text(name)) / 1000
+
+    retry_s = seconds("share.retry.delay.ms")
+    return ShareLimits(
+        lock_s=seconds("share.record.lock.duration.ms"),
+        attempts_max=int(text("share.delivery.count.limit")),
+        locks_max=int(text("share.partition.max.record.locks")),
+        retry_s=retry_s,
+        retry_s_max=max(retry_s, seconds("share.retry.delay.max.ms")),
+        release_on_disconnect=text("share.release.on.disconnect") == "true",
+        isolation_committed=text("share.isolation.level") == "read_committed",
+        start=text("share.auto.offset.reset"),
+        dead_letter_topic=text("errors.deadletterqueue.topic.name"),
+        copy_dead_records=text("errors.deadletterqueue.copy.record.enable") == "true",
+        paused=frozenset(filter(None, text("share.paused.topics").split(","))),
+        renew_enabled=text("share.renew.acknowledge.enable") == "true",
+    )

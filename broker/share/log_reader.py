@@ -1,0 +1,289 @@
+"""Finds the jobs in a partition's log, and cuts its batches down to the jobs that a worker gets."""
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+from ottla.log.batch.batch_format import Record
+from ottla.log.batch.rebuilding import RecordSpan, decompressed, rebuilt, record_spans
+from ottla.log.batch.record_decoder import DecodedColumns, decode_records
+from ottla.log.batch.records import RecordBatch, whole_batches_in
+from ottla.log.errors import CorruptBatch, CorruptLog, LogError
+from ottla.log.model import Offset
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.jobs import DELIVER_AT
+
+from ..errors import ApiError
+from ..replication.replica import Replica
+from .in_flight_state import InFlightRecords
+from .record_states import AcquiredRange
+
+LOOK_BYTES = 256 << 10
+LOOKS_MAX = 8
+"""Reads in one step, if there are not enough jobs in what they find."""
+WINDOW_BYTES = 2 << 20
+"""Size of the parsed batches that are kept, or one larger batch. Many workers take their jobs from the same few."""
+
+
+class _Parsed:
+    """A batch, whose records are only looked at one by one if a worker gets some of them."""
+
+    def __init__(self, batch: RecordBatch) -> None:
+        self.batch = batch
+        self.data = decompressed(batch)
+
+    @cached_property
+    def spans(self) -> list[RecordSpan]:
+        return record_spans(self.data, 0, self.batch.record_count)
+
+    @property
+    def is_dense(self) -> bool:
+        """Whether each offset of the batch has a record."""
+        return self.batch.record_count == self.batch.last_offset_delta + 1
+
+    @property
+    def offsets(self) -> Sequence[Offset]:
+        base = self.batch.base_offset
+        if self.is_dense:
+            return range(base, self.batch.next_offset)  # type: ignore[return-value]
+        return [Offset(base + span.offset_delta) for span in self.spans]
+
+    def find(self, offset: Offset) -> RecordSpan | None:
+        delta = offset - self.batch.base_offset
+        if self.is_dense:
+            return self.spans[delta]
+        at = bisect_left(self.spans, delta, key=_delta)
+        return self.spans[at] if at < len(self.spans) and self.spans[at].offset_delta == delta else None
+
+
+def _delta(span: RecordSpan) -> int:
+    return span.offset_delta
+
+
+class SlicedBatches(NamedTuple):
+    """The batches for a worker. ``surplus`` found no room, and the records of ``gone`` were removed from the log."""
+
+    batches: list[bytes]
+    taken: list[AcquiredRange]
+    surplus: list[AcquiredRange]
+    gone: list[Offset]
+
+    def add(self, jobs: AcquiredRange) -> None:
+        """Add jobs whose records are in the batches."""
+        if self.taken and jobs.continues(self.taken[-1]):
+            jobs = AcquiredRange(self.taken.pop().first, *jobs[1:])
+        self.taken.append(jobs)
+
+
+class ShareLogReader:
+    """The records of one partition, on its leader."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._window: dict[Offset, _Parsed] = {}  # by base offset, the one used last at the end
+        self._window_bytes = 0
+        self._bases: list[Offset] = []  # of the window, sorted
+
+    def look(self, jobs: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0) -> bool:
+        """Look at further records until there is a job. Returns whether it is worth to look again later.
+
+        If there are fewer new jobs than ``wanted``, further ones are looked for, up to ``max_bytes`` of records.
+        With ``committed``, records of open transactions are left for later, and those of aborted ones are no jobs.
+        Raises ApiError.
+        """
+        log = self._replica.log
+        high_watermark = self._replica.high_watermark
+        limit = log.last_stable_offset(high_watermark) if committed else high_watermark
+        size = 0
+        for _ in range(LOOKS_MAX):
+            start = jobs.next_to_look_at
+            is_enough = len(jobs.new) >= wanted or (size >= max_bytes and jobs.has_available)
+            if is_enough or start >= limit or not jobs.may_look_further:
+                return False
+            data = self._read(start, LOOK_BYTES, limit)
+            if not data:
+                return False
+            size += len(data)
+            self._add(jobs, start, data, now_ms, committed=committed)
+        return not jobs.has_available
+
+    def _read(self, offset: Offset, size: int, limit: Offset) -> bytes:
+        try:
+            return self._replica.log.read(offset, size, limit)
+        except LogError as error:
+            if isinstance(error, CorruptLog):
+                self._replica.on_suspicion(self._replica, offset)
+            raise ApiError(ErrorCode.named(error.code), str(error)) from error
+        except OSError as error:
+            message = f"{self._replica.name} cannot be read: {error}"
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, message) from error
+
+    def _add(self, jobs: InFlightRecords, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
+        aborted = self._replica.log.aborted_in(start, data) if committed else []
+        for batch in whole_batches_in(data):
+            if batch.next_offset <= start:
+                continue
+            if batch.is_control or any(
+                each.producer_id == batch.producer_id and each.first_offset <= batch.base_offset <= each.last_offset
+                for each in aborted
+                if batch.is_transactional
+            ):
+                jobs.found(batch.next_offset, (), {}, now_ms)
+                continue
+            parsed = self._parse(batch)
+            try:
+                columns = decode_records(batch, parsed.data, 0)  # no worker may get a batch that it cannot read
+                jobs.found(batch.next_offset, parsed.offsets, _delayed(parsed, columns), now_ms)
+            except (CorruptBatch, IndexError) as error:
+                raise self._corrupt(batch, error) from error
+
+    def _parse(self, batch: RecordBatch) -> _Parsed:
+        try:
+            batch.verify_crc()
+            batch.buffer = bytes(batch.buffer)  # not a view, which would keep everything that was read with it
+            parsed = _Parsed(batch)
+        except CorruptBatch as error:
+            raise self._corrupt(batch, error) from error
+        if batch.base_offset not in self._window:
+            self._window[batch.base_offset] = parsed
+            self._window_bytes += len(parsed.data)
+            insort(self._bases, batch.base_offset)
+        while self._window_bytes > WINDOW_BYTES and len(self._window) > 1:
+            self._forget(next(iter(self._window)))
+        return parsed
+
+    def _forget(self, base: Offset) -> None:
+        parsed = self._window.pop(base, None)
+        if parsed is not None:
+            self._window_bytes -= len(parsed.data)
+            del self._bases[bisect_left(self._bases, base)]
+
+    def _corrupt(self, batch: RecordBatch, error: Exception) -> ApiError:
+        self._replica.on_suspicion(self._replica, batch.base_offset)
+        message = f"the batch with offsets {batch.base_offset} to {batch.last_offset} cannot be read: {error}"
+        return ApiError(ErrorCode.CORRUPT_MESSAGE, message)
+
+    def _batch_with(self, offset: Offset) -> _Parsed | None:
+        """Return the batch that contains an offset, or None if it was removed. Raises ApiError."""
+        at = bisect_right(self._bases, offset) - 1
+        if at >= 0 and offset <= (parsed := self._window[self._bases[at]]).batch.last_offset:
+            return parsed
+        if offset < self._replica.log.log_start_offset:
+            return None
+        data = self._read(offset, 1, self._replica.high_watermark)
+        found = next(whole_batches_in(data), None)
+        if found is None or found.is_control or not found.base_offset <= offset <= found.last_offset:
+            return None
+        return self._parse(found)
+
+    def record(self, offset: Offset) -> Record | None:
+        """Return the record at an offset, or None if it was removed. Raises ApiError."""
+        parsed = self._batch_with(offset)
+        return None if parsed is None else next((r for r in parsed.batch.records() if r.offset == offset), None)
+
+    def timestamp_ms(self, offset: Offset) -> int | None:
+        """Return the time of the batch that contains an offset, or None if there is none. Raises ApiError."""
+        if not self._replica.log.log_start_offset <= offset < self._replica.high_watermark:
+            return None
+        found = next(whole_batches_in(self._read(offset, 1, self._replica.high_watermark)), None)
+        return None if found is None else found.base_timestamp
+
+    def cut(self, taken: Sequence[AcquiredRange], max_bytes: int) -> SlicedBatches:
+        """Return the batches with these jobs, which are sorted, and with no others. Raises ApiError.
+
+        They have at most ``max_bytes``, or one larger job.
+        """
+        result = SlicedBatches([], [], [], [])
+        left = list(reversed(taken))
+        size = 0
+        while left and not result.surplus:
+            parsed = self._batch_with(left[-1].first)
+            if parsed is None:
+                first = left[-1].first
+                result.gone.append(first)
+                _cut_off(left, first)
+                continue
+            jobs = _cut_off(left, parsed.batch.last_offset)
+            count = sum(each.size for each in jobs)
+            if count == parsed.batch.record_count and parsed.is_dense and size + len(parsed.data) <= max_bytes:
+                result.batches.append(bytes(parsed.batch.buffer))
+                for each in jobs:
+                    result.add(each)
+                size += len(parsed.data)
+                self._forget(parsed.batch.base_offset)
+            else:
+                try:
+                    size = _cut_one(result, parsed, jobs, size, max_bytes)
+                except CorruptBatch as error:
+                    raise self._corrupt(parsed.batch, error) from error
+        result.surplus.extend(reversed(left))
+        return result
+
+    def end_of_batch(self, offset: Offset) -> Offset:
+        """Return the first offset behind the batch that contains this one. Raises ApiError."""
+        parsed = self._batch_with(offset)
+        return Offset(offset + 1) if parsed is None else parsed.batch.next_offset
+
+
+def _cut_off(left: list[AcquiredRange], last: Offset) -> list[AcquiredRange]:
+    """Remove the jobs up to ``last`` from a list whose first ones are at its end, and return them."""
+    jobs = []
+    while left and left[-1].first <= last:
+        each = left.pop()
+        if each.last > last:
+            left.append(each.between(Offset(last + 1), each.last))
+            each = each.between(each.first, last)
+        jobs.append(each)
+    return jobs
+
+
+def _cut_one(result: SlicedBatches, parsed: _Parsed, taken: Sequence[AcquiredRange], size: int, max_bytes: int) -> int:
+    """Add the part of a batch with these jobs to the result, which has ``size`` bytes. Returns its new size."""
+    spans: list[RecordSpan] = []
+    for number, jobs in enumerate(taken):
+        if parsed.is_dense:
+            found = parsed.spans[jobs.first - parsed.batch.base_offset : jobs.last + 1 - parsed.batch.base_offset]
+            length = found[-1].end - found[0].start
+            if size + length <= max_bytes:  # the usual case
+                size += length
+                result.add(jobs)
+                spans += found
+                continue
+        for offset in map(Offset, range(jobs.first, jobs.last + 1)):
+            span = parsed.find(offset)
+            if span is None:
+                result.gone.append(offset)
+                continue
+            if size + span.end - span.start > max_bytes and result.taken:
+                result.surplus.append(jobs.between(offset, jobs.last))
+                result.surplus.extend(taken[number + 1 :])
+                _close(result, parsed, spans)
+                return size
+            size += span.end - span.start
+            result.add(jobs.between(offset, offset))
+            spans.append(span)
+    _close(result, parsed, spans)
+    return size
+
+
+def _close(result: SlicedBatches, parsed: _Parsed, spans: list[RecordSpan]) -> None:
+    """Add a batch with these records to the result."""
+    if not spans:
+        return
+    if len(spans) == len(parsed.spans):
+        result.batches.append(bytes(parsed.batch.buffer))
+    else:
+        result.batches.append(rebuilt(parsed.batch, parsed.data, spans, compressed=False))
+
+
+def _delayed(parsed: _Parsed, columns: DecodedColumns) -> dict[Offset, int]:
+    """Return the records with a time before which nobody may get them, and these times."""
+    if DELIVER_AT.encode() not in parsed.data:
+        return {}
+    times = {}
+    for record in columns.rows(Record):
+        for name, value in record.headers:
+            if name == DELIVER_AT and value is not None and value.isdigit() and len(value) < 19:
+                times[Offset(record.offset)] = int(value)
+    return times

@@ -1,0 +1,309 @@
+"""A job, what can happen to it, and what workers get and the keeper stores of it."""
+
+from bisect import bisect_left, bisect_right, insort
+from collections import deque
+from collections.abc import Container, Iterator
+from dataclasses import dataclass
+from enum import Enum
+from typing import NamedTuple
+
+from ottla.log.model import Offset
+
+from ..peers.share_messages import StateBatch, StoredState
+
+
+class RecordState(Enum):
+    """The state of a job that is not finished."""
+
+    AVAILABLE = "available"
+    HELD = "held"
+    DYING = "dying"
+
+
+class AcknowledgeType(Enum):
+    """A worker's answer about a job that it has taken."""
+
+    ACK = "ack"
+    RETRY = "retry"
+    REJECT = "reject"
+    RENEW = "renew"
+    GIVE_BACK = "give_back"
+
+
+@dataclass(slots=True, eq=False)
+class InFlightRecord:
+    """A job with a state of its own. One that nobody has taken yet needs no object; see also ``held_runs``.
+
+    ``until_s`` is the end of its lock; None while the answer with the job is on its way. ``expiries`` is the number
+    of its locks that have ended unsettled, perhaps because the job killed its worker. It is not stored.
+    """
+
+    taking: int = 0
+    uncounted: int = 0
+    stage: RecordState = RecordState.AVAILABLE
+    not_before_ms: int = 0
+    until_s: float | None = None
+    member: str = ""
+    reason: str = ""
+    expiries: int = 0
+
+    @property
+    def attempts(self) -> int:
+        """The number of takings that count."""
+        return self.taking - self.uncounted
+
+
+class AcquiredRange(NamedTuple):
+    """Neighbouring jobs that a worker gets, with the same number of takings. ``attempt`` begins at 1.
+
+    ``together`` is the most jobs that the worker should have at once with one of these, or 0 for any number.
+    """
+
+    first: Offset
+    last: Offset
+    taking: int
+    attempt: int
+    is_last: bool
+    together: int = 0
+
+    @property
+    def size(self) -> int:
+        """The number of jobs."""
+        return self.last - self.first + 1
+
+    def between(self, first: Offset, last: Offset) -> "AcquiredRange":
+        """Return these of the jobs."""
+        return AcquiredRange(first, last, *self[2:])
+
+    def continues(self, before: "AcquiredRange") -> bool:
+        """Return whether the jobs follow those of ``before`` and were taken as often."""
+        return self.first == before.last + 1 and self[2:] == before[2:]
+
+
+class StateUpdate(NamedTuple):
+    """A write for the keeper. A repeated one has the same number."""
+
+    number: int
+    start: Offset
+    jobs: tuple[StateBatch, ...]
+    finished: int
+
+
+# --- finished jobs ----------------------------------------------------------------------------------------------------
+# The finished jobs of a share partition behind its first unfinished one, as sorted ranges. No I/O.
+
+
+class FinishedRanges:
+    """Ranges of jobs that are done or dead. Neighbours of one kind are one range, however many jobs it has."""
+
+    def __init__(self) -> None:
+        self._firsts: list[Offset] = []
+        self._lasts: list[Offset] = []
+        self._dead: list[bool] = []
+        self._count = 0
+
+    def __len__(self) -> int:
+        """Return the number of jobs."""
+        return self._count
+
+    def state_of(self, offset: Offset) -> StoredState | None:
+        """Return whether a job is done or dead, or None if it is neither."""
+        at = bisect_right(self._firsts, offset) - 1
+        if at < 0 or self._lasts[at] < offset:
+            return None
+        return StoredState.DEAD if self._dead[at] else StoredState.DONE
+
+    def end_of_range(self, offset: Offset) -> Offset:
+        """Return the first offset behind a finished job that is not finished in the same way."""
+        at = bisect_right(self._firsts, offset) - 1
+        return Offset(self._lasts[at] + 1) if at >= 0 and self._lasts[at] >= offset else offset
+
+    def end_of(self, offset: Offset) -> Offset:
+        """Return the first offset from ``offset`` on that is not finished."""
+        at = bisect_right(self._firsts, offset) - 1
+        while 0 <= at < len(self._firsts) and self._firsts[at] <= offset <= self._lasts[at]:
+            offset = Offset(self._lasts[at] + 1)
+            at += 1
+        return offset
+
+    def count_below(self, end: Offset) -> int:
+        """Return the number of finished jobs below ``end``."""
+        count = 0
+        for first, last in zip(self._firsts, self._lasts, strict=True):
+            if first >= end:
+                break
+            count += min(last + 1, end) - first
+        return count
+
+    def add(self, first: Offset, last: Offset, *, is_dead: bool = False) -> None:
+        """Add jobs of which none is finished yet."""
+        firsts, lasts, dead = self._firsts, self._lasts, self._dead
+        at = bisect_right(firsts, first)
+        assert at == 0 or lasts[at - 1] < first, "a job is finished only once"
+        self._count += last - first + 1
+        joins_before = at > 0 and lasts[at - 1] == first - 1 and dead[at - 1] == is_dead
+        joins_next = at < len(firsts) and firsts[at] == last + 1 and dead[at] == is_dead
+        if joins_before and joins_next:
+            lasts[at - 1] = lasts[at]
+            del firsts[at], lasts[at], dead[at]
+        elif joins_before:
+            lasts[at - 1] = last
+        elif joins_next:
+            firsts[at] = first
+        else:
+            firsts.insert(at, first)
+            lasts.insert(at, last)
+            dead.insert(at, is_dead)
+
+    def fill(self, first: Offset, last: Offset, *, keep: Container[Offset] = ()) -> None:
+        """Add all jobs from ``first`` to ``last`` that are not finished yet, but none of ``keep``."""
+        at = first
+        while at <= last:
+            at = self.end_of(at)
+            if at > last:
+                return
+            following = bisect_right(self._firsts, at)
+            end = self._firsts[following] - 1 if following < len(self._firsts) else last
+            end = min(end, last)
+            if not keep:
+                self.add(at, Offset(end))
+                at = Offset(end + 1)
+                continue
+            stop = next((offset for offset in range(at, end + 1) if offset in keep), end + 1)
+            if stop > at:
+                self.add(at, Offset(stop - 1))
+            at = Offset(stop + 1)
+
+    def remove(self, offset: Offset) -> None:
+        """Remove a job, which is finished."""
+        firsts, lasts, dead = self._firsts, self._lasts, self._dead
+        at = bisect_right(firsts, offset) - 1
+        first, last, kind = firsts[at], lasts[at], dead[at]
+        assert first <= offset <= last, "the job is finished"
+        del firsts[at], lasts[at], dead[at]
+        self._count -= last - first + 1
+        if offset < last:
+            self.add(Offset(offset + 1), last, is_dead=kind)
+        if first < offset:
+            self.add(first, Offset(offset - 1), is_dead=kind)
+
+    def drop_below(self, end: Offset) -> None:
+        """Forget all jobs below ``end``."""
+        self._count -= self.count_below(end)
+        at = bisect_right(self._firsts, Offset(end - 1))
+        if at and self._lasts[at - 1] >= end:
+            at -= 1
+            self._firsts[at] = end
+        del self._firsts[:at], self._lasts[:at], self._dead[:at]
+
+
+# --- held runs --------------------------------------------------------------------------------------------------------
+# Jobs that a worker has taken together, and that nobody had taken before. Nearly all jobs are of this kind. No I/O.
+#
+# A run of them costs as much as a single job, however many jobs it has.
+
+
+@dataclass(slots=True, eq=False)
+class AcquiredRun:
+    """``until_s`` is the end of the jobs' lock; None while the answer with them is on its way."""
+
+    first: Offset
+    last: Offset
+    member: str
+    until_s: float | None = None
+
+
+class AcquiredRuns:
+    """Runs that do not overlap, in the order of their offsets."""
+
+    def __init__(self) -> None:
+        self._runs: list[AcquiredRun] = []
+
+    def __iter__(self) -> Iterator[AcquiredRun]:
+        return iter(self._runs)
+
+    def find(self, offset: Offset) -> AcquiredRun | None:
+        """Return the run with this job, or None."""
+        at = bisect_right(self._runs, offset, key=_first) - 1
+        return self._runs[at] if at >= 0 and self._runs[at].last >= offset else None
+
+    def add(self, run: AcquiredRun) -> None:
+        """Add a run. It overlaps no other."""
+        if not self._runs or self._runs[-1].last < run.first:
+            self._runs.append(run)
+        else:
+            insort(self._runs, run, key=_first)
+
+    def cut(self, run: AcquiredRun, first: Offset, last: Offset) -> None:
+        """Remove the jobs from ``first`` to ``last``, which are all of this run."""
+        if first > run.first and last < run.last:
+            self.add(AcquiredRun(Offset(last + 1), run.last, run.member, run.until_s))
+            run.last = Offset(first - 1)
+        elif first > run.first:
+            run.last = Offset(first - 1)
+        elif last < run.last:
+            run.first = Offset(last + 1)
+        else:
+            del self._runs[bisect_left(self._runs, run.first, key=_first)]
+
+    def drop_below(self, end: Offset) -> int:
+        """Remove all jobs below ``end``, and return their number."""
+        dropped = 0
+        while self._runs and self._runs[0].first < end:
+            run = self._runs[0]
+            last = min(run.last, Offset(end - 1))
+            dropped += last - run.first + 1
+            self.cut(run, run.first, last)
+        return dropped
+
+
+def _first(run: AcquiredRun) -> Offset:
+    return run.first
+
+
+# --- new jobs ---------------------------------------------------------------------------------------------------------
+# Jobs that nobody has taken yet, as ranges in the order of their offsets. No I/O.
+
+
+class UndeliveredRanges:
+    """Its length is the number of jobs."""
+
+    def __init__(self) -> None:
+        self._ranges: deque[range] = deque()
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    @property
+    def next(self) -> range:
+        """The first job, and those that follow it without a gap."""
+        return self._ranges[0]
+
+    def add(self, first: Offset, end: Offset) -> None:
+        """Add the jobs from ``first`` to before ``end``, which follow all others."""
+        self._count += end - first
+        if self._ranges and self._ranges[-1].stop == first:
+            self._ranges.append(range(self._ranges.pop().start, end))
+        else:
+            self._ranges.append(range(first, end))
+
+    def take(self, end: int) -> None:
+        """Remove the jobs of ``next`` that are below ``end``."""
+        found = self._ranges.popleft()
+        self._count -= end - found.start
+        if end < found.stop:
+            self._ranges.appendleft(range(end, found.stop))
+
+    def put_back(self, first: Offset, last: Offset) -> None:
+        """Add jobs before all others again."""
+        self._count += last + 1 - first
+        if self._ranges and self._ranges[0].start == last + 1:
+            self._ranges.appendleft(range(first, self._ranges.popleft().stop))
+        else:
+            self._ranges.appendleft(range(first, last + 1))
+
+    def drop_below(self, end: Offset) -> None:
+        """Forget the jobs below ``end``."""
+        while self._ranges and self._ranges[0].start < end:
+            self.take(min(end, self._ranges[0].stop))

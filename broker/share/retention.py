@@ -1,0 +1,64 @@
+"""Deletes jobs that are done, in topics whose ``retention.groups`` names the groups that must have finished them."""
+
+import asyncio
+
+import structlog
+
+from ottla.log.model import Offset
+from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.config_tables import RETENTION_GROUPS, groups_of
+
+from ..errors import ApiError
+from ..peers.share_messages import SharePartitionKey
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
+from .share_partition_manager import SharePartitionManager
+
+log = structlog.get_logger(__name__)
+
+TRIM_S = 10.0
+
+
+class ConsumedRetention:
+    """Looks at the partitions that this node leads. A group whose progress is not known keeps everything."""
+
+    def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
+        self._manager = manager
+        self._queues = queues
+
+    async def run(self) -> None:
+        """Delete what is done, again and again, until cancelled."""
+        while True:
+            await asyncio.sleep(TRIM_S)
+            self.trim()
+
+    def trim(self) -> None:
+        """Delete what all groups have finished now."""
+        for topic in self._manager.image.topics.values():
+            groups = groups_of(topic.configs.get(RETENTION_GROUPS, ""))
+            for number in range(len(topic.partitions)) if groups else ():
+                try:
+                    replica = self._manager.require(topic.topic_id, number)
+                except ApiError:
+                    continue
+                if replica.leader is not None and not replica.log.config.is_restoring:
+                    self._trim(replica, groups)
+
+    def _trim(self, replica: Replica, groups: tuple[str, ...]) -> None:
+        finished: list[Offset] = []
+        for group in groups:
+            try:
+                served = self._queues.served(SharePartitionKey(group, replica.topic_id, replica.partition))
+            except ApiError:  # the group has no progress here yet, or this node has just stopped leading
+                return
+            if served.committed_start is None:
+                return
+            finished.append(served.committed_start)
+        end = min(*finished, replica.high_watermark)
+        if end <= replica.log.log_start_offset:
+            return
+        try:
+            replica.delete_below(end)
+        except ApiError as refused:
+            if refused.error is not ErrorCode.NOT_LEADER_OR_FOLLOWER:
+                log.warning("queue.not_trimmed", partition=str(replica.name), problem=str(refused))

@@ -1,0 +1,387 @@
+"""The jobs of one partition for one share group, while this broker leads the partition in one leader epoch.
+
+Everything that is decided goes to the group's keeper in writes, of which one is on its way at a time. Jobs and answers
+leave only when their write is committed there. So a leader that was replaced gives nobody a job.
+"""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable
+from math import inf
+from typing import NamedTuple, Protocol
+
+import structlog
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.model import Offset
+from ottla.protocol.error_codes import ErrorCode
+
+from ..errors import ApiError
+from ..peers.share_messages import ReadState, SharePartitionKey, StateOperation, StateResult, WriteState
+from ..replication.replica import Replica
+from ..resources.background_tasks import BackgroundTasks
+from .in_flight_state import InFlightRecords
+from .limits import ShareLimits
+from .log_reader import ShareLogReader
+from .record_states import AcknowledgeType, AcquiredRange
+
+log = structlog.get_logger(__name__)
+
+RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
+"""Pauses between the attempts to reach a keeper. There is no limit on their number."""
+LOOK_AGAIN_S = 1.0
+"""Pause after the partition's log could not be read."""
+_FINAL = frozenset({ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.FENCED_STATE_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND})
+
+
+class FetchWaiter(Protocol):
+    """A request that waits for jobs."""
+
+    def feed(self, served: "SharePartition") -> None:
+        """Take jobs, since there are some. The request then waits nowhere any more."""
+
+    def ended(self, served: "SharePartition", refused: ApiError) -> None:
+        """The partition has another leader, or the group is gone."""
+
+
+class AcquiredRecords(NamedTuple):
+    """Jobs that a worker gets once the taking is committed."""
+
+    served: "SharePartition"
+    taken: list[AcquiredRange]
+    batches: list[bytes]
+
+
+class SharePartitionContext(NamedTuple):
+    """The parts that every ``SharePartition`` of a broker needs.
+
+    ``carry_out`` asks a keeper, and ``bury`` writes the dead letter of a job whose death is committed.
+    """
+
+    carry_out: Callable[[StateOperation], Awaitable[StateResult]]
+    bury: "Callable[[SharePartition, Offset], Awaitable[None]]"
+    clock: Clock
+    chance: RandomSource
+    tasks: BackgroundTasks
+
+
+class SharePartition:
+    """``jobs`` is None while the group's progress is being loaded. ``limits`` returns the group's present configs."""
+
+    def __init__(
+        self,
+        key: SharePartitionKey,
+        replica: Replica,
+        limits: Callable[[], ShareLimits],
+        parts: SharePartitionContext,
+        counts: Counter[str] | None = None,
+    ) -> None:
+        self.key = key
+        self.replica = replica
+        self.epoch = replica.leader_epoch
+        self.limits = limits
+        self.jobs: InFlightRecords | None = None
+        self.made_ms = 0
+        self.closed: ApiError | None = None
+        self.used_s = parts.clock.monotonic()
+        self.stored = ShareLogReader(replica)
+        self.committed_start: Offset | None = None  # all jobs below it are finished for good; None while loading
+        self._parts = parts
+        self._counts = counts
+        self.clock = parts.clock
+        self.state_epoch = 0
+        self._promises: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._writing = False
+        self._on_its_way = 0  # number of the write that is not committed yet
+        self._hungry: dict[FetchWaiter, None] = {}
+        self._burying: set[Offset] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = 0.0
+        self._loaded = asyncio.Event()
+        parts.tasks.begin(self._load(), f"load-jobs-{replica.name}")
+
+    @property
+    def leads(self) -> bool:
+        """Whether this broker still leads the partition in this epoch, as far as it knows."""
+        return self.closed is None and self.replica.leader is not None and self.replica.leader_epoch == self.epoch
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing would be missed if this were forgotten and loaded again later."""
+        return not (self._hungry or self._promises or self._writing or self._burying) and (
+            self.jobs is None or not (self.jobs.held or self.jobs.dying or self.jobs.is_changed)
+        )
+
+    # --- loading -----------------------------------------------------------------------------------------------------
+
+    async def _load(self) -> None:
+        stored = await self._insist(ReadState(self.key, self.epoch))
+        if stored is None:
+            return
+        now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
+        cut = None
+        if stored.written_epoch >= 0:
+            end = self.replica.log.end_offset_for_epoch(stored.written_epoch)
+            cut = None if end is None else end.offset
+        start = stored.start if cut is None else min(stored.start, cut)
+        jobs = InFlightRecords(start, self.limits, lambda: self._parts.chance.randbelow(1000) / 1000, self._counts)
+        jobs.restore(stored, cut, now_s, now_ms)
+        self.state_epoch, self.made_ms = stored.state_epoch, stored.made_ms
+        self.jobs, self.committed_start = jobs, start
+        log.info(
+            "queue.loaded",
+            group=self.key.group,
+            partition=str(self.replica.name),
+            epoch=self.epoch,
+            start=jobs.start,
+            held=jobs.held,
+        )
+        self._loaded.set()
+        self._bury(list(jobs.dying))
+        self.settled()
+
+    async def loaded(self) -> InFlightRecords:
+        """Return the jobs once they are loaded. Raises ApiError."""
+        await self._loaded.wait()
+        if self.closed is not None:
+            raise self.closed
+        assert self.jobs is not None
+        return self.jobs
+
+    async def _insist(self, operation: StateOperation) -> StateResult | None:
+        """Ask the keeper until it has answered. Returns None if this broker must not go on."""
+        pause_s = RETRY_S_MIN
+        while self.leads:
+            try:
+                result = await self._parts.carry_out(operation)
+            except ApiError as refused:
+                problem = str(refused)
+            else:
+                if result.error is ErrorCode.NONE:
+                    return result
+                if result.error in _FINAL:
+                    self._close_for(result)
+                    return None
+                problem = result.message
+            if pause_s == RETRY_S_MAX:
+                log.warning("queue.keeper_silent", partition=str(self.replica.name), problem=problem)
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, RETRY_S_MAX)
+        self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
+        return None
+
+    def _close_for(self, result: StateResult) -> None:
+        if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
+            self.close(ApiError(ErrorCode.GROUP_ID_NOT_FOUND, result.message))
+        else:
+            self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, result.message))
+
+    def close(self, refused: ApiError) -> None:
+        """End this, and everything that waits here, with an error."""
+        if self.closed is not None:
+            return
+        self.closed = refused
+        self._loaded.set()
+        self.replica.unwatch(self)
+        if self._timer is not None:
+            self._timer.cancel()
+        for hungry in list(self._hungry):
+            hungry.ended(self, refused)
+        self._hungry.clear()
+        while self._promises:
+            _, future = self._promises.popleft()
+            if not future.done():
+                future.set_exception(refused)
+                future.exception()  # its request may have been cancelled
+
+    # --- waiting requests --------------------------------------------------------------------------------------------
+
+    def await_jobs(self, hungry: FetchWaiter) -> None:
+        """Feed ``hungry`` when there is a job, after those that came before."""
+        if not self._hungry:
+            self.replica.watch(self)
+        self._hungry[hungry] = None
+
+    def forget(self, hungry: FetchWaiter) -> None:
+        """Feed a request no more."""
+        self._hungry.pop(hungry, None)
+        if not self._hungry:
+            self.replica.unwatch(self)
+
+    def readable(self, replica: Replica) -> None:
+        """See replica.Reader."""
+        if not self.leads:
+            self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
+        else:
+            self._feed()
+
+    def configs_changed(self) -> None:
+        """Apply new configs to the requests that wait: the queue may go on after a pause, or give more locks."""
+        if self._hungry:
+            self._feed()
+
+    def _feed(self) -> None:
+        """Give available jobs to the requests that wait, one after another."""
+        while self._hungry and self.leads and self.has_jobs():
+            next(iter(self._hungry)).feed(self)
+
+    def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
+        """Look into the log if needed, and return whether there is a job. See ``ShareLogReader.look``."""
+        jobs, limits = self.jobs, self.limits()
+        if jobs is None or self.replica.name.topic in limits.paused:
+            return False
+        jobs.trim(self.replica.log.log_start_offset)
+        is_available = jobs.has_available
+        if is_available and (wanted == 1 or len(jobs.new) >= wanted):
+            return True
+        now_ms, committed = self.clock.now_ms(), limits.isolation_committed
+        try:
+            more = self.stored.look(jobs, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
+        except ApiError as refused:
+            log.warning("queue.unreadable", partition=str(self.replica.name), problem=str(refused))
+            asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._feed)
+            return is_available
+        if more:
+            asyncio.get_running_loop().call_soon(self._feed)
+        if jobs.delayed:
+            self._arm()
+        return jobs.has_available
+
+    # --- taking and settling -----------------------------------------------------------------------------------------
+
+    def take(
+        self, member: str, count: int, max_bytes: int, *, careful: bool = False, whole_batches: bool = False
+    ) -> AcquiredRecords | None:
+        """Take up to ``count`` jobs that are available now. Send them after ``committed``. Raises ApiError.
+
+        ``careful`` is explained at ``InFlightRecords.take``. With ``whole_batches``, a few jobs more may complete a batch.
+        """
+        batch_end = self.stored.end_of_batch if whole_batches else None
+        self.used_s = self.clock.monotonic()
+        while self.has_jobs(count, max_bytes):
+            assert self.jobs is not None
+            taken = self.jobs.take(member, count, careful=careful, batch_end=batch_end)
+            try:
+                cut = self.stored.cut(taken, max_bytes)
+            except ApiError:
+                self.jobs.untake(taken)
+                raise
+            self.jobs.untake(cut.surplus)
+            for offset in cut.gone:
+                self.jobs.removed(offset)
+            self.settled()
+            if cut.taken:
+                return AcquiredRecords(self, cut.taken, cut.batches)
+        return None
+
+    def settled(self) -> None:
+        """Write what was decided, and give jobs to the requests that wait."""
+        self._write_soon()
+        self._arm()
+        if self._hungry:
+            self._feed()
+
+    def give_back(self, handful: AcquiredRecords) -> None:
+        """Make jobs available again that no worker has got."""
+        if self.jobs is None or not self.leads:
+            return
+        now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
+        for each in handful.taken:
+            for offset in map(Offset, range(each.first, each.last + 1)):
+                self.jobs.settle(offset, AcknowledgeType.GIVE_BACK, now_s, now_ms, taking=each.taking)
+        self.settled()
+
+    def begin_locks(self, handful: AcquiredRecords) -> None:
+        """Begin the locks of jobs that are being sent."""
+        assert self.jobs is not None
+        self.jobs.begin_locks(handful.taken, self.clock.monotonic())
+        self._arm()
+
+    # --- writing -----------------------------------------------------------------------------------------------------
+
+    async def committed(self) -> None:
+        """Return when everything that was decided until now is committed. Raises ApiError."""
+        promise = self.promise()
+        if promise is not None:
+            await promise
+
+    def promise(self) -> "asyncio.Future[None] | None":
+        """Return a future for ``committed``, or None if everything is committed. Raises ApiError, as the future does."""
+        if self.closed is not None:
+            raise self.closed
+        assert self.jobs is not None
+        number = self.jobs.number + 1 if self.jobs.is_changed else self._on_its_way
+        if not number:
+            return None
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._promises.append((number, future))
+        self._write_soon()
+        return future
+
+    def _write_soon(self) -> None:
+        if not self._writing and self.closed is None and self.jobs is not None and self.jobs.is_changed:
+            self._writing = True
+            self._parts.tasks.begin(self._write(), f"write-jobs-{self.replica.name}")
+
+    async def _write(self) -> None:
+        """Write until nothing is left. What is decided in the same turn of the loop shares a write."""
+        jobs = self.jobs
+        assert jobs is not None
+        try:
+            while self.leads and jobs.is_changed:
+                dying = [offset for offset in jobs.dying if offset not in self._burying]
+                change = jobs.write()
+                self._on_its_way = change.number
+                if await self._insist(WriteState(self.key, self.state_epoch, self.epoch, *change)) is None:
+                    return
+                self._on_its_way = 0
+                self.committed_start = change.start
+                self._bury(dying)
+                while self._promises and self._promises[0][0] <= change.number:
+                    _, future = self._promises.popleft()
+                    if not future.done():
+                        future.set_result(None)
+        finally:
+            self._writing = False
+        if not self.leads:
+            self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
+
+    # --- dead letters ------------------------------------------------------------------------------------------------
+
+    def _bury(self, offsets: list[Offset]) -> None:
+        for offset in offsets:
+            self._burying.add(offset)
+            self._parts.tasks.begin(self._bury_one(offset), f"dead-letter-{self.replica.name}")
+
+    async def _bury_one(self, offset: Offset) -> None:
+        try:
+            await self._parts.bury(self, offset)
+            if self.leads and self.jobs is not None:
+                self.jobs.buried(offset)
+                self.settled()
+        finally:
+            self._burying.discard(offset)
+
+    # --- time --------------------------------------------------------------------------------------------------------
+
+    def _arm(self) -> None:
+        """Set the timer to the next lock or delay that ends. One that is too early does no harm."""
+        if self.closed is not None or self.jobs is None:
+            return
+        if not self.jobs.delayed and (self._timer_s if self._timer is not None else inf) <= self.jobs.next_lock_s:
+            return  # the usual case
+        now_s = self.clock.monotonic()
+        next_s = self.jobs.next_event(now_s, self.clock.now_ms())
+        if next_s is None or (self._timer is not None and self._timer_s <= next_s):
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_s = next_s
+        self._timer = asyncio.get_running_loop().call_later(max(0.001, next_s - now_s), self._tick)
+
+    def _tick(self) -> None:
+        self._timer = None
+        if self.jobs is not None and self.leads:
+            self.jobs.expire(self.clock.monotonic(), self.clock.now_ms())
+            self.settled()

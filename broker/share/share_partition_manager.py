@@ -1,0 +1,330 @@
+"""The queues of a broker: the jobs of all partitions that it leads, for every share group that asks for them."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.model import Offset
+from ottla.protocol.error_codes import ErrorCode
+
+from ..errors import ApiError
+from ..peers.share_messages import SharePartitionKey, StateOperation, StateResult, UnloadPartitionRequest
+from ..replication.replica_manager import ReplicaManager
+from ..resources.background_tasks import BackgroundTasks
+from .delayed_share_fetch import (
+    AcknowledgementBatch,
+    DelayedShareFetch,
+    ShareFetch,
+    ShareFetchResult,
+    acknowledge,
+    acquire_now,
+    committed,
+    confirmed,
+)
+from .limits import ShareLimits
+from .record_states import AcknowledgeType
+from .share_partition import SharePartition, SharePartitionContext
+
+# --- metrics ----------------------------------------------------------------------------------------------------------
+# Figures of queues for `/metrics`, from the partitions that this node leads and whose jobs somebody has asked for.
+
+QUEUES_MAX = 1_000
+"""Queues beyond this number, in the order of their first use, have no figures."""
+LABELS = ["topic", "group"]
+SETTLED = ("ack", "retry", "reject", "give_back")
+
+Totals = dict[tuple[str, str], Counter[str]]
+"""By topic and group, what has happened since the node started. See ``Jobs.counts``."""
+
+
+class QueueMetrics:
+    """A collector for Prometheus. ``served`` returns the loaded partitions."""
+
+    def __init__(self, served: Callable[[], list[SharePartition]], totals: Totals, clock: Clock) -> None:
+        self._served = served
+        self._totals = totals
+        self._clock = clock
+
+    def collect(self) -> Iterable[Metric]:
+        """Yield the metrics. The registry calls this at every scrape."""
+        yield from self._gauges()
+        taken = CounterMetricFamily("ottla_queue_taken", "Jobs that workers have got", labels=LABELS)
+        settled = CounterMetricFamily("ottla_queue_settled", "What workers have said of jobs", labels=[*LABELS, "how"])
+        others = {
+            "timeout": CounterMetricFamily("ottla_queue_lock_timeouts", "Jobs of silent workers", labels=LABELS),
+            "dead": CounterMetricFamily("ottla_queue_dead", "Jobs that were given up", labels=LABELS),
+            "expired": CounterMetricFamily(
+                "ottla_queue_expired", "Unfinished jobs that retention has deleted", labels=LABELS
+            ),
+        }
+        for name, counts in list(self._totals.items())[:QUEUES_MAX]:
+            taken.add_metric(name, counts["taken"])
+            for how in SETTLED:
+                settled.add_metric([*name, how], counts[how])
+            for what, family in others.items():
+                family.add_metric(name, counts[what])
+        yield taken
+        yield settled
+        yield from others.values()
+
+    def _gauges(self) -> Iterable[Metric]:
+        waiting: Counter[tuple[str, str]] = Counter()
+        held: Counter[tuple[str, str]] = Counter()
+        delayed: Counter[tuple[str, str]] = Counter()
+        oldest_s: dict[tuple[str, str], float] = {}
+        for served in self._served():
+            jobs, name = served.jobs, (served.replica.name.topic, served.key.group)
+            if jobs is None or (name not in waiting and len(waiting) >= QUEUES_MAX):
+                continue
+            waiting[name] += jobs.count_waiting(served.replica.high_watermark)
+            held[name] += jobs.held
+            delayed[name] += jobs.delayed
+            oldest_s[name] = max(oldest_s.get(name, 0.0), self._age_s(served))
+        for metric, about, values in (
+            ("ottla_queue_waiting", "Jobs that workers can take now", waiting),
+            ("ottla_queue_held", "Jobs that workers have", held),
+            ("ottla_queue_delayed", "Jobs that workers can take later", delayed),
+            ("ottla_queue_oldest_seconds", "Age of the first unfinished job", oldest_s),
+        ):
+            family = GaugeMetricFamily(metric, about, labels=LABELS)
+            for name in waiting:
+                family.add_metric(name, values[name])
+            yield family
+
+    def _age_s(self, served: SharePartition) -> float:
+        assert served.jobs is not None
+        try:
+            written_ms = served.stored.timestamp_ms(served.jobs.start)
+        except ApiError:  # the next worker reports it
+            return 0.0
+        return 0.0 if written_ms is None else max(0.0, (self._clock.now_ms() - written_ms) / 1000)
+
+
+# --- queues -----------------------------------------------------------------------------------------------------------
+
+IDLE_S = 600.0
+"""Jobs of a partition that nobody has asked for during this time are forgotten here. The keeper has the progress."""
+SWEEP_S = 30.0
+LOAD_S = 5.0
+"""How long a request that settles jobs waits for the group's progress."""
+
+
+class SharePartitionManager:
+    """Loads the jobs of partitions when a worker first asks for them.
+
+    ``limits`` returns the present configs of a group. The others are explained at ``served.SharePartitionContext``.
+    """
+
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        carry_out: Callable[[StateOperation], Awaitable[StateResult]],
+        bury: Callable[[SharePartition, Offset], Awaitable[None]],
+        limits: Callable[[str], ShareLimits],
+        chance: RandomSource,
+    ) -> None:
+        self._manager = manager
+        self.limits = limits
+        self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
+        self._parts = SharePartitionContext(carry_out, bury, manager.clock, chance, self._tasks)
+        self._served: dict[SharePartitionKey, SharePartition] = {}
+        self._waiting: dict[int, DelayedShareFetch] = {}
+        self._anonymous = 0
+        self._finishing = False
+        self._totals: Totals = {}
+        self.metrics = QueueMetrics(self.all, self._totals, manager.clock)
+
+    @property
+    def clock(self) -> Clock:
+        """The clock of all queues."""
+        return self._manager.clock
+
+    def served(self, key: SharePartitionKey) -> SharePartition:
+        """Return the jobs of a partition, perhaps not loaded yet. Raises ApiError if this broker does not lead it."""
+        replica = self._manager.require(key.topic_id, key.partition)
+        replica.require_leader()
+        found = self._served.get(key)
+        if found is not None and (found.replica is not replica or not found.leads):
+            found.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has another leader epoch now"))
+            refused = found.closed
+            del self._served[key]
+            if refused is not None and refused.error is ErrorCode.GROUP_ID_NOT_FOUND:
+                raise refused  # the next request asks the keeper again
+            found = None
+        if found is None:
+            found = self._served[key] = SharePartition(
+                key, replica, lambda: self.limits(key.group), self._parts, self._counts(replica.name.topic, key.group)
+            )
+        return found
+
+    def forget(self, asked: UnloadPartitionRequest) -> None:
+        """Load the progress of a group again when the next worker asks, because it was removed or began anew.
+
+        Raises ApiError if another broker has replaced this leader, and may have loaded it too.
+        """
+        replica = self._manager.require(asked.key.topic_id, asked.key.partition)
+        replica.require_leader()
+        if replica.leader_epoch < asked.leader_epoch:
+            raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a newer leader")
+        served = self._served.get(asked.key)
+        if served is not None and served.state_epoch < asked.state_epoch:
+            served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{asked.key.group} begins anew in {replica.name}"))
+
+    def _counts(self, topic: str, group: str) -> Counter[str]:
+        if len(self._totals) >= QUEUES_MAX:
+            return self._totals.get((topic, group), Counter())
+        return self._totals.setdefault((topic, group), Counter())
+
+    # --- settling and taking -----------------------------------------------------------------------------------------
+
+    async def settle(self, said: Sequence[AcknowledgementBatch]) -> tuple[ErrorCode, ...]:
+        """Carry out what a worker says of its jobs. The result for each is returned when it is committed."""
+        results, touched = await self._decide(said)
+        return confirmed(said, results, await committed(touched))
+
+    def left(self, keys: Sequence[SharePartitionKey], member: str) -> None:
+        """Note that the connection of a member has ended. Its jobs stay locked, unless the group wants it otherwise."""
+        if keys and self.limits(keys[0].group).release_on_disconnect:
+            self._tasks.begin(self.release(keys, member), f"release-jobs-{member}")
+
+    async def release(self, keys: Iterable[SharePartitionKey], member: str) -> None:
+        """Give up the jobs that a member still has, because it leaves. This counts as an attempt."""
+        await self._settle_all(keys, member, AcknowledgeType.RETRY, "its worker has left")
+
+    async def renew(self, keys: Iterable[SharePartitionKey], member: str) -> None:
+        """Renew all locks of a member."""
+        if member:  # locks that were loaded from the share coordinator have no member
+            await self._settle_all(keys, member, AcknowledgeType.RENEW)
+
+    async def _settle_all(
+        self, keys: Iterable[SharePartitionKey], member: str, how: AcknowledgeType, reason: str = ""
+    ) -> None:
+        said = [
+            AcknowledgementBatch(key, offset, offset, how, member=member, reason=reason)
+            for key in dict.fromkeys(keys)
+            if (served := self._served.get(key)) is not None and served.jobs is not None
+            for offset, job in served.jobs.in_hand()
+            if job.member == member
+        ]
+        await self.settle(said)
+
+    async def _decide(self, said: Sequence[AcknowledgementBatch]) -> tuple[list[ErrorCode], list[SharePartition]]:
+        """Decide on everything, in one step unless a partition is being loaded. Returns the partitions concerned."""
+        results: list[ErrorCode] = []
+        touched: dict[SharePartition, None] = {}
+        for each in said:
+            try:
+                served = self.served(each.key)
+                if served.jobs is None:
+                    async with asyncio.timeout(LOAD_S):
+                        await served.loaded()
+                results.append(acknowledge(served, each, self.clock))
+                touched[served] = None
+            except ApiError as refused:
+                results.append(refused.error)
+            except TimeoutError:
+                results.append(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        for served in touched:
+            served.settled()
+        return results, list(touched)
+
+    async def take(self, order: ShareFetch, said: Sequence[AcknowledgementBatch] = ()) -> ShareFetchResult:
+        """Settle jobs, and return others whose taking is committed. If the caller is cancelled, they are given back.
+
+        An order that brings words about jobs does not wait.
+        """
+        results, touched = await self._decide(said)
+        found, refused = self._find(order.keys)
+        handfuls, available = acquire_now(order, found, refused)
+        if not handfuls and not available and found and order.wait_s and not touched and not self._finishing:
+            waiting = await self._wait(order, found)
+            handfuls, available = waiting.handfuls, waiting.available
+            refused |= waiting.refused
+        try:
+            errors = await committed(dict.fromkeys((*touched, *(each.served for each in handfuls))))
+        except asyncio.CancelledError:
+            for each in handfuls:
+                each.served.give_back(each)
+            raise
+        for each in handfuls:
+            if each.served not in errors:
+                each.served.begin_locks(each)
+            else:
+                moved = ApiError(errors[each.served], "the partition has moved")
+                refused[each.served.key] = each.served.closed or moved
+        sent = [each for each in handfuls if each.served.key not in refused]
+        return ShareFetchResult(sent, refused, available, confirmed(said, results, errors))
+
+    def _find(
+        self, keys: Iterable[SharePartitionKey]
+    ) -> tuple[list[SharePartition], dict[SharePartitionKey, ApiError]]:
+        found, refused = [], {}
+        for key in keys:
+            try:
+                found.append(self.served(key))
+            except ApiError as error:
+                refused[key] = error
+        return found, refused
+
+    async def _wait(self, order: ShareFetch, found: list[SharePartition]) -> DelayedShareFetch:
+        waiting = DelayedShareFetch(order, found)
+        self._anonymous -= 1
+        number = order.wait_id or self._anonymous
+        self._waiting[number] = waiting
+        try:
+            async with asyncio.timeout(order.wait_s):
+                await waiting.over
+        except TimeoutError:
+            pass
+        except asyncio.CancelledError:  # the worker is gone; the jobs that it just got are for others
+            for each in waiting.handfuls:
+                each.served.give_back(each)
+            raise
+        finally:
+            waiting.leave()
+            if self._waiting.get(number) is waiting:
+                del self._waiting[number]
+        return waiting
+
+    def stop_waiting(self, wait_id: int) -> None:
+        """End the wait of a request, which is answered with what it has."""
+        if (waiting := self._waiting.get(wait_id)) is not None:
+            waiting.end()
+
+    # --- lifecycle ---------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Forget the jobs of partitions that nobody asks for, or that other brokers lead, until cancelled."""
+        while True:
+            await asyncio.sleep(SWEEP_S)
+            for key, served in list(self._served.items()):
+                quiet_s = self.clock.monotonic() - served.used_s
+                if not served.leads or (quiet_s > IDLE_S and served.is_idle):
+                    served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "nobody has asked for these jobs"))
+                    del self._served[key]
+
+    def configs_changed(self) -> None:
+        """Apply new configs of groups."""
+        for served in self._served.values():
+            served.configs_changed()
+
+    def finish(self) -> None:
+        """Answer all waiting requests, because the node stops."""
+        self._finishing = True
+        for waiting in list(self._waiting.values()):
+            waiting.end()
+
+    async def stop(self) -> None:
+        """End everything."""
+        for served in self._served.values():
+            served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this node is stopping"))
+        await self._tasks.stop()
+
+    def all(self) -> list[SharePartition]:
+        """Return the jobs of all partitions that are loaded here."""
+        return [served for served in self._served.values() if served.jobs is not None and served.leads]

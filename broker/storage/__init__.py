@@ -1,1 +1,0 @@
-"""Maintenance of the logs that a broker stores: retention, compaction and the search for damage."""

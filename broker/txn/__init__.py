@@ -1,5 +1,0 @@
-"""The transaction coordinator: the producer of each transactional id, and its transaction.
-
-records.py, table.py and shard.py decide without I/O. hosted.py writes the decisions to `__transaction_state`, and
-markers.py tells the partitions how their transactions ended.
-"""

@@ -1,0 +1,213 @@
+"""Where backups are stored, and the files of a directory."""
+
+import asyncio
+import hashlib
+import itertools
+import os
+import stat
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Protocol
+
+from ottla.client.errors import OttlaError
+from ottla.log.environment.storage import Buffer
+
+from ..problems import NotFound
+from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, decode_backup, name_in
+
+
+class BackupLocation(Protocol):
+    """A place for files, whose names have a folder. They are written whole, and never changed."""
+
+    async def sizes(self, folder: str) -> dict[str, int | None]:
+        """Return the sizes of all files in a folder by name. None: it is not an ordinary file."""
+
+    async def read(self, name: str) -> bytes:
+        """Return the content of a file. Raises BackupDamaged if it is missing or cannot be read."""
+
+    async def write(self, name: str, parts: Sequence[Buffer]) -> None:
+        """Write a file. It is there completely, or not at all. Raises OttlaError."""
+
+    async def remove(self, name: str) -> None:
+        """Remove a file. A missing one is no error. Raises OttlaError."""
+
+    async def settle(self) -> None:
+        """Return when all files that were written survive a power failure."""
+
+
+class DirectoryLocation:
+    """A directory on this machine. Only its owner can read the files, because metadata has what checks passwords."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._written: set[Path] = set()  # directories with new names
+        self._numbers = itertools.count()  # two files with the same name may be written at the same time
+
+    def __str__(self) -> str:
+        return str(self._path)
+
+    async def sizes(self, folder: str) -> dict[str, int | None]:
+        """See BackupLocation.sizes."""
+        return await asyncio.to_thread(self._sizes, folder)
+
+    def _sizes(self, folder: str) -> dict[str, int | None]:
+        try:
+            with os.scandir(self._path / folder) as entries:
+                found = {entry.name: entry.stat(follow_symlinks=False) for entry in entries}
+        except FileNotFoundError:
+            return {}
+        except OSError as error:
+            raise _refused(self._path / folder, error) from error
+        return {
+            folder + name: facts.st_size if stat.S_ISREG(facts.st_mode) else None
+            for name, facts in found.items()
+            if not name.startswith(".")  # a file that was being written
+        }
+
+    async def read(self, name: str) -> bytes:
+        """See BackupLocation.read."""
+        return await asyncio.to_thread(self._read, self._path / name)
+
+    def _read(self, path: Path) -> bytes:
+        try:
+            descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+            with open(descriptor, "rb") as file:
+                if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+                    raise BackupDamaged(f"{path} is not an ordinary file.")
+                return file.read()
+        except OSError as error:
+            missing = isinstance(error, FileNotFoundError)
+            raise BackupDamaged(
+                f"{path} {'is missing' if missing else f'cannot be read: {error.strerror}'}."
+            ) from error
+
+    async def write(self, name: str, parts: Sequence[Buffer]) -> None:
+        """See BackupLocation.write."""
+        path = self._path / name
+        try:
+            await asyncio.to_thread(self._write, path, parts)
+        except OSError as error:
+            raise _refused(path, error) from error
+        self._written.add(path.parent)
+
+    def _write(self, path: Path, parts: Sequence[Buffer]) -> None:
+        for folder in (self._path, path.parent):
+            try:
+                folder.mkdir(0o700, parents=True, exist_ok=True)
+            except OSError as error:
+                why = "Not a directory" if isinstance(error, FileExistsError) else error.strerror
+                message = f"the directory {folder} cannot be made: {why}."
+                raise OttlaError(message, code="OTTLA-UNREADABLE") from error
+        temporary = path.with_name(f".{path.name}.{os.getpid()}.{next(self._numbers)}")
+        temporary.unlink(missing_ok=True)  # of an earlier process
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        try:
+            with open(descriptor, "wb") as file:
+                for part in parts:
+                    file.write(part)
+                file.flush()
+                os.fsync(descriptor)
+            temporary.replace(path)
+        finally:
+            temporary.unlink(missing_ok=True)
+
+    async def remove(self, name: str) -> None:
+        """See BackupLocation.remove."""
+        path = self._path / name
+        try:
+            await asyncio.to_thread(path.unlink, missing_ok=True)
+        except OSError as error:
+            raise _refused(path, error) from error
+
+    async def settle(self) -> None:
+        """See BackupLocation.settle."""
+        written, self._written = self._written, set()
+        for path in {each for folder in written for each in (folder, folder.parent)}:
+            await asyncio.to_thread(_sync, path)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _refused(path: Path, error: OSError) -> OttlaError:
+    return OttlaError(f"{path}: {error.strerror}.", code="OTTLA-UNREADABLE")
+
+
+# --- stored -----------------------------------------------------------------------------------------------------------
+# Finds the backups in a place, and checks their files.
+
+
+async def names_of(place: BackupLocation) -> list[str]:
+    """Return the names of all backups, the oldest first."""
+    return sorted(name for file in await place.sizes(BACKUPS) if (name := name_in(file)) is not None)
+
+
+async def existing_names(place: BackupLocation) -> list[str]:
+    """Return the same. Raises NotFound if there is none."""
+    if not (names := await names_of(place)):
+        raise NotFound(f"{place} has no backup.", hint=f"Make one: ottla backup create {place}")
+    return names
+
+
+async def read_backup(place: BackupLocation, name: str | None = None) -> tuple[str, Backup]:
+    """Return a backup with its name: the newest one, or that with this name. Raises BackupDamaged and NotFound."""
+    names = await existing_names(place)
+    if name is not None and name not in names:
+        raise NotFound(f"{place} has no backup {name}.", hint=f"List all: ottla backup ls {place}")
+    chosen = name or names[-1]
+    return chosen, decode_backup(chosen, await place.read(f"{BACKUPS}{chosen}{SUFFIX}"))
+
+
+async def newest_backups(place: BackupLocation, count: int) -> list[Backup]:
+    """Return the newest backups, the newest first. Damaged ones are left out."""
+    found = []
+    for name in reversed((await names_of(place))[-count:]):
+        try:
+            found.append((await read_backup(place, name))[1])
+        except BackupDamaged:
+            continue
+    return found
+
+
+async def newest_with_records(place: BackupLocation) -> str | None:
+    """Return the name of the newest backup that has more than metadata, or None. Damaged ones are left out."""
+    return await _newest(place, lambda backup: backup.has_records)
+
+
+async def newest_complete(place: BackupLocation) -> str | None:
+    """Return the same for backups that have the records of all topics."""
+    return await _newest(place, lambda backup: backup.has_records and backup.pattern is None)
+
+
+async def _newest(place: BackupLocation, is_wanted: Callable[[Backup], bool]) -> str | None:
+    for name in reversed(await names_of(place)):
+        with suppress(BackupDamaged):
+            if is_wanted((await read_backup(place, name))[1]):
+                return name
+    return None
+
+
+def marker_of(file: str) -> str:
+    """Return the name of the marker for a damaged file in ``data/``."""
+    return DAMAGED + file.removeprefix(DATA)
+
+
+async def marked_files(place: BackupLocation) -> set[str]:
+    """Return the files in ``data/`` that are marked as damaged."""
+    return {DATA + marker.removeprefix(DAMAGED) for marker in await place.sizes(DAMAGED)}
+
+
+async def read_stored(place: BackupLocation, file: StoredFile) -> bytes:
+    """Return the content of a file of a backup. Raises BackupDamaged if it is missing or has other content."""
+    data = await place.read(file.name)
+    if len(data) != file.size:
+        raise BackupDamaged(f"{place}/{file.name} is damaged: it has {len(data)} bytes instead of {file.size}.")
+    if hashlib.sha256(data).hexdigest() != file.sha256:
+        raise BackupDamaged(f"{place}/{file.name} is damaged: its content does not fit its name.")
+    return data

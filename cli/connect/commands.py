@@ -1,0 +1,272 @@
+"""The options of `ottla connect`."""
+
+from collections.abc import Callable
+from typing import Annotated
+
+import typer
+
+from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
+from ..output import Output
+
+# --- worker commands --------------------------------------------------------------------------------------------------
+# The options of the commands of `ottla connect` that are about workers and their connectors.
+
+Group = Annotated[
+    str,
+    typer.Option(
+        "--group",
+        envvar="OTTLA_CONNECT_GROUP",
+        metavar="GROUP",
+        help="The group of workers. With GROUP=CONFIGS,OFFSETS,STATUS it uses topics of these names.",
+    ),
+]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the connector.")]
+DEFAULT_GROUP = "connect"
+
+
+def add_worker_commands(app: typer.Typer) -> None:
+    """Add the commands to `ottla connect`."""
+    commands: dict[Callable[..., None], tuple[str, str, tuple[str, ...]]] = {
+        _start: ("start", "Run a worker until Ctrl-C. Any number of them share the connectors.", ()),
+        _apply: ("apply", "Let the workers run the connectors of a file. Shows what changes first.", ("shop.toml",)),
+        _ls: ("ls", "List the connectors of the workers.", ()),
+        _show: ("show", "Show a connector with its tasks.", ("logs",)),
+        _pause: ("pause", "Let a connector rest until it is resumed.", ("logs",)),
+        _resume: ("resume", "Let a paused or stopped connector go on.", ("logs",)),
+        _stop: ("stop", "Stop a connector, so that its offsets can be changed.", ("logs",)),
+        _restart: ("restart", "Start all tasks of a connector again.", ("logs",)),
+        _rm: ("rm", "Remove a connector. What it has written stays. A replication slot is dropped.", ("logs",)),
+        _dead: ("dead", "Show the records that a connector could not write, or write them again.", ("logs",)),
+        _new: ("new", "Write a connector of your own with its test.", ("weather",)),
+    }
+    for function, (name, text, arguments) in commands.items():
+        example = " ".join(("ottla connect", name, *arguments))
+        app.command(name, help=text, epilog=examples(example))(function)
+
+
+def _start(
+    group: Group = DEFAULT_GROUP,
+    http: Annotated[
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="Address of the REST port. Default: 127.0.0.1:8083, or any free port"),
+    ] = None,
+    secret_file: Annotated[
+        str | None, typer.Option(metavar="FILE", help="File with the password for the REST port.")
+    ] = None,
+    allow: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="WHAT",
+            help="Beyond loopback: a directory, env:NAME or MODULE:NAME that connectors may use; may be repeated.",
+        ),
+    ] = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    tls_names: TlsNames = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ottla.client.cluster.worker_port import tls_options
+
+    from .start import start
+
+    start(servers, group, http, secret_file, allow or [], tls_options(tls_cert, tls_key, tls_names))
+
+
+def _apply(
+    file: Annotated[str, typer.Argument(metavar="FILE", help="The TOML file with the connectors.")],
+    group: Group = DEFAULT_GROUP,
+    servers: Servers = DEFAULT_SERVERS,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+) -> None:
+    from .connectors import apply
+
+    apply(file, servers, group, dry_run=dry_run, yes=yes)
+
+
+def _ls(group: Group = DEFAULT_GROUP, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+    from .connectors import list_all
+
+    list_all(servers, group, output)
+
+
+def _show(
+    name: Name,
+    watch: Watch = False,
+    group: Group = DEFAULT_GROUP,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> None:
+    from .connectors import show
+
+    show(name, servers, group, output, watch)
+
+
+def _pause(name: Name, group: Group = DEFAULT_GROUP, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .connectors import set_target
+
+    set_target(name, "PAUSED", servers, group)
+
+
+def _resume(name: Name, group: Group = DEFAULT_GROUP, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .connectors import set_target
+
+    set_target(name, "STARTED", servers, group)
+
+
+def _stop(name: Name, group: Group = DEFAULT_GROUP, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .connectors import set_target
+
+    set_target(name, "STOPPED", servers, group)
+
+
+def _restart(name: Name, group: Group = DEFAULT_GROUP, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .connectors import restart
+
+    restart(name, servers, group)
+
+
+def _rm(name: Name, group: Group = DEFAULT_GROUP, servers: Servers = DEFAULT_SERVERS, yes: Yes = False) -> None:
+    from .connectors import remove
+
+    remove(name, servers, group, yes=yes)
+
+
+def _dead(
+    name: Name,
+    retry: Annotated[bool, typer.Option("--retry", help="Write them into their topics again.")] = False,
+    file: Annotated[
+        str | None, typer.Option("--file", metavar="FILE", help="The file of a source with transforms or use_schema.")
+    ] = None,
+    servers: Servers = DEFAULT_SERVERS,
+    yes: Yes = False,
+    output: OutputOption = Output.table,
+) -> None:
+    from .dead_letters import retry_dead, show_dead
+
+    if retry:
+        retry_dead(name, servers, yes=yes, file=file)
+    else:
+        show_dead(name, servers, output)
+
+
+def _new(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Its module: a Python name.")],
+    sink: Annotated[bool, typer.Option("--sink", help="Write a sink instead of a source.")] = False,
+) -> None:
+    from .new import write_connector
+
+    write_connector(name, is_sink=sink)
+
+
+# --- connect commands -------------------------------------------------------------------------------------------------
+
+
+def connect_app() -> typer.Typer:
+    """Build the command group `ottla connect`."""
+    app = typer.Typer(
+        help="Copy data from other systems into topics, and from topics into other systems.",
+        epilog=examples("ottla connect try shop.toml", "ottla connect run shop.toml"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "run",
+        help="Run the connectors of a file until Ctrl-C.",
+        epilog=examples("ottla connect run shop.toml"),
+    )(_run)
+    app.command(
+        "try",
+        help="Show the first records of each connector as they would be written, and write nothing.",
+        epilog=examples("ottla connect try shop.toml", "ottla connect try shop.toml -n 20"),
+    )(_try)
+    app.command(
+        "settings",
+        help="List the settings of connectors, also of your own.",
+        epilog=examples("ottla connect settings", "ottla connect settings files-source"),
+    )(_settings)
+    app.command(
+        "offsets",
+        help="Show how far a source was read, or let it begin anew.",
+        epilog=examples("ottla connect offsets logs", "ottla connect offsets logs --reset"),
+    )(_offsets)
+    app.command(
+        "cutover",
+        help="Let consumer groups of a Kafka cluster go on here with their next record. A kafka-source has copied the "
+        "topics before, and producers and consumers there have stopped.",
+        epilog=examples("ottla connect cutover mirror.toml", "ottla connect cutover mirror.toml --group billing"),
+    )(_cutover)
+    add_worker_commands(app)
+    return app
+
+
+File = Annotated[str, typer.Argument(metavar="FILE", help="The TOML file with the connectors.")]
+
+
+def _run(
+    file: File,
+    servers: Servers = DEFAULT_SERVERS,
+    metrics: Annotated[
+        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve /metrics there, without a login")
+    ] = None,
+) -> None:
+    from .run import run
+
+    run(file, servers, metrics)
+
+
+def _cutover(
+    file: File,
+    groups: Annotated[
+        list[str] | None, typer.Option("--group", metavar="NAME", help="A group, perhaps repeated. Default: all")
+    ] = None,
+    workers: Annotated[
+        str,
+        typer.Option(
+            "--workers", envvar="OTTLA_CONNECT_GROUP", metavar="GROUP", help="The group of workers that run the source."
+        ),
+    ] = DEFAULT_GROUP,
+    servers: Servers = DEFAULT_SERVERS,
+    yes: Yes = False,
+) -> None:
+    from .cutover import cut_over
+
+    cut_over(file, groups or [], servers, yes=yes, workers=workers)
+
+
+def _try(
+    file: File,
+    count: Annotated[int, typer.Option("-n", metavar="N", min=1, help="Number of records for each connector.")] = 5,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .run import show_first
+
+    show_first(file, servers, count)
+
+
+def _settings(
+    use: Annotated[
+        str | None,
+        typer.Argument(metavar="[CONNECTOR]", help="A name, or MODULE:CLASS. Default: all that are installed."),
+    ] = None,
+    output: OutputOption = Output.table,
+) -> None:
+    from .run import show_settings
+
+    show_settings(use, output)
+
+
+def _offsets(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The source's name: [NAME] in its file.")],
+    reset: Annotated[bool, typer.Option("--reset", help="Forget them, so that everything is read again.")] = False,
+    group: Group = DEFAULT_GROUP,
+    servers: Servers = DEFAULT_SERVERS,
+    yes: Yes = False,
+    output: OutputOption = Output.table,
+) -> None:
+    from .run import reset_offsets, show_offsets
+
+    if reset:
+        reset_offsets(name, servers, group, yes=yes)
+    else:
+        show_offsets(name, servers, group, output)

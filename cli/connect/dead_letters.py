@@ -1,0 +1,74 @@
+"""`ottla connect dead`: records that a connector could not write."""
+
+from pathlib import Path
+
+from ottla.client import ConfigError
+from ottla.connect.configuration import read_file
+from ottla.connect.dead_letters import (
+    DROPPED,
+    REFUSED_AGAIN,
+    SUPERSEDED,
+    DeadLetter,
+    expired_letters,
+    retry,
+    waiting_letters,
+)
+from ottla.connect.tasks.dead_letters import dead_letters_of
+
+from ..incomplete import incomplete
+from ..options import confirm
+from ..output import Output, counted, show_rows, talk, visible
+from ..sdk import with_client
+
+VALUE_MAX = 60
+KEYS_MAX = 5
+
+
+def show_dead(name: str, servers: str, output: Output) -> None:
+    """Print the dead letters of a connector that were not retried yet."""
+    letters = with_client(servers, lambda client: waiting_letters(client, name))
+    rows = [
+        {"topic": each.topic, "key": _text(each.record.key), "value": _text(each.record.value), "error": each.error}
+        for each in letters
+    ]
+    if output is Output.table:
+        rows = [{**row, "value": (row["value"] or "")[:VALUE_MAX]} for row in rows]
+    show_rows(rows, ("topic", "key", "value", "error"), output)
+    _report_expired(name, servers)
+
+
+def _report_expired(name: str, servers: str) -> None:
+    if count := with_client(servers, lambda client: expired_letters(client, name)):
+        talk(
+            f"Up to {counted(count, 'dead letter')} expired without a retry. To keep them longer, run: "
+            f"ottla topic set {dead_letters_of(name)} retention.ms=-1"
+        )
+
+
+def _text(given: bytes | None) -> str | None:
+    return None if given is None else given.decode("utf-8", "backslashreplace")
+
+
+def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -> None:
+    """Write the dead letters into their topics again. ``file`` has the settings of their source."""
+    source = None if file is None else next((each for each in read_file(Path(file)) if each.name == name), None)
+    if file is not None and source is None:
+        raise ConfigError(f"{file} has no connector {name}.")
+    letters: list[DeadLetter] = with_client(servers, lambda client: waiting_letters(client, name))
+    _report_expired(name, servers)
+    if not letters:
+        talk(f"{name} has no dead letters.")
+        return
+    topics = ", ".join(sorted({each.topic for each in letters}))
+    confirm(f"Write {counted(len(letters), 'record')} into {topics} again, for all readers?", yes)
+    written, skipped = with_client(servers, lambda client: retry(client, name, letters, source))
+    talk(f"Wrote {counted(written, 'record')}.")
+    for reason in dict.fromkeys(reason for _, reason in skipped):
+        keys = [(_text(each.record.key) or "-")[:VALUE_MAX] for each, why in skipped if why == reason]
+        shown = ", ".join(keys[:KEYS_MAX]) + (", ..." if len(keys) > KEYS_MAX else "")
+        talk(visible(f"Skipped {counted(len(keys), 'record')}, because {reason}. Keys: {shown}"))
+    if lost := sum(reason not in (*SUPERSEDED, DROPPED) for _, reason in skipped):
+        hint = f"Send them again from their origin. The topic {letters[0].record.topic} still has the letters."
+        if lost == sum(reason == REFUSED_AGAIN for _, reason in skipped):
+            hint = "Correct the transforms or the schema, and retry again."
+        raise incomplete(f"{lost} of them are left out, and may still be missing.", hint)

@@ -1,0 +1,146 @@
+"""The options of `ottla generate`."""
+
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from ..options import examples
+
+
+class Shell(StrEnum):
+    """The shells that can complete commands."""
+
+    bash = "bash"
+    zsh = "zsh"
+    fish = "fish"
+
+
+Nodes = Annotated[
+    str,
+    typer.Option(metavar="NAME,...", help="The nodes of the cluster: up to 7 names, or their number."),
+]
+
+
+def generate_app() -> typer.Typer:
+    """Build the command group `ottla generate`."""
+    app = typer.Typer(
+        help="Print files for other programs.",
+        epilog=examples("ottla generate systemd --nodes a,b,c", "ottla generate completion bash"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "completion",
+        help="Print a script that lets the Tab key complete commands, options and their values. "
+        "For bash and zsh, add to ~/.bashrc or ~/.zshrc: source <(ottla generate completion bash). "
+        "For fish, write it to ~/.config/fish/completions/ottla.fish.",
+        epilog=examples("ottla generate completion bash", "ottla generate completion fish"),
+    )(_completion)
+    app.command(
+        "systemd",
+        help="Print the settings of nodes on these machines, and a unit that lets systemd run them.",
+        epilog=examples("ottla generate systemd --nodes a,b,c", "ottla generate systemd --nodes a,b,c --to deploy"),
+    )(_systemd)
+    app.command(
+        "compose",
+        help="Print a file that lets Docker Compose run a cluster on one machine.",
+        epilog=examples("ottla generate compose", "ottla generate compose --nodes 5"),
+    )(_compose)
+    app.command(
+        "k8s",
+        help="Print a manifest that lets Kubernetes run a cluster.",
+        epilog=examples("ottla generate k8s", "ottla generate k8s --image registry.example/ottla:1"),
+    )(_k8s)
+    app.command(
+        "prometheus",
+        help="Print what lets Prometheus watch a cluster: its configuration, and alerts.",
+        epilog=examples("ottla generate prometheus --nodes a,b,c", "ottla generate prometheus --nodes a --to DIR"),
+    )(_prometheus)
+    app.command(
+        "grafana",
+        help="Print a dashboard for Grafana. It uses the figures that Prometheus has.",
+        epilog=examples("ottla generate grafana"),
+    )(_grafana)
+    return app
+
+
+def _completion(
+    context: typer.Context,
+    shell: Annotated[Shell, typer.Argument(metavar="bash|zsh|fish", help="The shell that will read the script.")],
+) -> None:
+    from .completion import completion_script
+
+    print(completion_script(shell, context.find_root().command), end="")
+
+
+def _systemd(
+    nodes: Annotated[
+        str, typer.Option(metavar="NAME,...", help="The machines, with the names by which they reach each other.")
+    ],
+    join: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME,...", help="Machines of a running cluster that these nodes join. Default: a new one"
+        ),
+    ] = None,
+    to: Annotated[
+        Path | None,
+        typer.Option(metavar="DIR", help="Write the files there instead, into a directory for each machine."),
+    ] = None,
+) -> None:
+    from .deployment import node_names, print_files, settings_of, write_files
+
+    settings = settings_of(node_names(nodes), join)
+    if to is None:
+        print_files(settings)
+    else:
+        write_files(settings, to)
+
+
+def _compose(nodes: Nodes = "3") -> None:
+    from .deployment import compose_file, node_names
+
+    print(compose_file(node_names(nodes)), end="")
+
+
+def _k8s(
+    nodes: Annotated[
+        str,
+        typer.Option(metavar="N", help="Number of nodes. Of a list of names only the length counts: pods have others."),
+    ] = "3",
+    image: Annotated[
+        str | None,
+        typer.Option(help="The image in your registry. The file of `ottla generate compose` builds one."),
+    ] = None,
+) -> None:
+    from .deployment import manifest, node_names
+
+    print(manifest(len(node_names(nodes)), image), end="")
+
+
+def _prometheus(
+    nodes: Nodes,
+    to: Annotated[Path | None, typer.Option(metavar="DIR", help="Write the files into this directory instead.")] = None,
+    processes: Annotated[
+        int,
+        typer.Option(
+            metavar="N", min=1, max=64, help="Number of nodes on each machine, as in `ottla start --processes`."
+        ),
+    ] = 1,
+) -> None:
+    from .deployment import node_names
+    from .monitoring import print_files, write_files
+
+    names = node_names(nodes)
+    if to is None:
+        print_files(names, processes)
+    else:
+        write_files(names, to, processes)
+
+
+def _grafana() -> None:
+    from .monitoring import dashboard
+
+    print(dashboard())

@@ -1,0 +1,254 @@
+"""The options of `ottla produce`, `ottla consume` and `ottla bench`."""
+
+from enum import StrEnum
+from typing import Annotated
+
+import typer
+
+from ..options import DEFAULT_SERVERS, OutputOption, Servers, Topic, examples, size_in_bytes
+from ..output import Output
+from ..problems import UsageProblem
+
+SENT_AT_BYTES = 8
+
+
+class AcksChoice(StrEnum):
+    """The replicas that must have a record before it is acknowledged: Kafka's ``acks``."""
+
+    all = "all"
+    leader = "1"
+    none = "0"
+
+
+class Isolation(StrEnum):
+    """Kafka's ``isolation.level``: it decides whether a reader gets records of open and aborted transactions."""
+
+    read_committed = "read_committed"
+    read_uncommitted = "read_uncommitted"
+
+
+class CompressionChoice(StrEnum):
+    """The compression of record batches."""
+
+    none = "none"
+    gzip = "gzip"
+    snappy = "snappy"
+    lz4 = "lz4"
+    zstd = "zstd"
+
+
+AcksOption = Annotated[
+    AcksChoice,
+    typer.Option("--acks", help="Wait until all in-sync replicas have a record, only the leader (1), or none (0)."),
+]
+CodecOption = Annotated[CompressionChoice, typer.Option("--compression", help="Compression of the batches.")]
+
+
+def produce_command(
+    topic: Topic,
+    separator: Annotated[
+        str | None, typer.Option("-k", metavar="SEP", help="Split each line into key and value at the first SEP.")
+    ] = None,
+    headers: Annotated[
+        list[str] | None,
+        typer.Option("-H", metavar="NAME=VALUE", help="Add a header to every record; may be repeated."),
+    ] = None,
+    partition: Annotated[
+        int | None,
+        typer.Option("-p", "--partition", min=0, help="Partition for all records. By default the key decides."),
+    ] = None,
+    acks: AcksOption = AcksChoice.all,
+    compression: CodecOption = CompressionChoice.none,
+    as_json: Annotated[
+        bool,
+        typer.Option(
+            "--json",
+            help="Read each line as a JSON object with any of key, value, headers, partition and timestamp.",
+        ),
+    ] = False,
+    key: Annotated[str | None, typer.Option("--key", metavar="KEY", help="Key for all records.")] = None,
+    files: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--file",
+            metavar="FILE",
+            help="Send this whole file as one record, byte for byte; may be repeated. - is standard input.",
+        ),
+    ] = None,
+    transaction: Annotated[
+        str | None,
+        typer.Option(
+            "--transaction",
+            metavar="ID",
+            help="Let readers get all records together or none: send them in a transaction of this transactional id.",
+        ),
+    ] = None,
+    by_schema: Annotated[
+        bool,
+        typer.Option("--schema", help="Values are JSON. Write them by the topic's newest schema, such as in Avro."),
+    ] = False,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    """`ottla produce`: send the lines of standard input, or whole files, as records."""
+    from .produce import ProduceOptions, produce
+
+    sent = ProduceOptions(topic, separator, headers or [], partition, acks.value, compression.value, as_json)
+    options = sent._replace(key=key, files=files or [], transaction=transaction, by_schema=by_schema)
+    produce(servers, options)
+
+
+def consume_command(
+    topics: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="TOPIC...", help="Names of one or more topics.", show_default=False),
+    ] = None,
+    follow: Annotated[
+        bool, typer.Option("-f", "--follow", help="At the end, wait for more records until Ctrl-C.")
+    ] = False,
+    limit: Annotated[int | None, typer.Option("-n", metavar="N", min=0, help="Print at most N records.")] = None,
+    partitions: Annotated[
+        list[int] | None, typer.Option("-p", "--partition", min=0, help="Read only this partition; may be repeated.")
+    ] = None,
+    start: Annotated[
+        str,
+        typer.Option(
+            "--from",
+            metavar="start|end|OFFSET|-N|@TIME",
+            help="First record to print. -N prints the last N records. A time is like @2026-11-01T00:00Z, or @-1h for "
+            "an hour ago.",
+        ),
+    ] = "start",
+    end: Annotated[
+        str | None,
+        typer.Option("--to", metavar="start|end|OFFSET|@TIME", help="Stop before this record. Default: end"),
+    ] = None,
+    shape: Annotated[
+        str,
+        typer.Option(
+            "-o",
+            "--output",
+            metavar="value|json|FORMAT",
+            help="Print the values, JSON objects, or lines in a FORMAT with %k for the key, %v value, %o offset, "
+            "%p partition, %t topic, %T timestamp, %h headers.",
+        ),
+    ] = "value",
+    rack: Annotated[
+        str,
+        typer.Option("--rack", envvar="OTTLA_CLIENT_RACK", help="Your rack. Records are read from a replica there."),
+    ] = "",
+    group: Annotated[
+        str | None,
+        typer.Option(
+            "-g",
+            "--group",
+            metavar="GROUP",
+            help="Read as a member of this consumer group, and commit the printed records.",
+        ),
+    ] = None,
+    pattern: Annotated[
+        str | None,
+        typer.Option(
+            "--pattern",
+            metavar="RE",
+            help="Read all topics whose whole names match this RE2 pattern. With -f or -g, also topics created later.",
+        ),
+    ] = None,
+    isolation: Annotated[
+        Isolation,
+        typer.Option("--isolation", help="Print only records of committed transactions, or all records at once."),
+    ] = Isolation.read_committed,
+    raw: Annotated[
+        bool, typer.Option("--raw", help="Print records with a schema as they are stored, not as JSON.")
+    ] = False,
+    skip_unreadable: Annotated[
+        bool, typer.Option("--skip-unreadable", help="Warn of batches that cannot be decoded, and read on.")
+    ] = False,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    """`ottla consume`: print the records of topics."""
+    from .consume import ConsumeOptions, consume
+
+    named = topics or []
+    options = ConsumeOptions(named, limit, partitions or [], start, end, follow, shape, rack, group, pattern)
+    consume(servers, options._replace(isolation=isolation.value, raw=raw, skip_unreadable=skip_unreadable))
+
+
+def bench_app() -> typer.Typer:
+    """Build the command group `ottla bench`."""
+    app = typer.Typer(
+        help="Measure how fast the cluster writes and reads records.",
+        epilog=examples("ottla bench produce -t bench --count 100000", "ottla bench consume -t bench"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "produce",
+        help="Measure records/s, MB/s and the latency of acknowledgements.",
+        epilog=examples("ottla bench produce -t bench --count 100000"),
+    )(_bench_produce)
+    app.command(
+        "consume",
+        help="Measure how many records/s and MB/s are read.",
+        epilog=examples("ottla bench consume -t bench"),
+    )(_bench_consume)
+    app.command(
+        "end-to-end",
+        help="Measure the time from sending a record to receiving it.",
+        epilog=examples("ottla bench end-to-end -t bench --rate 1000"),
+    )(_bench_end_to_end)
+    return app
+
+
+def _bench_produce(
+    topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to write to. It is created if it is missing.")],
+    size: Annotated[
+        int, typer.Option(parser=size_in_bytes, help="Size of a record's value in bytes, or 10KiB.")
+    ] = 1000,
+    count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 1_000_000,
+    acks: AcksOption = AcksChoice.all,
+    batch_size: Annotated[int, typer.Option(parser=size_in_bytes, help="Size of a batch in bytes, or 1MiB.")] = 64
+    << 10,
+    compression: CodecOption = CompressionChoice.none,
+    in_flight: Annotated[int, typer.Option(min=1, max=5, help="Unanswered requests per node, at most.")] = 5,
+    rate: Annotated[
+        float | None, typer.Option(min=0.001, metavar="N", help="Send N records a second. Default: no limit")
+    ] = None,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> None:
+    from .bench import BenchOptions, bench_produce
+
+    options = BenchOptions(topic, size, count, acks.value, batch_size, compression.value, in_flight, rate)
+    bench_produce(servers, options, output)
+
+
+def _bench_consume(
+    topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to read from its beginning.")],
+    count: Annotated[int | None, typer.Option(min=1, help="Number of records. Default: all")] = None,
+    group: Annotated[
+        str | None,
+        typer.Option("-g", "--group", help="Read as a member of this consumer group, from its committed offsets."),
+    ] = None,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> None:
+    from .bench import bench_consume
+
+    bench_consume(servers, topic, count, group, output)
+
+
+def _bench_end_to_end(
+    topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to use. It is created if it is missing.")],
+    size: Annotated[int, typer.Option(parser=size_in_bytes, help="Size of a record's value, from 8 bytes on.")] = 100,
+    count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 5_000,
+    rate: Annotated[float, typer.Option(min=0.001, metavar="N", help="Send N records a second.")] = 1_000,
+    acks: AcksOption = AcksChoice.all,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> None:
+    from .bench import EndToEndOptions, bench_end_to_end
+
+    if size < SENT_AT_BYTES:
+        raise UsageProblem(f"--size is {size}, and each record carries a time of {SENT_AT_BYTES} bytes")
+
+    bench_end_to_end(servers, EndToEndOptions(topic, size, count, rate, acks.value), output)

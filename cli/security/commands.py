@@ -1,0 +1,515 @@
+"""The options of `ottla acl`."""
+
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from ..options import DEFAULT_SERVERS, OutputOption, Servers, Yes, examples, seconds
+from ..output import Output
+
+Who = Annotated[str, typer.Argument(metavar="WHO", help="Name of a user; '*' is everybody, Role:NAME a role.")]
+Operations = Annotated[
+    str, typer.Argument(metavar="WHAT", help="produce, consume or manage; or single operations, such as read,describe.")
+]
+Resources = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="TOPIC...",
+        help="Topics; 'logs-*' is a prefix. For single operations: topic:NAME, group:NAME, transactional-id:NAME or "
+        "cluster.",
+    ),
+]
+Groups = Annotated[
+    list[str] | None, typer.Option("-g", "--group", metavar="GROUP", help="Also this group; may be repeated.")
+]
+Host = Annotated[str, typer.Option(metavar="ADDRESS", help="Only for clients with this IP address. Default: all")]
+Deny = Annotated[bool, typer.Option("--deny", help="Deny it, whatever other entries allow.")]
+
+
+def acl_app() -> typer.Typer:
+    """Build the command group `ottla acl`."""
+    app = typer.Typer(
+        help="Manage what users may do (access control lists).",
+        epilog=examples(
+            "ottla acl grant billing consume orders -g billing", "ottla acl test billing read topic:orders"
+        ),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "grant",
+        help="Allow a user something, and print the entries for it.",
+        epilog=examples(
+            "ottla acl grant shop produce orders 'logs-*'",
+            "ottla acl grant ci read,describe topic:orders",
+        ),
+    )(_grant)
+    app.command(
+        "revoke",
+        help="Remove entries, named as for grant. With WHO alone: all entries for that user.",
+        epilog=examples("ottla acl revoke billing consume orders -g billing", "ottla acl revoke billing"),
+    )(_revoke)
+    app.command("ls", help="List the entries.", epilog=examples("ottla acl ls", "ottla acl ls --for billing"))(
+        _list_acls
+    )
+    app.command(
+        "test",
+        help="Show whether a user may do something, and by which entry. The exit code is 1 if not.",
+        epilog=examples("ottla acl test billing read topic:orders"),
+    )(_test)
+    return app
+
+
+def _grant(
+    who: Who,
+    operations: Operations,
+    resources: Resources = None,
+    groups: Groups = None,
+    host: Host = "*",
+    deny: Deny = False,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> None:
+    from .acls import Permissions, grant
+
+    grant(servers, who, Permissions(operations, resources or (), groups or (), host, deny), output)
+
+
+def _revoke(
+    who: Who,
+    operations: Annotated[
+        str | None, typer.Argument(metavar="WHAT", help="As for grant. Default: everything", show_default=False)
+    ] = None,
+    resources: Resources = None,
+    groups: Groups = None,
+    host: Host = "*",
+    deny: Deny = False,
+    yes: Yes = False,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> None:
+    from .acls import Permissions, revoke, revoke_all
+
+    if operations is None:
+        revoke_all(servers, who, output, yes=yes)
+    else:
+        revoke(servers, who, Permissions(operations, resources or (), groups or (), host, deny), output)
+
+
+def _list_acls(
+    who: Annotated[str | None, typer.Option("--for", metavar="WHO", help="Only entries that name this user.")] = None,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> None:
+    from .acls import list_acls
+
+    list_acls(servers, who, output)
+
+
+def _test(
+    who: Who,
+    operation: Annotated[str, typer.Argument(metavar="OPERATION", help="One operation, such as read.")],
+    resource: Annotated[str, typer.Argument(metavar="RESOURCE", help="Such as topic:orders, group:billing, cluster.")],
+    host: Annotated[str, typer.Option(metavar="ADDRESS", help="The client's IP address. Default: any")] = "*",
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> int:
+    from .acls import test
+
+    return test(servers, who, operation, resource, host, output)
+
+
+# --- audit command ----------------------------------------------------------------------------------------------------
+# The options of `ottla audit`.
+
+
+class AuditFormat(StrEnum):
+    """The output formats of `ottla audit`."""
+
+    text = "text"
+    json = "json"
+
+
+def audit_command(
+    follow: Annotated[
+        bool, typer.Option("-f", "--follow", help="At the end, wait for more lines until Ctrl-C.")
+    ] = False,
+    limit: Annotated[int | None, typer.Option("-n", metavar="N", min=0, help="Print at most N lines.")] = None,
+    start: Annotated[
+        str, typer.Option("--from", metavar="start|end|-N|@TIME", help="First line, as for `ottla consume`.")
+    ] = "start",
+    shape: Annotated[
+        AuditFormat, typer.Option("-o", "--output", help="A line of text, or a JSON object.")
+    ] = AuditFormat.text,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    """`ottla audit`: print the audit log."""
+    from .audit import show_audit
+
+    show_audit(servers, start, limit, follow=follow, as_json=shape is AuditFormat.json)
+
+
+# --- user commands ----------------------------------------------------------------------------------------------------
+# The options of `ottla user`.
+
+User = Annotated[str, typer.Argument(metavar="NAME", help="Name of the user.")]
+PasswordFile = Annotated[
+    Path | None, typer.Option("--password-file", metavar="FILE", help="Read the password from a file.")
+]
+SecretFile = Annotated[
+    Path | None,
+    typer.Option("--secret-file", metavar="FILE", help="Log in with the cluster's secret, which may do everything."),
+]
+Generate = Annotated[bool, typer.Option("--generate", help="Make a password, and print it once.")]
+
+
+def user_app() -> typer.Typer:
+    """Build the command group `ottla user`."""
+    app = typer.Typer(
+        help="Manage the users that can log in.",
+        epilog=examples("ottla user add billing", "ottla user ls"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "add",
+        help="Add a user. The command asks for the password, unless it is in a file or made.",
+        epilog=examples("ottla user add billing", "ottla user add admin --super --generate"),
+    )(_add_user)
+    app.command("passwd", help="Change a user's password.", epilog=examples("ottla user passwd billing"))(_passwd)
+    app.command("ls", help="List all users.", epilog=examples("ottla user ls"))(_list_users)
+    app.command("show", help="Show a user and its permissions.", epilog=examples("ottla user show billing"))(_show_user)
+    app.command("rm", help="Remove a user.", epilog=examples("ottla user rm billing"))(_remove_user)
+    return app
+
+
+def _add_user(
+    name: User,
+    is_super: Annotated[bool, typer.Option("--super", help="The user may do everything.")] = False,
+    password_file: PasswordFile = None,
+    generate: Generate = False,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .users import add
+
+    add(servers, name, password_file, generate=generate, is_super=is_super)
+
+
+def _passwd(
+    name: User,
+    password_file: PasswordFile = None,
+    generate: Generate = False,
+    secret_file: SecretFile = None,
+    old_password_file: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Log in with the user's old password, which needs no permission."),
+    ] = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .users import change_password
+
+    change_password(
+        servers, name, password_file, generate=generate, secret_file=secret_file, old_password_file=old_password_file
+    )
+
+
+def _list_users(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+    from .users import list_users
+
+    list_users(servers, output)
+
+
+def _show_user(name: User, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+    from .users import show
+
+    show(servers, name, output)
+
+
+def _remove_user(name: User, yes: Yes = False, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .users import remove
+
+    remove(servers, name, yes=yes)
+
+
+# --- cert commands ----------------------------------------------------------------------------------------------------
+# The options of `ottla cert`.
+
+
+def cert_app() -> typer.Typer:
+    """Build the command group `ottla cert`."""
+    app = typer.Typer(
+        help="Show the cluster's CA and the nodes' certificates.",
+        epilog=examples("ottla cert ca", "ottla cert show"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command("ca", help="Print the certificate of the cluster's CA.", epilog=examples("ottla cert ca"))(_ca)
+    app.command(
+        "client",
+        help="Make a certificate with which a client logs in. It needs the cluster's secret.",
+        epilog=examples("ottla cert client billing --secret-file cluster.key"),
+    )(_client)
+    app.command("show", help="Show the certificate of each node.", epilog=examples("ottla cert show"))(
+        _show_certificates
+    )
+    return app
+
+
+def _ca(secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .certificates import print_ca
+
+    print_ca(servers, secret_file)
+
+
+def _client(
+    user: Annotated[str, typer.Argument(metavar="USER", help="The client logs in as this user.")],
+    secret_file: Annotated[Path, typer.Option(metavar="FILE", help="File with the cluster's secret.")],
+    expires: Annotated[
+        float,
+        typer.Option(
+            "--expires", metavar="TIME", parser=seconds, show_default="365d", help="How long it is valid, such as 90d."
+        ),
+    ] = 365 * 86_400.0,
+) -> None:
+    from .certificates import print_client_certificate
+
+    print_client_certificate(user, secret_file, expires)
+
+
+def _show_certificates(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+    from .certificates import show_certificates
+
+    show_certificates(servers, output)
+
+
+# --- login command ----------------------------------------------------------------------------------------------------
+# The options of `ottla login`.
+
+
+def login_command(
+    server: Annotated[str, typer.Argument(metavar="HOST:PORT", help="HTTP address of a node.")],
+    user: Annotated[str | None, typer.Option("--user", metavar="NAME", help="The user. Default: ask.")] = None,
+    password_file: Annotated[
+        Path | None, typer.Option("--password-file", metavar="FILE", help="File with the password. Default: ask.")
+    ] = None,
+    expires: Annotated[
+        float,
+        typer.Option(
+            "--expires", metavar="TIME", parser=seconds, show_default="90d", help="How long the login is valid."
+        ),
+    ] = 90 * 86_400.0,
+    fingerprint: Annotated[
+        str | None, typer.Option(metavar="SHA256", help="Accept only a CA with this fingerprint. Default: ask.")
+    ] = None,
+    yes: Yes = False,
+) -> None:
+    """Log in, and keep the login."""
+    from .login import log_in
+
+    log_in(server, user, password_file, expires, fingerprint, yes=yes)
+
+
+# --- quota commands ---------------------------------------------------------------------------------------------------
+# The options of `ottla quota`.
+
+QuotaUser = Annotated[str | None, typer.Option("--user", metavar="NAME", help="For this user; '*' is each other one.")]
+Client = Annotated[
+    str | None, typer.Option("--client", metavar="ID", help="For this client id; '*' is each other one.")
+]
+Ip = Annotated[str | None, typer.Option("--ip", metavar="ADDRESS", help="For this address; '*' is each other one.")]
+
+
+def quota_app() -> typer.Typer:
+    """Build the command group `ottla quota`."""
+    app = typer.Typer(
+        help="Limit what clients may use of each node.",
+        epilog=examples("ottla quota set --user ci produce=10MB consume=50MB requests=50%", "ottla quota ls"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "set",
+        help="Set limits: produce and consume in bytes a second, requests in per cent of a processor core, mutations "
+        "in partitions a second, and connections a second for an address.",
+        epilog=examples("ottla quota set --user ci produce=10MB", "ottla quota set --ip '*' connections=20"),
+    )(_set)
+    app.command(
+        "unset",
+        help="Remove limits. Default: all",
+        epilog=examples("ottla quota unset --user ci produce", "ottla quota unset --user ci"),
+    )(_unset)
+    app.command("ls", help="List all quotas.", epilog=examples("ottla quota ls"))(_list_quotas)
+    return app
+
+
+def _set(
+    limits: Annotated[list[str], typer.Argument(metavar="NAME=LIMIT...", help="Such as produce=10MB.")],
+    user: QuotaUser = None,
+    client: Client = None,
+    ip: Ip = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .quotas import QuotaTarget, set_quota
+
+    set_quota(servers, QuotaTarget(user, client, ip), limits)
+
+
+def _unset(
+    names: Annotated[list[str] | None, typer.Argument(metavar="NAME...", help="Such as produce.")] = None,
+    user: QuotaUser = None,
+    client: Client = None,
+    ip: Ip = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .quotas import QuotaTarget, unset
+
+    unset(servers, QuotaTarget(user, client, ip), names or ())
+
+
+def _list_quotas(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+    from .quotas import list_quotas
+
+    list_quotas(servers, output)
+
+
+# --- secure commands --------------------------------------------------------------------------------------------------
+# The options of `ottla secure`.
+
+
+def secure_app() -> typer.Typer:
+    """Build the command group `ottla secure`. Without a subcommand it makes a super user."""
+    app = typer.Typer(
+        help="Make the super user admin, and let clients try their logins (mode trial).",
+        epilog=examples("ottla secure", "ottla secure on"),
+        invoke_without_command=True,
+        rich_markup_mode=None,
+    )
+    app.callback()(_secure)
+    app.command(
+        "status",
+        help="Show the mode, who may do everything, and which clients mode on would refuse.",
+        epilog=examples("ottla secure status"),
+    )(_status)
+    app.command(
+        "forget",
+        help="Begin the list of clients that mode on would refuse anew.",
+        epilog=examples("ottla secure forget"),
+    )(_forget)
+    app.command("on", help="Serve only clients that log in, as far as they may.", epilog=examples("ottla secure on"))(
+        _on
+    )
+    app.command("trial", help="Serve all clients, and let them try logins.", epilog=examples("ottla secure trial"))(
+        _trial
+    )
+    app.command("off", help="Serve all clients, and check nothing.", epilog=examples("ottla secure off"))(_off)
+    return app
+
+
+def _secure(
+    context: typer.Context,
+    password_file: PasswordFile = None,
+    generate: Generate = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    if context.invoked_subcommand is None:
+        from .secure import secure
+
+        secure(servers, password_file, generate=generate, secret_file=secret_file)
+
+
+def _status(
+    secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table
+) -> None:
+    from .secure import show_status
+
+    show_status(servers, secret_file, output)
+
+
+def _forget(secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .secure import forget
+
+    forget(servers, secret_file)
+
+
+def _on(
+    plain_text: Annotated[
+        bool, typer.Option("--plain-text", help="Also serve clients on other machines that do not use TLS.")
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Even if clients that are served now would be refused.")
+    ] = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .secure import switch_on
+
+    switch_on(servers, secret_file, plain_text=plain_text, force=force)
+
+
+def _trial(secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .secure import set_mode
+
+    set_mode(servers, secret_file, "trial")
+
+
+def _off(secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS) -> None:
+    from .secure import set_mode
+
+    set_mode(servers, secret_file, "open")
+
+
+# --- token commands ---------------------------------------------------------------------------------------------------
+# The options of `ottla token`.
+
+
+def token_app() -> typer.Typer:
+    """Build the command group `ottla token`."""
+    app = typer.Typer(
+        help="Manage tokens, with which programs log in.",
+        epilog=examples("ottla token add ci --expires 90d", "ottla token ls"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "add", help="Make a token for a user, and print it.", epilog=examples("ottla token add ci --expires 90d")
+    )(_add_token)
+    app.command("ls", help="List all tokens.", epilog=examples("ottla token ls"))(_list_tokens)
+    app.command("rm", help="Remove a token.", epilog=examples("ottla token rm 59c79edb6661"))(_remove_token)
+    return app
+
+
+def _add_token(
+    name: Annotated[str, typer.Argument(metavar="USER", help="Programs log in as this user.")],
+    expires: Annotated[
+        float,
+        typer.Option(
+            "--expires",
+            metavar="TIME",
+            parser=seconds,
+            show_default="90d",
+            help="How long the token is valid, such as 90d.",
+        ),
+    ] = 90 * 86_400.0,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .tokens import add
+
+    add(servers, name, expires)
+
+
+def _list_tokens(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+    from .tokens import list_tokens
+
+    list_tokens(servers, output)
+
+
+def _remove_token(
+    token: Annotated[str, typer.Argument(metavar="ID", help="The token's id, as in `ottla token ls`.")],
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .tokens import remove
+
+    remove(servers, token)

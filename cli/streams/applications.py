@@ -1,0 +1,139 @@
+"""`ottla streams ls` and `top`: the applications of a cluster, and the tasks of their workers."""
+
+import sys
+import time
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from ottla.client import OttlaError
+from ottla.streams.registry.entries import STANDBY
+from ottla.streams.registry.reader import Application, application, applications
+from ottla.streams.tools.checks import REFUSALS, PlannedChange, plan as plan_release
+from ottla.streams.tools.dead_letters import StepDeadLetter, retry, waiting_letters
+from ottla.streams.tools.reset import reset as reset_application
+
+from ..cluster.status import CLEAR, REDRAW_S
+from ..incomplete import check_complete, leaderless_partitions
+from ..options import confirm
+from ..output import Output, counted, show_document, show_rows, show_table, talk, visible
+from ..problems import EXIT_DONE, EXIT_FAILED, NotFound, UsageProblem
+from ..records.positions import parse_place
+from ..sdk import with_client
+from .run import load_app
+
+if TYPE_CHECKING:
+    from ottla.client import Client
+    from ottla.client.administration.group_descriptions import GroupList
+
+
+LIST_COLUMNS = ("application", "workers", "tasks", "lag")
+TASK_COLUMNS = ("worker", "host", "topic", "partition", "state", "lag")
+SPARE_COLUMNS = ("host",)
+
+
+def list_all(servers: str, output: Output) -> None:
+    """Print a row for each application. If some may be missing, OttlaError is raised last."""
+
+    async def find(client: "Client") -> "tuple[list[Application], GroupList, list[str]]":
+        found = await applications(client)
+        return found, await client.admin.list_groups(), await leaderless_partitions(client, "__consumer_offsets")
+
+    found, groups, leaderless = with_client(servers, find)
+    show_rows([*map(_row, found)], LIST_COLUMNS, output)
+    check_complete(groups.unanswered, "applications", leaderless)
+
+
+def _row(found: Application) -> dict[str, Any]:
+    tasks = sum(task.state != STANDBY for worker in found.workers for task in worker.tasks)
+    return {"application": found.name, "workers": len(found.workers), "tasks": tasks, "lag": found.lag}
+
+
+def top(servers: str, name: str, watch: bool, output: Output) -> None:
+    """Print a row for each task of an application. With ``watch``, repeat this every second. Raises NotFound."""
+
+    async def look(client: "Client") -> Application:
+        try:
+            return await application(client, name)
+        except OttlaError as error:
+            if error.code in ("OTTLA-NOT-FOUND", "OTTLA-GROUP-ID-NOT-FOUND"):
+                raise NotFound(str(error.args[0]), hint="List all applications: ottla streams ls") from error
+            raise
+
+    while True:
+        found = with_client(servers, look)
+        if watch and sys.stdout.isatty():
+            sys.stdout.write(CLEAR)
+        _show(found, output)
+        if not watch:
+            return
+        sys.stdout.flush()
+        time.sleep(REDRAW_S)
+
+
+def _show(found: Application, output: Output) -> None:
+    if output is not Output.table:
+        workers = [msgspec.to_builtins(worker) for worker in found.workers]
+        show_document({"application": found.name, "lag": found.lag, "workers": workers}, output)
+        return
+    print(f"{visible(found.name)}  lag {found.lag}  {counted(len(found.workers), 'worker')}")
+    rows = [
+        {"worker": worker.address or worker.worker, "host": worker.host, **msgspec.to_builtins(task)}
+        for worker in found.workers
+        for task in worker.tasks
+    ]
+    if rows:
+        show_table(rows, TASK_COLUMNS, SPARE_COLUMNS)
+
+
+# --- upkeep -----------------------------------------------------------------------------------------------------------
+# `ottla streams dead`, `reset` and `plan`: what is done with an application between its runs.
+
+COLUMNS = ("step", "record", "error", "attempts")
+
+
+def dead(program: str, servers: str, step: str | None, *, again: bool, output: Output) -> int:
+    """Show the dead letters that were not retried, or send them through their steps again. Returns the exit code."""
+    app = load_app(program)
+
+    async def look(client: "Client") -> list[StepDeadLetter]:
+        return [letter for letter in await waiting_letters(client, app) if step in (None, letter.step)]
+
+    if not again:
+        show_rows([_dead_letter_row(letter) for letter in with_client(servers, look)], COLUMNS, output)
+        return EXIT_DONE
+    if step is not None and f"\n{step}\n" not in str(app.graph).replace("  ", ""):
+        raise NotFound(f"{app.name} has no step {step}", hint=f"See all steps: ottla streams show {program}")
+    done = with_client(servers, lambda client: retry(client, app, step))
+    talk(f"{counted(done.handled, 'record')} handled, {done.failed} failed again.")
+    return EXIT_FAILED if done.failed else EXIT_DONE
+
+
+def _dead_letter_row(letter: StepDeadLetter) -> dict[str, object]:
+    topic, partition, offset = letter.record[:3]
+    place = f"{topic}:{partition}:{offset}"
+    return {"step": letter.step, "record": place, "error": letter.error, "attempts": letter.attempts}
+
+
+def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> None:
+    """Let an application begin anew. Raises UsageProblem."""
+    app, place = load_app(program), parse_place(to, "--to")
+    if isinstance(place, int):
+        raise UsageProblem("an offset is not the same in all partitions", hint="Use --to start, end or @TIME.")
+    target = place if isinstance(place, str) else to
+    own = with_client(servers, lambda client: reset_application(client, app, target, validate_only=True))
+    names = ", ".join(own) or "no topics"
+    if dry_run:
+        talk(f"Would delete {names}, and let {app.name} read its inputs from {to}.")
+        return
+    confirm(f"Delete {names}, and let {app.name} read its inputs from {to}?", yes)
+    with_client(servers, lambda client: reset_application(client, app, target))
+    talk(f"Reset {app.name}. Its outputs are still there, and new ones come behind them.")
+
+
+def plan(program: str, servers: str, output: Output) -> int:
+    """Show what a release changes. Returns the exit code, which is not 0 if it cannot run."""
+    app = load_app(program)
+    changes = with_client(servers, lambda client: plan_release(client, app))
+    show_rows([change._asdict() for change in changes], PlannedChange._fields, output)
+    return EXIT_FAILED if any(change.change in REFUSALS for change in changes) else EXIT_DONE

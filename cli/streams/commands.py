@@ -1,0 +1,138 @@
+"""The options of `ottla streams`."""
+
+from typing import Annotated
+
+import typer
+
+from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
+from ..output import Output
+
+WORKERS_MAX = 256
+
+
+def streams_app() -> typer.Typer:
+    """Build the command group `ottla streams`."""
+    app = typer.Typer(
+        help="Run applications that process topics.",
+        epilog=examples("ottla streams run words.py", "ottla streams show words.py"),
+        no_args_is_help=True,
+        rich_markup_mode=None,
+    )
+    app.command(
+        "run",
+        help="Run the workers of an application until Ctrl-C. Workers on other machines share its work.",
+        epilog=examples("ottla streams run words.py", "ottla streams run words.py --workers 4"),
+    )(_run)
+    app.command(
+        "show",
+        help="Print the steps of an application, and run nothing.",
+        epilog=examples("ottla streams show words.py"),
+    )(_show)
+    app.command("ls", help="List the applications of a cluster.", epilog=examples("ottla streams ls"))(_ls)
+    app.command(
+        "top",
+        help="Show the workers of an application, with their tasks.",
+        epilog=examples("ottla streams top words", "ottla streams top words --watch"),
+    )(_top)
+    app.command(
+        "dead",
+        help="Show the records that steps could not handle, or send them through these steps again.",
+        epilog=examples("ottla streams dead words.py", "ottla streams dead words.py --retry"),
+    )(_dead)
+    app.command(
+        "reset",
+        help="Let a stopped application begin anew: empty its stores, and read its inputs again.",
+        epilog=examples("ottla streams reset words.py", "ottla streams reset words.py --to @-1h"),
+    )(_reset)
+    app.command(
+        "plan",
+        help="Show what this release of an application changes, before it runs.",
+        epilog=examples("ottla streams plan words.py"),
+    )(_plan)
+    return app
+
+
+Program = Annotated[
+    str, typer.Argument(metavar="FILE", help="The Python file of the application; FILE:NAME if it has several.")
+]
+
+
+def _run(
+    program: Program,
+    workers: Annotated[
+        int, typer.Option("--workers", metavar="N", min=1, max=WORKERS_MAX, help="Number of processes.")
+    ] = 1,
+    http: Annotated[
+        str | None,
+        typer.Option(
+            metavar="HOST:PORT|off",
+            help="Address for stores and metrics; more workers use the next ports. "
+            "Default: 127.0.0.1:8088, or any free port",
+        ),
+    ] = None,
+    data: Annotated[
+        str, typer.Option(metavar="DIR", help="Directory in which workers keep their stores.")
+    ] = "ottla-streams",
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    tls_names: TlsNames = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> int:
+    from ottla.client.cluster.worker_port import tls_options
+
+    from .run import run
+
+    return run(program, workers, http, data, servers, tls_options(tls_cert, tls_key, tls_names))
+
+
+def _ls(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:
+    from .applications import list_all
+
+    list_all(servers, output)
+
+
+def _top(
+    name: Annotated[str, typer.Argument(metavar="APP", help="Name of the application.")],
+    watch: Watch = False,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> None:
+    from .applications import top
+
+    top(servers, name, watch, output)
+
+
+def _dead(
+    program: Program,
+    step: Annotated[str | None, typer.Option(help="Only records of this step.")] = None,
+    again: Annotated[bool, typer.Option("--retry", help="Send the records through their steps again.")] = False,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> int:
+    from .applications import dead
+
+    return dead(program, servers, step, again=again, output=output)
+
+
+def _reset(
+    program: Program,
+    to: Annotated[str, typer.Option(metavar="start|end|@TIME", help="Where to begin in the inputs.")] = "start",
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from .applications import reset
+
+    reset(program, servers, to, dry_run=dry_run, yes=yes)
+
+
+def _plan(program: Program, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> int:
+    from .applications import plan
+
+    return plan(program, servers, output)
+
+
+def _show(program: Program) -> None:
+    from .run import load_app
+
+    print(load_app(program))

@@ -1,0 +1,78 @@
+"""How a client reaches its cluster: with which login, and with or without TLS."""
+
+import os
+import ssl
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ottla.protocol.addresses import Address
+from ottla.protocol.errors import ConfigError
+
+from .login import Credentials, TokenFunction, credentials_of, saved_login
+from .tls import tls_context
+
+
+class ConnectOptions(NamedTuple):
+    """The login of a client, and the TLS context of its connections. None stands for neither."""
+
+    credentials: Credentials | None
+    tls: ssl.SSLContext | None
+
+
+def reach(
+    servers: Iterable[Address],
+    *,
+    user: str | None = None,
+    password: str | None = None,
+    token: str | TokenFunction | None = None,
+    ca: str | Path | None = None,
+    cert: str | Path | None = None,
+    key: str | Path | None = None,
+) -> ConnectOptions:
+    """Return what these arguments say, or else the environment, or else a login that `ottla login` has kept.
+
+    Raises ConfigError.
+    """
+    saved = saved_login(servers)
+    credentials = credentials_of(user, password, token)
+    tls = tls_context(ca, cert, key, None if saved is None else saved.ca)
+    if credentials is None and cert is None and not os.environ.get("OTTLA_CERT") and saved is not None:
+        credentials = Credentials(token=saved.token)
+    return ConnectOptions(credentials, tls)
+
+
+# --- servers ----------------------------------------------------------------------------------------------------------
+# Parses server lists such as ``host:port,host:port``.
+
+DEFAULT_PORT = 7080
+
+
+def parse_servers(servers: str | Iterable[str]) -> tuple[Address, ...]:
+    """Parse a comma-separated string or a sequence of addresses. The default port is 7080. Raises ConfigError."""
+    texts = servers.split(",") if isinstance(servers, str) else _several(servers)
+    addresses = tuple(_address(text.strip()) for text in texts if text.strip())
+    if not addresses:
+        raise ConfigError("the server list is empty.", hint="Give HOST:PORT, or several separated by commas.")
+    return addresses
+
+
+def _several(servers: Any) -> list[str]:
+    texts = list(servers) if isinstance(servers, Iterable) else [servers]
+    if not isinstance(servers, Mapping) and all(isinstance(text, str) for text in texts):
+        return texts
+    raise ConfigError(f"servers is {servers!r:.100}.", hint='Give a string "HOST:PORT[,HOST:PORT]" or a list.')
+
+
+def _address(text: str) -> Address:
+    scheme, is_url, rest = text.partition("://")
+    if is_url:
+        hint = f"Leave {scheme}:// out: {rest.partition('/')[0]}"
+        raise ConfigError(f"{text!r} is a URL, not HOST:PORT.", hint=hint)
+    host, colon, port = text.rpartition(":")
+    if not colon or (text.startswith("[") and text.endswith("]")) or (text.count(":") > 1 and not text.startswith("[")):
+        host, port = text, str(DEFAULT_PORT)
+    host = host.removeprefix("[").removesuffix("]")
+    if not host or set(host) & set("/ ;@[]") or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
+        raise ConfigError(f"{text!r} is not HOST:PORT.", hint="For example 127.0.0.1:7080.")
+    return Address(host, int(port))

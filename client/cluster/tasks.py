@@ -1,0 +1,115 @@
+"""The background tasks of a producer or consumer."""
+
+import asyncio
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, ParamSpec, TypeVar
+
+from ..errors import OttlaError
+from .backoff import LONGEST_S
+
+TaskCoroutine = Coroutine[Any, Any, None]
+
+
+class TaskSupervisor:
+    """The running background tasks of one producer or consumer.
+
+    ``wake`` is called whenever a task ends. After a task that failed unexpectedly, ``wake`` is called a second later,
+    so that a bug never causes a busy loop.
+    """
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self._wake = wake
+        self._named: dict[str, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def start_once(self, name: str, work: Callable[[], TaskCoroutine]) -> None:
+        """Start ``work`` unless a task of this name is running."""
+        if name not in self._named:
+            self._named[name] = task = self.start(name, work())
+            task.add_done_callback(lambda _: self._named.pop(name, None))
+
+    def start(self, name: str, work: TaskCoroutine, *, wakes: bool = True) -> "asyncio.Task[None]":
+        """Start ``work`` as a task, whatever else is running. With ``wakes=False`` it calls ``wake`` itself."""
+        task = asyncio.create_task(work, name=f"ottla-{name}")
+        self._tasks.add(task)
+        task.add_done_callback(self._ended if wakes else self._ended_awake)
+        return task
+
+    def _ended(self, task: "asyncio.Task[None]") -> None:
+        if not self._failed(task):
+            asyncio.get_running_loop().call_soon(self._wake)
+
+    def _ended_awake(self, task: "asyncio.Task[None]") -> None:
+        self._failed(task)
+
+    def _failed(self, task: "asyncio.Task[None]") -> bool:
+        self._tasks.discard(task)
+        if task.cancelled() or (error := task.exception()) is None:
+            return False
+        loop = asyncio.get_running_loop()
+        loop.call_exception_handler({"message": "a background task failed", "exception": error, "task": task})
+        loop.call_later(LONGEST_S, self._wake)
+        return True
+
+    async def close(self) -> None:
+        """Cancel all tasks and wait until they have ended, also those that others start at their end."""
+        while tasks := list(self._tasks):
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+
+# --- callbacks --------------------------------------------------------------------------------------------------------
+# Wrappers for user callbacks, which name the callback in the error if it raises.
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class CallbackFailed(OttlaError):
+    """A user callback raised an exception, which is the ``__cause__``. The message names the callback.
+
+    If it was called in the background, as ``on_revoked`` and assignors are, the consumer has left its group.
+    """
+
+    code = "OTTLA-CALLBACK-FAILED"
+
+
+def failed(what: str, error: Exception) -> CallbackFailed:
+    """Build the CallbackFailed to raise from ``error``."""
+    return CallbackFailed(f"{what} raised {type(error).__name__}: {error}".rstrip(".") + ".")
+
+
+def awaited(what: str, function: Callable[P, Any]) -> Callable[P, Awaitable[Any]]:
+    """Wrap a function or coroutine function as an async one that raises CallbackFailed."""
+
+    async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
+        try:
+            answer = function(*args, **kwargs)
+            return await answer if inspect.isawaitable(answer) else answer
+        except Exception as error:
+            raise failed(what, error) from error
+
+    return call
+
+
+def named(what: str, function: Callable[P, T]) -> Callable[P, T]:
+    """Wrap a function so that it raises CallbackFailed. An OttlaError passes through, since the user raised it."""
+
+    @functools.wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return function(*args, **kwargs)
+        except OttlaError:
+            raise
+        except Exception as error:
+            raise failed(what, error) from error
+
+    return call
+
+
+def name_of(function: object) -> str:
+    """Return the function's qualified name, or that of its type."""
+    return str(getattr(function, "__qualname__", type(function).__qualname__))

@@ -1,0 +1,371 @@
+"""Chooses a record's partition and adds the record to a batch there."""
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from itertools import accumulate
+from typing import Any, NamedTuple
+
+from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES, Header
+from ottla.log.batch.compression import Compression
+from ottla.log.model import TopicId, TopicIdPartition
+from ottla.protocol.metadata import TopicMetadata
+
+from ..cluster.metadata import Cluster
+from ..errors import BufferFull, OttlaError, RecordTooLarge, TopicNotFound
+from ..serializers import Unframed
+from .accumulator import (
+    RECORD_OVERHEAD_BYTES,
+    Accumulator,
+    DeliveryProgress,
+    FailureReporter,
+    SendWaiter,
+    SharedResult,
+    smallest_batch_bytes,
+)
+from .encoding import EncodedColumns
+from .options import ProducerOptions
+from .partitioner import RecentKeys, StickyChoice
+from .sender import ProducerBatch, unsent
+
+MAX_MESSAGE_BYTES = 1_048_588
+"""Kafka's default max.message.bytes: 1 MiB plus the overhead of a batch."""
+
+
+class EncodedRecord(NamedTuple):
+    """An encoded record that is ready for a batch. ``size`` counts its key, value and headers in bytes."""
+
+    key: bytes | None
+    value: bytes | None
+    headers: tuple[Header, ...]
+    partition: int | None
+    timestamp_ms: int
+    size: int
+    future: asyncio.Future[Any]
+
+    @property
+    def waiters(self) -> list[SendWaiter | None]:
+        """The waiter of each record."""
+        return [self.future]
+
+    @property
+    def cost(self) -> int:
+        """The approximate memory in bytes."""
+        return self.size + RECORD_OVERHEAD_BYTES
+
+
+class EncodedRecords(NamedTuple):
+    """Encoded records that are sent together."""
+
+    columns: EncodedColumns
+    outcome: SharedResult
+
+    @property
+    def waiters(self) -> list[SendWaiter | None]:
+        """The waiter of each record. Only the last record has one."""
+        return [*[None] * (len(self.columns.sizes) - 1), self.outcome]
+
+    @property
+    def cost(self) -> int:
+        """The approximate memory in bytes."""
+        return sum(self.columns.sizes) + RECORD_OVERHEAD_BYTES * len(self.columns.sizes)
+
+
+class ProducerTopic:
+    """The state of a topic that the producer has sent records to.
+
+    ``staged`` has the records that wait for the topic's metadata, in order. ``open`` is the batch that records without
+    a key may join directly, as long as it is not closed and the metadata is unchanged.
+    """
+
+    __slots__ = ("metadata", "name", "open", "open_bytes", "opening", "seen", "staged", "sticky")
+
+    def __init__(self, name: str, sticky: StickyChoice) -> None:
+        self.name = name
+        self.sticky = sticky
+        self.metadata: TopicMetadata | None = None
+        self.open: ProducerBatch | None = None
+        self.open_bytes = 0  # the size up to which they may join it
+        self.seen: TopicLayout | None = None
+        self.staged: deque[EncodedRecord | EncodedRecords] = deque()
+        self.opening: asyncio.Task[None] | None = None
+
+
+class TopicLayout(NamedTuple):
+    """The metadata of a topic that the producer needs for every record.
+
+    ``targets`` is indexed by partition number.
+    """
+
+    targets: tuple[TopicIdPartition, ...]
+    available: tuple[int, ...]
+    max_message_bytes: int
+
+
+class Placement:
+    """Adds the records of one producer to batches.
+
+    ``names`` and ``counts`` have the name and the number of partitions of each topic by its id.
+    """
+
+    def __init__(self, cluster: Cluster, options: ProducerOptions, accumulator: Accumulator[SendWaiter]) -> None:
+        self._cluster = cluster
+        self._options = options
+        self._accumulator = accumulator
+        self.names: dict[str, str] = {}
+        self.counts: dict[str, int] = {}
+        self._recent_keys = RecentKeys(options.partitioner)
+
+    def append(self, topic: ProducerTopic, layout: TopicLayout, record: EncodedRecord) -> bool:
+        """Add a record to a batch. Returns whether the sender must be woken.
+
+        Raises RecordTooLarge, TopicNotFound, BufferFull, and what a partitioner raises.
+        """
+        key, value, headers, chosen, timestamp_ms, size, future = record
+        count = len(layout.targets)
+        if smallest_batch_bytes(size) > layout.max_message_bytes:
+            self._check_compressed(record, layout.max_message_bytes)
+        if chosen is None:
+            chosen = self._choose(topic, layout, size) if key is None else self._options.partitioner(key, count)
+        if not 0 <= chosen < count:
+            raise _no_partition(topic, layout, chosen)
+        return self._accumulator.append(
+            layout.targets[chosen],
+            key,
+            value,
+            headers,
+            timestamp_ms,
+            future,
+            size=size,
+            now_s=self._cluster.clock.monotonic(),
+            batch_bytes_max=layout.max_message_bytes,
+        )
+
+    def extend(self, topic: ProducerTopic, layout: TopicLayout, records: EncodedRecords) -> None:
+        """Add all records to batches, or none of them. The sender must be woken. Raises as ``append`` does."""
+        self._accumulator.check_room(records.cost)
+        if smallest_batch_bytes(records.columns.largest) > layout.max_message_bytes:
+            self._check_sizes(records, layout.max_message_bytes)
+        parts = self._by_partition(layout, records)
+        for chosen in parts:
+            if chosen is not None and not 0 <= chosen < len(layout.targets):
+                raise _no_partition(topic, layout, chosen)
+        now_s = self._cluster.clock.monotonic()
+        for chosen, some in parts.items():
+            ends, start = list(accumulate(some.sizes)), 0
+            while start < len(ends):
+                number = self._choose(topic, layout, some.sizes[start]) if chosen is None else chosen
+                start = self._accumulator.extend(
+                    layout.targets[number],
+                    some,
+                    ends,
+                    start,
+                    records.outcome.wait_for_another(),
+                    now_s=now_s,
+                    batch_bytes_max=layout.max_message_bytes,
+                )
+
+    def _by_partition(self, layout: TopicLayout, records: EncodedRecords) -> dict[int | None, EncodedColumns]:
+        """Return the records by partition. None is for those without a key."""
+        columns = records.columns
+        if columns.partition is not None or columns.keys is None:
+            return {columns.partition: columns}
+        numbers = self._recent_keys.partitions(columns.keys, len(layout.targets))
+        if numbers.count(numbers[0]) == len(numbers):
+            return {numbers[0]: columns}
+        places: defaultdict[int | None, list[int]] = defaultdict(list)
+        for index, number in enumerate(numbers):
+            places[number].append(index)
+        return {number: columns.only(indices) for number, indices in places.items()}
+
+    def _choose(self, topic: ProducerTopic, layout: TopicLayout, size: int) -> int:
+        """Choose the partition of a record without a key."""
+        return topic.sticky.choose(
+            layout.available,
+            lambda number: self._accumulator.has_room(layout.targets[number], size, layout.max_message_bytes),
+        )
+
+    def _check_sizes(self, records: EncodedRecords, limit: int) -> None:
+        """Check the records that only fit if they are compressed. Raises RecordTooLarge."""
+        _, _, values, keys, headers, timestamps_ms, sizes, *_ = records.columns
+        for index, size in enumerate(sizes):
+            if smallest_batch_bytes(size) > limit:
+                key = None if keys is None else keys[index]
+                some = () if headers is None else headers[index]
+                record = EncodedRecord(
+                    key, values[index], some, None, timestamps_ms[index], size, records.outcome.future
+                )
+                self._check_compressed(record, limit)
+
+    def _check_compressed(self, record: EncodedRecord, limit: int) -> None:
+        """Check a record that only fits if it is compressed, as brokers measure the stored batch.
+
+        Raises RecordTooLarge.
+        """
+        codec, size = self._accumulator.limits.compression, record.size
+        if codec is not Compression.NONE and size <= MAX_DECOMPRESSED_BYTES:
+            builder = BatchBuilder(codec)
+            builder.append(record.key, record.value, record.headers, timestamp_ms=record.timestamp_ms)
+            size = len(builder.build())
+        if size > limit or codec is Compression.NONE:
+            raise RecordTooLarge(size, limit)
+
+    def layout(self, topic: ProducerTopic) -> TopicLayout | None:
+        """Return the topic's layout from the newest cached metadata, or None if the topic is unknown."""
+        metadata = self._cluster.known_topic(topic.name)
+        if metadata is topic.metadata:
+            return topic.seen
+        topic.metadata, topic.seen, topic.open = metadata, None, None
+        if metadata is None or metadata.topic_id is None:
+            return None
+        numbers = [state.partition for state in metadata.partitions]
+        configured = metadata.configs.get("max.message.bytes", "")
+        max_bytes = int(configured) if configured.isascii() and configured.isdigit() else MAX_MESSAGE_BYTES
+        led = tuple(state.partition for state in metadata.partitions if state.leader is not None)
+        topic.seen = TopicLayout(
+            tuple(TopicIdPartition(metadata.topic_id, number) for number in numbers),
+            led or tuple(numbers),
+            max_bytes,
+        )
+        self._note(metadata.topic_id, topic.name, len(numbers))
+        return topic.seen
+
+    def _note(self, topic_id: TopicId, name: str, partitions: int) -> None:
+        self.names[topic_id], self.counts[topic_id] = name, partitions
+
+    def successor(self, target: TopicIdPartition) -> TopicIdPartition | None:
+        """Return where the records of a partition belong now.
+
+        That is the partition itself, or the one in a topic that was created again with its name. The result is None if
+        there is no such topic, or one with another number of partitions, over which keys are spread differently.
+        """
+        name = self.names[target.topic_id]
+        known = self._cluster.known_topic(name)
+        if known is None or known.topic_id is None:
+            return None
+        if known.topic_id == target.topic_id:
+            return target
+        if len(known.partitions) != self.counts[target.topic_id]:
+            return None
+        self._note(known.topic_id, name, len(known.partitions))
+        return TopicIdPartition(known.topic_id, target.partition)
+
+
+def _no_partition(topic: ProducerTopic, layout: TopicLayout, chosen: int) -> TopicNotFound:
+    return TopicNotFound(f"{topic.name} has partitions 0 to {len(layout.targets) - 1}, not {chosen}.")
+
+
+# --- schema ids -------------------------------------------------------------------------------------------------------
+# Puts the ids of their schemas in front of records that were encoded before the ids were known.
+
+
+async def framed(record: EncodedRecord | EncodedRecords) -> EncodedRecord | EncodedRecords:
+    """Return the record, or several, ready for a batch. Raises OttlaError if there is no id for a schema."""
+    if isinstance(record, EncodedRecord):
+        if type(record.value) is not Unframed and type(record.key) is not Unframed:
+            return record
+        key, value = await _one(record.key), await _one(record.value)
+        grown = _size(key) - _size(record.key) + _size(value) - _size(record.value)
+        return record._replace(key=key, value=value, size=record.size + grown)
+    columns = record.columns
+    if columns.is_framed:
+        return record
+    values = [await _one(each) for each in columns.values]
+    keys = None if columns.keys is None else [await _one(each) for each in columns.keys]
+    sizes = [
+        size + _size(new) - _size(old) for size, new, old in zip(columns.sizes, values, columns.values, strict=True)
+    ]
+    if keys is not None and columns.keys is not None:
+        sizes = [size + _size(new) - _size(old) for size, new, old in zip(sizes, keys, columns.keys, strict=True)]
+    made = columns._replace(values=values, keys=keys, sizes=sizes, largest=max(sizes, default=0), is_framed=True)
+    return record._replace(columns=made)
+
+
+async def _one(content: bytes | None) -> bytes | None:
+    return await content.framed() if type(content) is Unframed else content
+
+
+def _size(content: Sequence[int] | None) -> int:
+    return 0 if content is None else len(content)
+
+
+# --- waiting for metadata ---------------------------------------------------------------------------------------------
+# The producer's staging area for records whose topic metadata, or schema, are not known yet.
+
+
+class Staging:
+    """Keeps records until their topic's metadata arrive, then adds them to batches.
+
+    ``held_bytes`` counts the staged records as if they were in a batch. ``progress`` is told when records have failed.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        options: ProducerOptions,
+        accumulator: Accumulator[SendWaiter],
+        placement: Placement,
+        failures: FailureReporter,
+        progress: DeliveryProgress,
+        wake: Callable[[], None],
+    ) -> None:
+        self._cluster = cluster
+        self._options = options
+        self._accumulator = accumulator
+        self._placement = placement
+        self._failures = failures
+        self._progress = progress
+        self._wake = wake
+        self.held_bytes = 0
+
+    def stage(self, topic: ProducerTopic, record: EncodedRecord | EncodedRecords) -> None:
+        """Keep a record, or several, until their topic's metadata are known. Raises BufferFull."""
+        cost = record.cost
+        held = self.held_bytes + self._accumulator.buffered_bytes
+        if held and held + cost > self._options.buffer_bytes:
+            raise BufferFull(f"{held} bytes wait for {topic.name}'s metadata.", hint="Await send() instead.")
+        topic.staged.append(record)
+        self.held_bytes += cost
+        if topic.opening is None:
+            topic.opening = asyncio.create_task(self._open_topic(topic), name=f"open-{topic.name}")
+
+    async def _open_topic(self, topic: ProducerTopic) -> None:
+        try:
+            await self._cluster.topic(topic.name, auto_create=True, timeout_s=self._options.delivery_timeout_s)
+            await self._append_staged(topic)
+        except OttlaError as error:
+            self.fail(topic, error)
+        except Exception as error:  # a bug, which the waiting senders must learn of
+            self.fail(topic, unsent(topic.name, error))
+            raise
+        finally:
+            topic.opening = None
+
+    async def _append_staged(self, topic: ProducerTopic) -> None:
+        while topic.staged:
+            layout = self._placement.layout(topic)
+            if layout is None:
+                raise TopicNotFound(f"there is no topic {topic.name}.")
+            record = topic.staged[0]
+            try:
+                record = await framed(record)
+                if isinstance(record, EncodedRecord):
+                    self._placement.append(topic, layout, record)
+                else:
+                    self._placement.extend(topic, layout, record)
+            except BufferFull:
+                await self._progress.wait()
+                continue
+            except Exception as error:  # only this record is faulty, or the partitioner failed for it
+                self._failures.report(record.waiters, error)
+            self.held_bytes -= topic.staged.popleft().cost
+        self._wake()
+
+    def fail(self, topic: ProducerTopic, error: OttlaError) -> None:
+        """Fail all staged records of the topic."""
+        while topic.staged:
+            record = topic.staged.popleft()
+            self.held_bytes -= record.cost
+            self._failures.report(record.waiters, error)
+        self._progress.note()

@@ -1,0 +1,587 @@
+"""Takes jobs from the leaders of partitions: as many as there are free hands, from wherever there are some.
+
+A leader that gave all the jobs that it was asked for is *rich*, and is asked again at once. The others are watched with
+requests that take nothing. If none is rich, requests wait for jobs at some leaders; they are ended as soon as another
+leader has jobs. So no job is reserved for a hand that is not free, and no free hand waits at the wrong leader.
+
+Of several topics, the first ones come first: another one is asked only while they have no jobs.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from ottla.log.errors import CorruptBatch
+from ottla.log.model import BrokerId, Offset, TopicId
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.frames import BadFrame, split_batches
+from ottla.protocol.jobs import (
+    SettledJobs,
+    SettleJobsRequest,
+    SettleJobsResponse,
+    StopWaitingRequest,
+    TakeJobsRequest,
+    TakeJobsResponse,
+    TakeResult,
+)
+from ottla.protocol.requests import ErrorResponse
+
+from ..cluster.backoff import LONGEST_S, backoff_s
+from ..cluster.connection import ConnectionLost
+from ..cluster.metadata import Cluster
+from ..cluster.tasks import TaskSupervisor
+from ..errors import LockLost, OttlaError, error_for
+from .job import AcquiredJob, Lock, QueueTopic, jobs_in
+
+# --- settling ---------------------------------------------------------------------------------------------------------
+# A worker's words about its jobs, on their way to the partitions' leaders. They are repeated until an answer comes.
+
+GIVE_UP_S = 120.0
+"""An answer that does not come for this long is given up. The job's lock has ended long before."""
+REQUEST_TIMEOUT_S = 10.0
+MERGED_MAX = 1_000
+
+
+OnAcknowledged = Callable[[OttlaError | None], None]
+"""Gets the outcome of a word: None when the cluster has committed it, LockLost, or another error. It must not raise."""
+
+
+class Acknowledgement:
+    """A worker's word about one job. ``tell``, if anybody wants to know, is called once with the outcome."""
+
+    __slots__ = ("alone", "attempts", "delay_ms", "how", "lock", "reason", "tell", "until_s")
+
+    def __init__(
+        self, lock: Lock, how: str, tell: OnAcknowledged | None, until_s: float, delay_ms: int | None, reason: str
+    ) -> None:
+        self.lock = lock
+        self.how = how
+        self.tell = tell
+        self.until_s = until_s
+        self.delay_ms = delay_ms
+        self.reason = reason
+        self.alone = False  # asked without its neighbours, because one of them was refused
+        self.attempts = 0
+
+
+@dataclass(eq=False, slots=True)
+class AcknowledgementRange:
+    """Words about neighbouring jobs that are one item of a request."""
+
+    item: SettledJobs
+    words: list[Acknowledgement] = field(default_factory=list)
+
+
+def ranges_of(words: Iterable[Acknowledgement]) -> list[AcknowledgementRange]:
+    """Join words about neighbours that say the same."""
+    pieces: list[AcknowledgementRange] = []
+    for word in sorted(words, key=lambda each: each.lock[:2]):
+        lock, last = word.lock, pieces[-1].words[-1] if pieces else None
+        if (
+            last is not None
+            and last.lock == (lock.partition, lock.offset - 1, lock.taking, lock.made_ms)
+            and (last.how, last.delay_ms, last.reason) == (word.how, word.delay_ms, word.reason)
+            and not (last.alone or word.alone or len(pieces[-1].words) >= MERGED_MAX)
+        ):
+            pieces[-1].item.last = Offset(lock.offset)
+            pieces[-1].words.append(word)
+            continue
+        offset = Offset(lock.offset)
+        item = SettledJobs(
+            lock.partition, offset, offset, lock.taking, lock.made_ms, word.how, word.delay_ms, word.reason
+        )
+        pieces.append(AcknowledgementRange(item, [word]))
+    return pieces
+
+
+class AcknowledgementSender:
+    """Settles the jobs of one topic for one group. ``wake`` is called when there is something to send."""
+
+    def __init__(
+        self, cluster: Cluster, group: str, topic: QueueTopic, wake: Callable[[], None], jobs: TaskSupervisor
+    ) -> None:
+        self._cluster = cluster
+        self._group = group
+        self._topic = topic
+        self._wake = wake
+        self._jobs = jobs
+        self._words: list[Acknowledgement] = []
+        self._known: dict[int, BrokerId | None] = {}  # the partitions' leaders, as of the metadata's change ``_seen``
+        self._seen = -1
+        self._open: set[Acknowledgement] = set()  # without an answer
+        self._answered = asyncio.Event()
+
+    def say(
+        self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = "", tell: OnAcknowledged | None = None
+    ) -> None:
+        """Say something of a job. ``tell`` gets the outcome."""
+        until_s = self._cluster.clock.monotonic() + GIVE_UP_S
+        if reason:  # a message with a lone surrogate, as from a file name, could not be sent
+            reason = str(reason).encode(errors="backslashreplace").decode()[:1000]
+        word = Acknowledgement(lock, how, tell, until_s, delay_ms, reason)
+        self._open.add(word)
+        self._words.append(word)
+        self._wake()
+
+    def ask(self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = "") -> "asyncio.Future[None]":
+        """Say something of a job. The future ends when it is committed, or raises LockLost or another OttlaError."""
+        answer: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+        def tell(error: OttlaError | None) -> None:
+            if answer.done():
+                return
+            if error is None:
+                answer.set_result(None)
+            else:
+                answer.set_exception(error)
+                answer.exception()  # not everybody waits for it
+
+        self.say(lock, how, delay_ms=delay_ms, reason=reason, tell=tell)
+        return answer
+
+    def _answer(
+        self, words: Sequence[Acknowledgement], outcome: Callable[[Lock], OttlaError | None] | None = None
+    ) -> None:
+        """Pass the outcome on. None means that all is committed."""
+        for word in words:
+            if word.tell is not None:
+                word.tell(None if outcome is None else outcome(word.lock))
+        self._open.difference_update(words)
+        self._answered.set()
+
+    @property
+    def unanswered(self) -> list[Lock]:
+        """The locks of the jobs whose settlement the cluster has not confirmed."""
+        return [word.lock for word in list(self._open)]
+
+    async def all_answered(self) -> None:
+        """Return when every word is answered that was said until now."""
+        said = set(self._open)
+        while not said.isdisjoint(self._open):
+            self._answered.clear()
+            await self._answered.wait()
+
+    def _leader_of(self, partition: int) -> BrokerId | None:
+        """Return the leader of a partition, or None if it is not known."""
+        if self._seen != self._cluster.changes:
+            self._seen = self._cluster.changes
+            self._known.clear()
+        if partition not in self._known:
+            leader = self._cluster.leader(self._topic.topic_id, partition)
+            known = leader is not None and leader.broker in self._cluster.brokers
+            self._known[partition] = leader.broker if known and leader is not None else None
+        return self._known[partition]
+
+    def for_broker(self, broker: BrokerId) -> list[AcknowledgementRange]:
+        """Return what this broker must learn, to be sent with another request. See ``heard`` and ``unheard``."""
+        if not self._words:
+            return []
+        words, self._words = self._words, []
+        mine: list[Acknowledgement] = []
+        for word in words:
+            (mine if self._leader_of(word.lock.partition) == broker else self._words).append(word)
+        return ranges_of(mine)
+
+    def flush(self) -> None:
+        """Send everything that no other request has carried."""
+        if not self._words:
+            return
+        by_leader: dict[BrokerId | None, list[Acknowledgement]] = {}
+        for word in self._words:
+            by_leader.setdefault(self._leader_of(word.lock.partition), []).append(word)
+        self._words = []
+        for broker, words in by_leader.items():
+            if broker is None:
+                self._jobs.start("find-leaders", self._later(words))
+            else:
+                self._jobs.start("settle-jobs", self._send(broker, ranges_of(words)))
+
+    async def _send(self, broker: BrokerId, pieces: Sequence[AcknowledgementRange]) -> None:
+        request = SettleJobsRequest(self._group, self._topic.topic_id, tuple(piece.item for piece in pieces))
+        try:
+            connection = await self._cluster.connection(broker, "main")
+            response = (await connection.request(request, timeout_s=REQUEST_TIMEOUT_S)).message
+        except ConnectionLost:
+            self._cluster.suspect(broker)
+            self.unheard(pieces)
+            return
+        if isinstance(response, ErrorResponse):
+            self.heard(pieces, (response.error,) * len(pieces), response.message)
+        elif isinstance(response, SettleJobsResponse) and len(response.errors) == len(pieces):
+            self.heard(pieces, response.errors)
+        else:
+            self.unheard(pieces)
+
+    def unheard(self, pieces: Iterable[AcknowledgementRange]) -> None:
+        """Say it again later: nobody knows if the broker has got it. Doing so twice is harmless."""
+        words = [word for piece in pieces for word in piece.words]
+        if words:
+            self._jobs.start("settle-again", self._later(words))
+
+    def heard(self, pieces: Sequence[AcknowledgementRange], errors: Sequence[ErrorCode], message: str = "") -> None:
+        """Pass the answers on to those that wait for them."""
+        again: list[Acknowledgement] = []
+        for piece, error in zip(pieces, errors, strict=True):
+            if error is ErrorCode.INVALID_RECORD_STATE and len(piece.words) > 1:
+                for word in piece.words:
+                    word.alone = True
+                self._words += piece.words
+                self._wake()
+            elif error.retriable:
+                again += piece.words
+            else:
+                self._answer(piece.words, partial(_problem, error, message) if error else None)
+        if again:
+            self._jobs.start("settle-again", self._later(again))
+
+    async def _later(self, words: list[Acknowledgement]) -> None:
+        attempt = max(word.attempts for word in words)
+        await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
+        problem: OttlaError = ConnectionLost("the partition's leader did not answer.")
+        deleted = None
+        try:
+            await self._cluster.refresh((self._topic.name,))
+            deleted = self._topic.deleted(self._cluster)
+        except OttlaError as error:
+            problem = error
+        now_s = self._cluster.clock.monotonic()
+        for word in words:
+            word.attempts += 1
+            if deleted is not None or now_s >= word.until_s:
+                self._answer((word,), lambda _: deleted or problem)
+            else:
+                self._words.append(word)
+        self._wake()
+
+
+def _problem(error: ErrorCode, message: str, lock: Lock) -> OttlaError:
+    return LockLost(lock) if error is ErrorCode.INVALID_RECORD_STATE else error_for(error, message)
+
+
+# --- taking -----------------------------------------------------------------------------------------------------------
+
+WAIT_MS = 30_000
+ANSWER_S = 10.0
+"""A leader answers this long after the end of the wait at the latest."""
+BYTES_MAX = 4 << 20
+METADATA_AGE_S = 30.0
+STAY_S = 1.0
+"""A worker with few hands asks the same leader for this long, and then the next one. So its words travel with the next
+request, and the leader answers all workers of a process together. Other machines have other clocks, and ask others."""
+
+
+class LeaderAndTopic(NamedTuple):
+    """A broker, and one of the topics: the number of those that come before it."""
+
+    broker: BrokerId
+    rank: int
+
+
+@dataclass(slots=True, eq=False)
+class _Leader:
+    """The knowledge about one source, and the partitions that it leads.
+
+    ``wait_id`` is that of a request that waits there for jobs, and ``watch_id`` that of one that takes none.
+    """
+
+    source: LeaderAndTopic
+    partitions: list[int] = field(default_factory=list)
+    is_rich: bool = True
+    is_asked: bool = False
+    wait_id: int = 0
+    watch_id: int = 0
+    muted_until_s: float = 0.0
+    failures: int = 0
+
+
+class ShareFetcher:
+    """Takes the jobs of some topics for one group.
+
+    ``wanted`` returns how many more jobs the worker can use now, and ``arrived`` gets them. ``lost_group`` is called if
+    the group has no progress in a partition, because the partition is new or the group was deleted.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        topics: Sequence[QueueTopic],
+        group: str,
+        member: str,
+        *,
+        wanted: Callable[[], int],
+        arrived: Callable[[list[AcquiredJob]], None],
+        failed: Callable[[OttlaError], None],
+        lost_group: Callable[[], None],
+    ) -> None:
+        self._cluster = cluster
+        self._topics = topics
+        self._group = group
+        self._member = member
+        self._wanted = wanted
+        self._arrived = arrived
+        self._failed = failed
+        self._lost_group = lost_group
+        self._jobs = TaskSupervisor(self.wake)
+        self.settling = [AcknowledgementSender(cluster, group, topic, self.wake, self._jobs) for topic in topics]
+        self._leaders: dict[LeaderAndTopic, _Leader] = {}
+        self._present: list[_Leader] = []  # those that lead something, as of the metadata's change ``_seen``
+        self._leaderless = False  # whether a partition has no known leader
+        self._seen = -1
+        self._asked = 0
+        self._returned = asyncio.Event()
+        self._scheduled = False
+        self._refreshed_s = cluster.clock.monotonic()
+        self.stopped = False
+        self._turn = 0
+
+    def wake(self) -> None:
+        """Look in the next turn of the loop at what is to be done."""
+        if not self._scheduled:
+            self._scheduled = True
+            asyncio.get_running_loop().call_soon(self._step)
+
+    async def finish(self) -> None:
+        """Take no more jobs. Returns when everything that was said of those before is answered."""
+        self.stopped = True
+        await self.recall()
+
+    async def recall(self) -> None:
+        """End the requests that wait for jobs. Returns when all requests and settlements have their responses."""
+        await asyncio.gather(*map(self._stop_waiting, self._leaders.values()))
+        while self._asked:
+            self._returned.clear()
+            await self._returned.wait()
+        await self.all_answered()
+
+    def waits(self, rank: int) -> list[tuple[BrokerId, int]]:
+        """Return the brokers and ids of the requests that wait for jobs of a topic."""
+        leaders = (leader for leader in list(self._leaders.values()) if leader.source.rank == rank)
+        return [(leader.source.broker, wait_id) for leader in leaders if (wait_id := leader.wait_id)]
+
+    def pending_renewals(self, rank: int) -> list[tuple[BrokerId, SettleJobsRequest]]:
+        """Return requests that renew the locks in the responses that have not been read, each with its broker."""
+        topic_id = self._topics[rank].topic_id
+        return [
+            (leader.source.broker, SettleJobsRequest(self._group, topic_id, (), self._member, tuple(leader.partitions)))
+            for leader in list(self._leaders.values())
+            if leader.source.rank == rank and leader.is_asked
+        ]
+
+    async def all_answered(self) -> None:
+        """Return when everything that was said of jobs until now is answered."""
+        for settling in self.settling:
+            await settling.all_answered()
+
+    async def close(self) -> None:
+        """End all requests."""
+        self.stopped = True
+        await self._jobs.close()
+
+    # --- deciding ----------------------------------------------------------------------------------------------------
+
+    def _step(self) -> None:
+        self._scheduled = False
+        if not self.stopped:
+            now_s = self._cluster.clock.monotonic()
+            if self._seen != self._cluster.changes:
+                self._find_leaders()
+            if self._leaderless or now_s - self._refreshed_s > METADATA_AGE_S:
+                self._jobs.start_once("refresh", self._refresh)
+            turn = int(now_s / STAY_S) % max(1, len(self._present))
+            present = self._present[turn:] + self._present[:turn]
+            self._ask([leader for leader in present if leader.muted_until_s <= now_s])
+        for settling in self.settling:
+            settling.flush()
+
+    def _find_leaders(self) -> None:
+        self._seen = self._cluster.changes
+        self._leaderless = False
+        found: dict[LeaderAndTopic, list[int]] = {}
+        for rank, topic in enumerate(self._topics):
+            known = self._cluster.known_topic(topic.name)
+            self._leaderless |= known is None
+            for state in () if known is None else known.partitions:
+                leader = self._cluster.leader(topic.topic_id, state.partition)
+                if leader is None or leader.broker not in self._cluster.brokers:
+                    self._leaderless = True
+                else:
+                    found.setdefault(LeaderAndTopic(leader.broker, rank), []).append(state.partition)
+        for source, partitions in found.items():
+            self._leaders.setdefault(source, _Leader(source)).partitions = partitions
+        self._present = [self._leaders[source] for source in found]
+
+    def _ask(self, present: list[_Leader]) -> None:
+        wanted = self._wanted()
+        want = wanted - self._asked
+        rich = [leader for leader in present if leader.is_rich]
+        if rich:
+            first = min(leader.source.rank for leader in rich)
+            rich = [leader for leader in rich if leader.source.rank == first]
+            free = [leader for leader in rich if not leader.is_asked]
+            part = -(-wanted // len(rich))  # more would leave few for the next leader, and cost it as much as many
+            for leader, count in _shared(min(want, part * len(free)), free):
+                self._begin_take(leader, count, waits=False)
+            if want <= 0 and free:  # hands that wait elsewhere could have jobs here
+                for other in self._leaders.values():
+                    if other.wait_id:
+                        self._jobs.start("stop-waiting", self._stop_waiting(other))
+        else:
+            self._turn += 1
+            idle = sorted((leader for leader in present if not leader.is_asked), key=lambda leader: leader.source)
+            turn = self._turn % len(idle) if idle else 0
+            for leader, count in _shared(want, idle[turn:] + idle[:turn]):
+                self._begin_take(leader, count, waits=True)
+        if self._asked or want > 0:
+            for leader in present:
+                if not (leader.is_asked or leader.watch_id or leader.is_rich):
+                    leader.watch_id = self._new_wait_id()
+                    self._jobs.start("watch-jobs", self._watch(leader))
+
+    # --- asking ------------------------------------------------------------------------------------------------------
+
+    def _begin_take(self, leader: _Leader, count: int, *, waits: bool) -> None:
+        leader.is_asked = True
+        leader.wait_id = self._new_wait_id() if waits else 0
+        self._asked += count
+        turn = self._turn % len(leader.partitions)  # another partition is the first one each time
+        self._turn += 1
+        partitions = (*leader.partitions[turn:], *leader.partitions[:turn])
+        pieces = self.settling[leader.source.rank].for_broker(leader.source.broker)  # they travel with this request
+        self._jobs.start("take-jobs", self._take(leader, partitions, count, pieces), wakes=False)
+
+    def _new_wait_id(self) -> int:
+        return self._cluster.chance.randbelow(1 << 62) + 1
+
+    async def _take(
+        self, leader: _Leader, partitions: tuple[int, ...], count: int, pieces: list[AcknowledgementRange]
+    ) -> None:
+        broker, rank = leader.source
+        settling = self.settling[rank]
+        request = TakeJobsRequest(
+            self._group,
+            self._topics[rank].topic_id,
+            partitions,
+            count,
+            BYTES_MAX,
+            WAIT_MS if leader.wait_id else 0,
+            self._member,
+            leader.wait_id,
+            tuple([piece.item for piece in pieces]),
+        )
+        found: list[AcquiredJob] = []
+        try:
+            response, body = await self._request(broker, request)
+            settling.heard(pieces, response.settled)
+            found = self._decode(rank, response, body)
+            leader.is_rich = len(found) >= count or (bool(found) and bool(leader.wait_id))
+            leader.failures = 0
+        except OttlaError as error:
+            settling.unheard(pieces)
+            self._mute(leader, error)
+        finally:
+            leader.is_asked = False
+            leader.wait_id = 0
+            self._asked -= count
+            self._returned.set()
+        if found:
+            self._arrived(found)
+        self.wake()
+
+    async def _watch(self, leader: _Leader) -> None:
+        """Wait until a leader has jobs, without taking one."""
+        broker, rank = leader.source
+        topic_id = self._topics[rank].topic_id
+        request = TakeJobsRequest(
+            self._group, topic_id, tuple(leader.partitions), 0, 0, WAIT_MS, self._member, leader.watch_id
+        )
+        try:
+            response, _ = await self._request(broker, request)
+            self._note_errors(topic_id, response.partitions)
+            if any(result.error is ErrorCode.NONE for result in response.partitions):
+                leader.is_rich = True
+        except OttlaError as error:
+            self._mute(leader, error)
+        finally:
+            leader.watch_id = 0
+
+    async def _stop_waiting(self, leader: _Leader) -> None:
+        """End the wait of requests at one leader. They are then answered."""
+        waits = [wait_id for wait_id in (leader.wait_id, leader.watch_id if self.stopped else 0) if wait_id]
+        leader.wait_id = 0
+        with suppress(ConnectionLost):  # then the waiting requests have failed, too
+            for wait_id in waits:
+                connection = await self._cluster.connection(leader.source.broker, "fetch")
+                await connection.request(StopWaitingRequest(wait_id), timeout_s=ANSWER_S)
+
+    async def _request(self, broker: BrokerId, request: TakeJobsRequest) -> tuple[TakeJobsResponse, memoryview]:
+        connection = await self._cluster.connection(broker, "fetch")
+        answer = await connection.request(request, timeout_s=request.max_wait_ms / 1000 + ANSWER_S)
+        if isinstance(answer.message, ErrorResponse):
+            raise error_for(answer.message.error, answer.message.message)
+        if not isinstance(answer.message, TakeJobsResponse):
+            raise ConnectionLost("the broker's response does not match the request.")
+        return answer.message, answer.body
+
+    def _mute(self, leader: _Leader, error: OttlaError) -> None:
+        """Leave a broker alone for a moment after an error."""
+        if not error.retriable:
+            self._failed(error)
+            return
+        if isinstance(error, ConnectionLost):
+            self._cluster.suspect(leader.source.broker)
+        now_s = self._cluster.clock.monotonic()
+        pause_s = backoff_s(leader.failures, self._cluster.chance)
+        leader.failures += 1
+        leader.muted_until_s = now_s + pause_s
+        leader.is_rich = True  # ask it without waiting next time
+        asyncio.get_running_loop().call_later(pause_s + 0.001, self.wake)
+        self._jobs.start_once("refresh", self._refresh)
+
+    # --- answers -----------------------------------------------------------------------------------------------------
+
+    def _decode(self, rank: int, response: TakeJobsResponse, body: memoryview) -> list[AcquiredJob]:
+        self._note_errors(self._topics[rank].topic_id, response.partitions)
+        until_s = self._cluster.clock.monotonic() + response.lock_ms / 1000
+        found: list[AcquiredJob] = []
+        try:
+            parts = split_batches(body, [result.size for result in response.partitions])
+            for result, part in zip(response.partitions, parts, strict=True):
+                found += jobs_in(self._topics[rank].name, rank, result, part, until_s)
+        except (BadFrame, CorruptBatch) as error:
+            raise ConnectionLost(f"the broker's jobs cannot be read: {error}.") from error
+        return found
+
+    def _note_errors(self, topic_id: TopicId, results: tuple[TakeResult, ...]) -> None:
+        for result in results:
+            if result.error is ErrorCode.NONE:
+                continue
+            if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
+                self._lost_group()
+            elif not self._cluster.hint(topic_id, result.partition, result.leader, result.leader_epoch):
+                self._jobs.start_once("refresh", self._refresh)
+
+    async def _refresh(self) -> None:
+        try:
+            await self._cluster.refresh(topic.name for topic in self._topics)
+        except OttlaError:
+            await asyncio.sleep(LONGEST_S)
+        else:
+            for topic in self._topics:
+                if (deleted := topic.deleted(self._cluster)) is not None:
+                    self._failed(deleted)
+            await asyncio.sleep(backoff_s(2, self._cluster.chance))
+        finally:
+            self._refreshed_s = self._cluster.clock.monotonic()
+
+
+def _shared(count: int, leaders: list[_Leader]) -> Iterator[tuple[_Leader, int]]:
+    """Share ``count`` jobs out to leaders, evenly. Those for which none is left get none."""
+    for number, leader in enumerate(leaders):
+        part = -(-count // (len(leaders) - number))
+        if part <= 0:
+            return
+        yield leader, part
+        count -= part

@@ -1,0 +1,273 @@
+"""The workers of one client that want jobs of the same topics for the same group. They share their requests.
+
+So twenty tasks with a queue each cost the brokers no more than one queue with twenty hands.
+"""
+
+import asyncio
+import logging
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, NamedTuple
+
+from ottla.log.environment.randomness import new_id
+from ottla.log.model import BrokerId
+from ottla.protocol.jobs import GIVE_BACK, RENEW, SettleJobsRequest, StopWaitingRequest
+
+from ..cluster.metadata import Cluster
+from ..errors import OttlaError
+from .job import AcquiredJob, Job, Lock, QueueTopic
+from .leasing import LeaseAcknowledgement, LeaseManager
+from .share_fetcher import ShareFetcher
+
+log = logging.getLogger("ottla.client")
+
+
+# --- watchdog ---------------------------------------------------------------------------------------------------------
+# Keeps the locks of a client's jobs while a handler blocks its event loop.
+#
+# A thread asks the loop regularly to run a callback. While it does not, the thread renews the locks over connections of
+# its own, and ends the requests that wait for jobs: the loop would not read their responses before the locks end.
+
+LOOK_S = 0.1
+BLOCKED_S = 1.0
+"""The loop counts as blocked if it has not run for this long, or for a quarter of a lock."""
+LOG_INTERVAL_S = 60.0
+REQUEST_S = 5.0
+
+
+class HeldLocks(NamedTuple):
+    """The locks of one group in one topic. ``waits`` has the requests that wait for jobs, by broker and id.
+
+    ``renewals`` renew the locks that only the brokers know yet, because the responses have not been read.
+    """
+
+    topic: str
+    group: str
+    locks: list[Lock]
+    lock_s: float
+    waits: list[tuple[BrokerId, int]]
+    renewals: list[tuple[BrokerId, SettleJobsRequest]]
+
+
+class LockRenewalThread(threading.Thread):
+    """Watches the running event loop until ``ended`` is set.
+
+    ``held`` is called in this thread. ``connect`` returns another view of the cluster, for this thread's own loop.
+    """
+
+    def __init__(self, held: Callable[[], Iterable[HeldLocks]], connect: Callable[[], Cluster]) -> None:
+        super().__init__(name="ottla-job-locks", daemon=True)
+        self._held = held
+        self._connect = connect
+        self._loop, self._loop_thread = asyncio.get_running_loop(), threading.get_ident()
+        self._has_run = threading.Event()
+        self._logged_s = -LOG_INTERVAL_S
+        self.ended = threading.Event()
+
+    def _snapshot(self) -> list[HeldLocks]:
+        while True:
+            with suppress(RuntimeError):  # the loop has changed a collection meanwhile
+                return [held for held in self._held() if held.locks or held.waits or held.renewals]
+
+    def run(self) -> None:
+        """See Thread.run."""
+        while not self.ended.wait(LOOK_S):
+            self._has_run.clear()
+            try:
+                self._loop.call_soon_threadsafe(self._has_run.set)
+            except RuntimeError:  # the loop is closed
+                return
+            began_s = time.monotonic()
+            while not self._has_run.wait(LOOK_S) and not self.ended.is_set() and self._loop.is_running():
+                locks_s = [held.lock_s for held in self._snapshot() if held.locks]
+                if locks_s and time.monotonic() - began_s > min(BLOCKED_S, min(locks_s) / 4):
+                    self._name_blocker(time.monotonic() - began_s)
+                    asyncio.run(self._keep_locks())
+
+    def _name_blocker(self, blocked_s: float) -> None:
+        if time.monotonic() - self._logged_s < LOG_INTERVAL_S:
+            return
+        self._logged_s = time.monotonic()
+        frames = traceback.extract_stack(sys._current_frames().get(self._loop_thread))
+        own = [index for index, frame in enumerate(frames) if frame.name == "_completed"]
+        places = frames[own[-1] + 1 :] if own else []
+        names = [f"{frame.name} ({frame.filename}:{frame.lineno})" for frame in (places or frames[-1:])]
+        log.warning(
+            "%s has blocked the event loop for %.1f s%s. Another thread renews the locks, but no other job goes on. "
+            "Write the handler with def instead of async def, or use asyncio.to_thread.",
+            names[0],
+            blocked_s,
+            f", in {names[-1]}" if len(names) > 1 else "",
+        )
+
+    async def _keep_locks(self) -> None:
+        cluster = self._connect()
+        try:
+            while not self._has_run.is_set() and not self.ended.is_set():
+                found = self._snapshot()
+                results = await asyncio.gather(*(_renew(cluster, held) for held in found), return_exceptions=True)
+                for error in filter(None, results):
+                    log.warning("Locks could not be renewed while the event loop is blocked: %r", error)
+                pause_s = min((held.lock_s / 3 for held in found), default=LOOK_S) if not any(results) else LOOK_S
+                self._has_run.wait(min(pause_s, BLOCKED_S))  # this loop has nothing else to do
+        finally:
+            await cluster.close()
+
+
+async def _renew(cluster: Cluster, held: HeldLocks) -> None:
+    async with asyncio.timeout(REQUEST_S):
+        await LeaseManager(cluster).settle(
+            held.topic, held.group, [LeaseAcknowledgement(lock, RENEW) for lock in held.locks]
+        )
+        for broker, wait_id in held.waits:
+            with suppress(OttlaError):  # then the waiting request has failed, too
+                connection = await cluster.connection(broker, "fetch")
+                await connection.request(StopWaitingRequest(wait_id), timeout_s=REQUEST_S)
+        for broker, request in held.renewals:
+            connection = await cluster.connection(broker, "main")
+            await connection.request(request, timeout_s=REQUEST_S)
+
+
+# --- crew -------------------------------------------------------------------------------------------------------------
+
+CLOSE_S = 5.0
+"""How long a worker that leaves waits for the answers to its last words."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class QueueCallbacks:
+    """How a crew reaches one of its workers.
+
+    ``idle_hands`` returns how many hands wait for a job, and ``wanted`` how many more jobs the worker can use, with
+    those that it reads ahead. ``arrived`` gets jobs. ``fail`` is called with an error that ends all workers, and
+    ``open_again`` if the group has no progress in a partition, because that is new or the group was deleted. ``jobs``
+    returns those that the worker has, and ``may_block`` is set if the program runs code in the event loop.
+    """
+
+    idle_hands: Callable[[], int]
+    wanted: Callable[[], int]
+    arrived: Callable[[Sequence[AcquiredJob]], None]
+    fail: Callable[[OttlaError], None]
+    open_again: Callable[[], None]
+    jobs: Callable[[], Sequence[Job[Any, Any]]] = list
+    may_block: bool = False
+
+
+class SharedFetcher:
+    """The workers of one group and its topics. ``ended`` is called when the last one has left."""
+
+    def __init__(self, cluster: Cluster, topics: Sequence[QueueTopic], group: str, ended: Callable[[], None]) -> None:
+        self._workers: dict[QueueCallbacks, None] = {}  # the one that got jobs last is at the end
+        self._ended = ended
+        self._topics = topics
+        self._group = group
+        self._clock = cluster.clock
+        self.lock_s = 30.0  # of the jobs that came last
+        self.taking = ShareFetcher(
+            cluster,
+            topics,
+            group,
+            f"worker-{new_id(cluster.chance)}",
+            wanted=self._wanted,
+            arrived=self._arrived,
+            failed=self._fail,
+            lost_group=self._open_again,
+        )
+
+    def join(self, worker: QueueCallbacks) -> None:
+        """Take jobs for one more worker."""
+        self._workers[worker] = None
+
+    async def leave(self, worker: QueueCallbacks, timeout_s: float | None = None) -> None:
+        """Take no more jobs for a worker. Returns when all that it has said of those before is answered."""
+        del self._workers[worker]
+        is_last = not self._workers
+        if is_last:
+            self._ended()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s or CLOSE_S):
+                await (self.taking.finish() if is_last else self.taking.all_answered())
+        if is_last:
+            await self.taking.close()
+
+    async def recall(self, timeout_s: float = CLOSE_S) -> None:
+        """Return when the cluster counts no job as held that the workers have given back, or do not know of yet."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await (self.taking.recall() if len(self._workers) == 1 else self.taking.all_answered())
+
+    def held(self) -> Iterator[HeldLocks]:
+        """Yield what the watchdog must keep. It calls this from its own thread."""
+        jobs = [job for worker in list(self._workers) for job in worker.jobs()]
+        for rank, topic in enumerate(self._topics):
+            locks = {job.locked for job in jobs if job.rank == rank}.union(self.taking.settling[rank].unanswered)
+            waits, renewals = self.taking.waits(rank), self.taking.pending_renewals(rank)
+            yield HeldLocks(topic.name, self._group, list(locks), self.lock_s, waits, renewals)
+
+    def _wanted(self) -> int:
+        return sum([max(0, worker.wanted()) for worker in self._workers])
+
+    def _arrived(self, jobs: list[AcquiredJob]) -> None:
+        """Give jobs to idle hands first, and then to those that read ahead. Jobs that nobody wants any more go back."""
+        self.lock_s = max(0.3, jobs[0].until_s - self._clock.monotonic())
+        if len(self._workers) == 1:
+            next(iter(self._workers)).arrived(jobs)
+            return
+        begin = 0
+        for only_idle in (True, False):
+            for worker in list(self._workers):
+                if begin == len(jobs):
+                    return
+                count = worker.idle_hands() if only_idle else worker.wanted()
+                if count > 0:
+                    del self._workers[worker]
+                    self._workers[worker] = None
+                    worker.arrived(jobs[begin : begin + count])
+                    begin = min(begin + count, len(jobs))
+        for job in jobs[begin:]:
+            self.taking.settling[job.rank].say(job.lock, GIVE_BACK)
+
+    def _fail(self, error: OttlaError) -> None:
+        for worker in list(self._workers):
+            worker.fail(error)
+
+    def _open_again(self) -> None:
+        for worker in list(self._workers)[:1]:
+            worker.open_again()
+
+
+class SharedFetchers:
+    """The crews of one client. ``connect`` returns another view of the cluster, with which a watchdog renews locks."""
+
+    def __init__(self, cluster: Cluster, connect: Callable[[], Cluster] | None = None) -> None:
+        self._cluster = cluster
+        self._connect = connect
+        self._crews: dict[tuple[str, tuple[QueueTopic, ...]], SharedFetcher] = {}
+        self._watchdog: LockRenewalThread | None = None
+
+    def join(self, topics: Sequence[QueueTopic], group: str, worker: QueueCallbacks) -> SharedFetcher:
+        """Return the crew to which the worker belongs from now on."""
+        key = (group, tuple(topics))
+        crew = self._crews.get(key)
+        if crew is None:
+            crew = self._crews[key] = SharedFetcher(self._cluster, key[1], group, partial(self._remove, key))
+        crew.join(worker)
+        if worker.may_block and self._watchdog is None and self._connect is not None:
+            self._watchdog = LockRenewalThread(self._held, self._connect)
+            self._watchdog.start()
+        return crew
+
+    def _held(self) -> list[HeldLocks]:
+        return [held for crew in list(self._crews.values()) for held in crew.held()]
+
+    def _remove(self, key: tuple[str, tuple[QueueTopic, ...]]) -> None:
+        del self._crews[key]
+        if not self._crews and self._watchdog is not None:
+            self._watchdog.ended.set()
+            self._watchdog = None

@@ -1,0 +1,263 @@
+"""The source for streams of Redis."""
+
+import logging
+import re
+import zlib
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Mapping
+from itertools import chain
+from typing import Any
+
+from redis.asyncio import Redis
+from redis.exceptions import ResponseError
+
+from ottla.client import ConfigError
+
+from ...connector import Sink, Source
+from ...model import Bad, Batch, CaughtUp, DestinationError, Record
+from ...secrets import Secret
+
+log = logging.getLogger("ottla.connect")
+
+
+# --- server -----------------------------------------------------------------------------------------------------------
+# Connects to Redis.
+
+TIMEOUT_S = 60.0
+"""A server that is silent for so long counts as gone."""
+
+
+def connected(url: Secret) -> "Redis":
+    """Return a client. Raises ConfigError if the URL is none."""
+    try:
+        return Redis.from_url(url.reveal(), socket_timeout=TIMEOUT_S, socket_connect_timeout=TIMEOUT_S)
+    except ValueError:  # its message may have parts of the URL
+        raise ConfigError("url is not the address of Redis.", hint="It has the form redis://HOST:6379/0.") from None
+
+
+# --- source -----------------------------------------------------------------------------------------------------------
+
+TRIMMED = "%s has missed %s entries of %s after %s: they were removed before it read them."
+RECREATED = "%s may have missed entries after %s: %s was created again, or restored from an older copy."
+ENTRIES_AT_ONCE, WAIT_MS = 1_000, 1_000
+RESPONSE_S = 5.0
+
+
+class RedisSource(Source):
+    """The entries of streams, as JSON objects with text values, and those that come later."""
+
+    url: Secret
+    """Such as ``redis://localhost:6379/0`` or ``rediss://:${env:PASSWORD}@db``."""
+    streams: list[str]
+    """The keys of the streams."""
+    topic: str = "{stream}"
+    """The topic. ``{stream}`` is replaced."""
+    key: str = ""
+    """The field that becomes the key of a record."""
+    value: str = ""
+    """The field that becomes the value. An entry without it is a dead letter. By default the value has all fields."""
+
+    async def open(self) -> None:
+        """See Connector.open."""
+        self._redis = connected(self.url)
+        self._redis.set_response_callback("XREAD", _entries)
+        self._redis.set_response_callback("XRANGE", lambda response, **_options: response)
+        await self._redis.ping()
+
+    async def close(self) -> None:
+        """See Connector.close."""
+        if hasattr(self, "_redis"):
+            await self._redis.aclose()
+
+    async def units(self) -> list[str]:
+        """See Source.units."""
+        return self.streams
+
+    async def read(self, unit: str, position: Any) -> AsyncIterator[list[Any] | CaughtUp]:
+        """See Source.read. A position has the last id, and how many entries the stream had got up to it, if known.
+
+        It also has the last entry's checksum. Entries never change, so another one means another stream.
+        """
+        last, count = (position["id"], position["count"]) if isinstance(position, dict) else (position, None)
+        checksums = position.get("checksums", {}) if isinstance(position, dict) else {}  # by id, which users may edit
+        while True:
+            async with self._redis.pipeline(transaction=True) as pipeline:
+                pipeline.xinfo_stream(unit)
+                pipeline.xread({unit: last or "0-0"}, ENTRIES_AT_ONCE)
+                pipeline.xrange(unit, last or "0-0", last or "0-0")
+                info, entries, at_last = await pipeline.execute(raise_on_error=False)
+            if isinstance(entries, Exception):
+                raise entries
+            is_behind = last and isinstance(info, dict) and _id(info["last-generated-id"]) < _id(last)
+            is_found = last in checksums and isinstance(at_last, list) and at_last
+            if is_behind or (is_found and _checksum(at_last[0][1]) != checksums[last]):
+                log.warning("%s reads %s from its start: it was created again.", self.connector_name, unit)
+                last = count = None
+                continue
+            if not entries:
+                if await self._redis.xread({unit: last or "0-0"}, 1, WAIT_MS):
+                    continue
+                yield CaughtUp(RESPONSE_S)
+                return
+            count = self._counted(unit, info if isinstance(info, dict) else {}, last, count, entries)
+            last = entries[-1][0].decode()
+            made = [self._record(unit, fields) for _, fields in entries]
+            checksums = {last: _checksum(entries[-1][1])}
+            record = made[-1].record if isinstance(made[-1], Bad) else made[-1]
+            record.position = {"id": last, "count": count, "checksums": checksums}
+            yield made
+            if len(entries) < ENTRIES_AT_ONCE:
+                yield CaughtUp(RESPONSE_S)
+
+    def _counted(
+        self, stream: str, info: dict[str, Any], last: str | None, count: int | None, entries: list[Any]
+    ) -> int | None:
+        """Return the count after these entries, and report those that were removed before they were read."""
+        added: int | None = info.get("entries-added")  # from Redis 7 on
+        before = count  # entries that were read or removed, without these
+        if info.get("first-entry") and info["first-entry"][0] == entries[0][0]:  # all that was read is gone
+            before = None if added is None else added - info["length"]
+            if last and (before is None or count is None):
+                log.warning(TRIMMED, self.connector_name, "perhaps some", stream, last)
+        elif info.get("last-generated-id") == entries[-1][0]:
+            before = None if added is None else added - len(entries)
+        if before is not None and count is not None:
+            if before > count:
+                self.skipped_records += before - count
+                log.warning(TRIMMED, self.connector_name, before - count, stream, last)
+            elif before < count:
+                log.warning(RECREATED, self.connector_name, last, stream)
+        return None if before is None else before + len(entries)
+
+    def _record(self, stream: str, flat: list[bytes]) -> Record | Bad:
+        """Return an entry as a record. ``flat`` has its names and values in turn; a name may be repeated."""
+        topic = self.topic.replace("{stream}", stream)
+        pairs = list(zip(flat[::2], flat[1::2], strict=True))
+        fields = dict(pairs)
+        key = fields.get(self.key.encode()) if self.key else None
+        for name, times in Counter(flat[::2]).items() if len(fields) < len(pairs) else ():
+            shown = name.decode(errors="backslashreplace")
+            if times > 1 and (not self.value or shown in (self.value, self.key)):
+                return Bad(Record(topic, repr(pairs), key), f"the entry has the field {shown:.100} several times")
+        if self.value and self.value.encode() in fields:
+            return Record(topic, fields[self.value.encode()], key)
+        if self.value:
+            return Bad(Record(topic, repr(fields), key), f"the entry has no field {self.value}")
+        try:
+            value = {name.decode(): text.decode() for name, text in fields.items()}
+        except UnicodeDecodeError:
+            whole = Record(topic, repr(fields), key)
+            return Bad(whole, "a field is no text. Set value to the name of the field that you need.")
+        return Record(topic, value, key)
+
+
+def _entries(response: Any, **_options: Any) -> list[Any]:
+    """Return the entries in a response to XREAD of one stream. The library's own parser drops repeated fields."""
+    streams = dict(response or ())  # a map in RESP3, and pairs in RESP2
+    return next(iter(streams.values()), [])
+
+
+def _checksum(flat: list[bytes]) -> int:
+    """Return the checksum of an entry's names and values."""
+    return zlib.crc32(b"\0".join(flat))
+
+
+def _id(text: bytes | str) -> tuple[int, ...]:
+    return tuple(map(int, (text.decode() if isinstance(text, bytes) else text).split("-")))
+
+
+# --- sink -------------------------------------------------------------------------------------------------------------
+# The sink for streams of Redis, exactly once.
+
+OFFSET_MAX = 10**12
+"""Redis numbers entries by the time in milliseconds, which is larger."""
+OLDER = "equal or smaller"
+"""Redis refuses an entry so if the stream has it, or a later one."""
+RESERVED = re.compile(r"(header\.)*(key|value)")
+"""Names of headers that get the prefix ``header.``, so that no two names become the same."""
+FOREIGN = "another program writes to the stream {}."
+
+
+class RedisSink(Sink):
+    """Appends records to streams. Each entry has the fields ``key``, ``value`` and those of the headers.
+
+    The number of an entry is the record's offset and 1, so that Redis refuses a record that it has.
+    """
+
+    url: Secret
+    """Such as ``redis://localhost:6379/0`` or ``rediss://:${env:PASSWORD}@db``."""
+    stream: str = "{topic}-{partition}"
+    """The key of the stream of a partition. No other program may write to it."""
+    length: int = 0
+    """Redis keeps about so many entries of each stream. By default it keeps all."""
+
+    only_appends = refills_destination = True
+    merges_partitions = False
+
+    async def open(self) -> None:
+        """See Connector.open."""
+        if "{partition}" not in self.stream:
+            raise ConfigError("stream needs {partition}: each partition has a stream.")
+        self._redis = connected(self.url)
+        await self._redis.ping()
+
+    async def close(self) -> None:
+        """See Connector.close."""
+        if hasattr(self, "_redis"):
+            await self._redis.aclose()
+
+    def _name(self, topic: str, partition: int) -> str:
+        return self.stream.replace("{partition}", str(partition)).replace("{topic}", topic)
+
+    async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
+        """See Sink.offsets."""
+        found = {}
+        for place in partitions:
+            name = self._name(*place)
+            if await self._redis.exists(name):
+                found[place] = await self._last(name)
+                if found[place] > OFFSET_MAX:
+                    raise ConfigError(FOREIGN.format(name), hint="Set stream.")
+        return found
+
+    async def _last(self, stream: str) -> int:
+        return int((await self._redis.xinfo_stream(stream))["last-generated-id"].partition(b"-")[0])
+
+    async def write(self, batch: Batch) -> None:
+        """See Sink.write."""
+        names = [self._name(record.topic, record.partition or 0) for record in batch]
+        trim = ("MAXLEN", "~", self.length) if self.length else ()
+        async with self._redis.pipeline(transaction=True) as pipeline:
+            for name, record in zip(names, batch, strict=True):  # xadd() takes no repeated fields
+                pipeline.execute_command("XADD", name, *trim, _number(record), *chain.from_iterable(_fields(record)))
+            try:
+                answers = await pipeline.execute(raise_on_error=False)
+            except ResponseError as error:  # such as a replica, or maxmemory
+                raise DestinationError(f"Redis refuses entries: {error}") from error
+            for answer in answers:
+                if isinstance(answer, Exception) and not (isinstance(answer, ResponseError) and OLDER in str(answer)):
+                    raise DestinationError(f"Redis refuses entries: {answer}") from answer
+        for name in {name for name, answer in zip(names, answers, strict=True) if isinstance(answer, Exception)}:
+            if await self._last(name) > OFFSET_MAX:  # the refused entries are no repetitions
+                raise DestinationError(FOREIGN.format(name))
+
+    def describe(self, batch: Batch) -> Iterable[str]:
+        """See Sink.describe."""
+        for record in batch:
+            name = self._name(record.topic, record.partition or 0)
+            fields = ", ".join(f"{field!r}: {value!r}" for field, value in _fields(record))
+            yield f"XADD {name} {_number(record)} {{{fields}}}"
+
+
+def _number(record: Record) -> str:
+    return f"{record.place.offset + 1}-{record.place.part}"
+
+
+def _fields(record: Record) -> list[tuple[str, Any]]:
+    """Return the fields of an entry. A record without a value has no such field, unless the entry would be empty."""
+    fields = [(f"header.{name}" if RESERVED.fullmatch(name) else name, value or b"") for name, value in record.headers]
+    if record.key is not None:
+        fields.append(("key", record.key))
+    if record.value is not None or not fields:
+        fields.append(("value", record.value or b""))
+    return fields

@@ -1,0 +1,94 @@
+"""The source for taps of Singer."""
+
+import asyncio
+import shlex
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import Any, Literal
+
+from ...connector import Sink, Source
+from ...model import Batch, CaughtUp, Record
+from ...tasks.progress import SLOW_S
+from .protocol import file_of, messages, note_tombstones, read_tap, run_target, settings_of
+
+
+class SingerTap(Source):
+    """Runs a tap again and again. Its records become JSON objects, with their key properties as the record's key.
+
+    A tap says from time to time how far it is. After a crash, it writes again what came after that.
+    """
+
+    command: str
+    """The command of the tap, such as ``tap-github`` or ``/venvs/tap/bin/tap-github``."""
+    config: str = ""
+    """Its settings as JSON text, or the name of a file with them, which the tap may update."""
+    catalog: str = ""
+    """The name of a file that selects streams, for taps that need one."""
+    topic: str = "{stream}"
+    """The topic. ``{stream}`` is replaced."""
+    every_s: float = 300.0
+    """The pause in seconds after a run."""
+    silence_s: float = 600.0
+    """A tap that writes nothing for so many seconds has failed."""
+
+    async def open(self) -> None:
+        """See Connector.open."""
+        self._files = {"config": settings_of(self.config)}
+        if path := file_of(self.config):  # a tap may store new tokens in it
+            self._files["config"] = path
+        if self.catalog:
+            self._files["catalog"] = settings_of(self.catalog)
+        self._due_s = 0.0  # the time of the next run
+
+    async def read(self, unit: Any, position: Any) -> AsyncIterator[Any]:
+        """See Source.read."""
+        loop = asyncio.get_running_loop()
+        if self._due_s:  # the last run has read everything
+            yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
+        await asyncio.sleep(self._due_s - loop.time())
+        async for item in read_tap(shlex.split(self.command), self._files, position, self.topic, self.silence_s):
+            yield item
+        self._due_s = loop.time() + self.every_s
+
+
+# --- target -----------------------------------------------------------------------------------------------------------
+# The sink for targets of Singer.
+
+
+class SingerTarget(Sink):
+    """Runs a target for each batch of JSON objects. After a crash, the last batch is written again.
+
+    Rows are never deleted, since Singer has no message for that.
+    """
+
+    command: str
+    """The command of the target, such as ``target-csv``."""
+    config: str = ""
+    """Its settings as JSON text, or the name of a file with them."""
+    keys: list[str] = []  # noqa: RUF012  # a default, which nobody changes
+    """The fields that identify a row, for targets that update rows."""
+    every_s: float = 30.0
+    """A batch ends so many seconds after its first record."""
+    records: int = 50_000
+    """A batch has at most so many records."""
+    timeout_s: float = 3600.0
+    """A batch that is not written after so many seconds has failed."""
+    tombstones: Literal["skip", "refuse"] = "skip"
+    """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
+
+    async def open(self) -> None:
+        """See Connector.open."""
+        self._config = settings_of(self.config)
+        self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, 64_000_000
+
+    async def write(self, batch: Batch) -> None:
+        """See Sink.write."""
+        await run_target(shlex.split(self.command), self._config, list(self.describe(batch)), self.timeout_s)
+        note_tombstones(self, batch)
+
+    def identity_fields(self, record: Record) -> Sequence[str]:
+        """See Sink.identity_fields."""
+        return self.keys
+
+    def describe(self, batch: Batch) -> Iterable[str]:
+        """See Sink.describe."""
+        return messages(batch, self.keys, skips_tombstones=self.tombstones == "skip")

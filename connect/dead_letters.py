@@ -1,0 +1,579 @@
+"""The dead letters of a connector. Once their cause is repaired, they are written into their topics again.
+
+A retry appends a record, so it would undo every newer record of the same key. Therefore the topic is read first. The
+letter of a sink names the offset of its record, and newer records come after that. The record of a source's letter was
+never written, so timestamps decide. A letter is skipped if it is superseded, or if that cannot be ruled out.
+
+A sink may identify a row by fields of the value. Its letter then names them, and they are compared like keys. A letter
+of a source may precede its transforms or its schema. These are applied first.
+"""
+
+import logging
+import time
+import zlib
+from collections import defaultdict, deque
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound, murmur2
+
+from .configuration import Configured
+from .model import Bad, Headers, Record
+from .table_headers import TABLE, TableHeader, header, parse_table
+from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TIME, TYPES, dead_letters_of
+from .tasks.encoding import NoSchema, SchemaForm, encoded, field_values
+from .tasks.transforms import chain
+
+StoredDeadLetter = ConsumerRecord[bytes, bytes]
+ATTEMPTS = 5
+ASSUMED_CONFIG = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"}
+"""The settings of a topic for a user who may not describe them."""
+HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
+"""The default partitioners: that of Ottla and Java, and that of librdkafka."""
+SAMPLE_KEYS = 20
+"""So many of the last keys of each partition show which partitioner a topic's producers use."""
+
+log = logging.getLogger("ottla.connect")
+
+NEWER_RECORD = "the topic has a newer record of the same key"
+NEWER_LETTER = "there is a newer dead letter of the same key"
+NEWER_GENERATION = "the table was truncated or copied again since"
+DUPLICATE = "there is another dead letter of the same record"
+SUPERSEDED = (NEWER_RECORD, NEWER_LETTER, NEWER_GENERATION, DUPLICATE)
+"""The reasons to skip a letter that lose nothing."""
+CUT = "the value had been cut for its size"
+NO_TOPIC = "the letter names no topic"
+NO_HISTORY = "records since then were deleted from the topic, and one of them may have been newer"
+NO_ORDER = "the topic has a record of the same key, and timestamps do not show which is newer"
+NO_LETTER_ORDER = "dead letters of the same key are in several partitions, and it is not known which is newer"
+NO_IDENTITY = "the topic has a later record, and it is not known whether the sink takes it for the same row"
+MOVED = "the topic has got more partitions, and the key may belong to another one now"
+NO_ORIGINAL = "the topic has a schema, the letter has the value as JSON, and the original record cannot be read"
+DROPPED = "the transforms drop the record"
+REFUSED_AGAIN = "the transforms or the schema still refuse the record, which stays a dead letter"
+
+
+class DeadLetter(NamedTuple):
+    """A record that could not be written to ``topic``, and why."""
+
+    record: ConsumerRecord[bytes, bytes]
+    topic: str
+    error: str
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the value was short enough to be kept as a whole."""
+        return all(name != SIZE for name, _ in self.record.headers)
+
+    def number(self, name: str) -> int | None:
+        """Return the ``partition`` or ``offset`` of the original record, if it had one."""
+        found = header(self.record.headers, PREFIX + name)
+        return int(found) if found and found.isdigit() else None
+
+    @property
+    def identity(self) -> tuple[str, ...] | None:
+        """The fields by which the sink identifies the row. Empty if the key does, and None if they are not known."""
+        try:
+            return msgspec.json.decode(header(self.record.headers, IDENTITY) or b"[]", type=tuple[str, ...])
+        except msgspec.DecodeError:
+            return None
+
+
+def _canonical(key: bytes | None) -> bytes | None:
+    """Return the same bytes for all spellings of a key that is a JSON object or list."""
+    if key is not None and key.lstrip()[:1] in (b"{", b"["):
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            return msgspec.json.encode(msgspec.json.decode(key), order="sorted")
+    return key
+
+
+class _Rows:
+    """Finds newer records for the letters whose rows are not identified by their keys."""
+
+    def __init__(self, letters: Sequence[DeadLetter]) -> None:
+        self.letters = [each for each in letters if each.identity != ()]
+        self._fields = {each.identity or () for each in self.letters}
+        self._wanted = {(each.identity, _row_of(each)) for each in self.letters}
+        self._last: defaultdict[object, dict[int, int]] = defaultdict(dict)  # offsets by partition
+
+    def add(self, record: StoredDeadLetter) -> None:
+        kinds: list[object] = ["any"] if self.letters else []
+        for fields in filter(None, self._fields):
+            row = field_values(fields, record.key, record.value)
+            if row is None:
+                kinds.append((fields, "keyless" if record.key is None else "keyed"))
+            elif (fields, row) in self._wanted:
+                kinds.append((fields, row))
+        for kind in kinds:
+            self._last[kind][record.partition] = max(self._last[kind].get(record.partition, 0), record.offset)
+
+    def objection(self, letter: DeadLetter) -> str | None:
+        """Return why a letter must not be written again, or None."""
+        fields, row, has_key = letter.identity, _row_of(letter), letter.record.key is not None
+        if fields == () or (fields is not None and row is None and has_key):
+            return None
+        if row is None:
+            return NO_IDENTITY if self._order(letter, "any") else None
+        if found := self._order(letter, (fields, row)):
+            return found
+        is_unclear = self._order(letter, (fields, "keyless")) or (
+            not has_key and self._order(letter, (fields, "keyed"))
+        )
+        return NO_IDENTITY if is_unclear else None
+
+    def _order(self, letter: DeadLetter, kind: object) -> str | None:
+        found = None
+        for partition, offset in self._last[kind].items():
+            if partition != letter.number("partition"):
+                found = NO_ORDER
+            elif offset > (letter.number("offset") or 0):
+                return NEWER_RECORD
+        return found
+
+
+def _row_of(letter: DeadLetter) -> tuple[str, ...] | None:
+    return field_values(letter.identity or (), letter.record.key, letter.record.value)
+
+
+class RetryResult(NamedTuple):
+    """The result of a retry: the number of records that were written, and the other letters with the reason."""
+
+    written: int
+    skipped: list[tuple[DeadLetter, str]]
+
+
+def _group(name: str) -> str:
+    """Return the group whose offsets say which letters were retried."""
+    return f"{dead_letters_of(name)}-retried"
+
+
+async def _retried_offsets(client: Client, name: str) -> dict[int, int]:
+    try:
+        partitions = (await client.admin.describe_group(_group(name))).partitions
+        return {each.partition: each.committed or 0 for each in partitions}
+    except OttlaError as error:
+        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
+            raise
+        return {}
+
+
+async def expired_letters(client: Client, name: str) -> int:
+    """Return how many letters were deleted without a retry, at most: transaction markers have offsets, too."""
+    done = await _retried_offsets(client, name)
+    try:
+        async with client.consumer(dead_letters_of(name)) as consumer:
+            starts = await consumer.beginning_offsets()
+    except TopicNotFound:
+        return 0
+    return sum(max(0, start - done.get(partition, 0)) for partition, start in starts.items())
+
+
+async def _handled_offsets(client: Client, name: str, letters: Sequence[DeadLetter]) -> dict[tuple[str, int], int]:
+    """Return the offsets after these letters and the markers that follow, which would later count as expired."""
+    done: dict[int, int] = {}
+    for letter in letters:
+        done[letter.record.partition] = max(done.get(letter.record.partition, 0), letter.record.offset + 1)
+    if not done:
+        return {}
+    async with client.consumer(dead_letters_of(name)) as consumer:
+        ends = await consumer.end_offsets()
+        async for record in consumer.read_to_end(dict(ends)):
+            if record.offset >= done.get(record.partition, 0):
+                ends[record.partition] = min(ends[record.partition], record.offset)
+    return {(dead_letters_of(name), number): max(offset, ends[number]) for number, offset in done.items()}
+
+
+async def waiting_letters(client: Client, name: str) -> list[DeadLetter]:
+    """Return the dead letters of a connector that were not retried yet, with the timestamps of their records."""
+    done = await _retried_offsets(client, name)
+    try:
+        async with client.consumer(dead_letters_of(name)) as consumer:
+            found = [_letter(record) async for record in consumer.read_to_end()]
+    except TopicNotFound:
+        return []
+    return [letter for letter in found if letter.record.offset >= done.get(letter.record.partition, 0)]
+
+
+def _letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
+    about = {key.removeprefix(PREFIX): (value or b"").decode("utf-8", "replace") for key, value in record.headers}
+    if about.get("timestamp", "").isdecimal():
+        record = record._replace(timestamp_ms=int(about["timestamp"]))
+    return DeadLetter(record, about.get("topic", ""), about.get("exception.message", ""))
+
+
+class _History:
+    """What a topic has that is newer than some letters. ``add`` gets all its records, each partition in order."""
+
+    def __init__(self, letters: Sequence[DeadLetter]) -> None:
+        self.ends: dict[int, int] = {}  # up to which it was read at least
+        self.forgets_before_ms = 0  # records and tombstones before this time may have been deleted
+        self._places = {(each.number("partition"), each.number("offset")): each for each in letters}
+        self._keys = {_canonical(each.record.key) for each in letters} - {None}
+        self.rows = _Rows(letters)
+        self._originals: dict[tuple[int | None, int | None], StoredDeadLetter] = {}
+        self._last: defaultdict[bytes | None, dict[int, tuple[int, int]]] = defaultdict(dict)  # offset and time
+        self._generations: dict[tuple[str, str, str], int] = {}
+        self._truncated_ms: int | None = None
+        self._samples: defaultdict[int, deque[bytes]] = defaultdict(lambda: deque(maxlen=SAMPLE_KEYS))
+        self._fitting: dict[tuple[int, int], bool] = {}
+        self.has_schema = False
+        for each in letters:
+            self._add_generation(each.record)
+
+    def add(self, record: StoredDeadLetter) -> None:
+        self.rows.add(record)
+        key = _canonical(record.key)
+        if record.key is not None:
+            self._samples[record.partition].append(record.key)
+        if record.value is not None and len(record.value) > 5 and record.value[:2] == b"\0\0":  # magic byte and id
+            self.has_schema = True
+        letter = self._places.get((record.partition, record.offset))
+        if letter is not None and letter.record.timestamp_ms == record.timestamp_ms:
+            self._originals[record.partition, record.offset] = record
+            if record.key is not None:
+                self._keys.add(key)  # a key with a schema is JSON in the letter
+        if key in self._keys:
+            _, time_ms = self._last[key].get(record.partition, (0, 0))
+            self._last[key][record.partition] = record.offset, max(time_ms, record.timestamp_ms)
+        self._add_generation(record)
+
+    def _add_generation(self, record: StoredDeadLetter) -> None:
+        if (table := _table_of(record.headers)) is not None:
+            name = table.source, table.schema, table.table
+            self._generations[name] = max(table.generation, self._generations.get(name, table.generation))
+            if table.truncated:
+                self._truncated_ms = max(record.timestamp_ms, self._truncated_ms or 0)
+
+    def original(self, letter: DeadLetter) -> StoredDeadLetter | None:
+        """Return the record of a sink's letter as the topic has it, or None."""
+        return self._originals.get((letter.number("partition"), letter.number("offset")))
+
+    def objection(self, letter: DeadLetter) -> str | None:
+        """Return why a letter must not be written again, or None."""
+        record, table = letter.record, _table_of(letter.record.headers)
+        if table is not None and self._generations[table.source, table.schema, table.table] > table.generation:
+            return NEWER_GENERATION
+        if table is None and self._truncated_ms is not None and self._truncated_ms >= record.timestamp_ms:
+            return NEWER_GENERATION
+        if (reason := self.rows.objection(letter)) is not None:
+            return reason
+        if record.key is None:
+            if self.has_schema and self.may_be_decoded(letter):
+                return NO_ORIGINAL
+            return NO_HISTORY if letter.identity != () and self.original(letter) is None else None
+        if letter.number("offset") is None:
+            return self._against_source(record)
+        original = self.original(letter)
+        last, partition = self._last[_canonical((original or record).key)], letter.number("partition")
+        if partition in last:
+            offset, time_ms = last[partition]
+            if original is not None and offset > original.offset:
+                return NEWER_RECORD
+            if original is None and time_ms >= record.timestamp_ms:  # the topic was compacted
+                return NEWER_RECORD if time_ms > record.timestamp_ms else NO_ORDER
+        if last.keys() - {partition}:  # the timestamps of producers do not order partitions
+            return NO_ORDER
+        if original is None:
+            return NO_HISTORY
+        return MOVED if self._may_have_moved(original, letter.number("partitions")) else None
+
+    def may_be_decoded(self, letter: DeadLetter) -> bool:
+        """Return whether only a sink's letter has a value, and that is JSON, as which sinks get those with a schema."""
+        if letter.number("offset") is None or self.original(letter) is not None:
+            return False
+        try:
+            msgspec.json.decode(letter.record.value or b"")
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return False
+        return True
+
+    def _may_have_moved(self, original: StoredDeadLetter, count_then: int | None) -> bool:
+        """Return whether later records of a key may go to another partition, because the topic has grown."""
+        count, hashes = len(self.ends), [each(original.key or b"") for each in HASHES]
+        if count_then and count_then < count:
+            return {each % count for each in hashes if each % count_then == original.partition} != {original.partition}
+        staying = [index for index, each in enumerate(hashes) if each % count == original.partition]
+        if any(self._fits(index, earlier) for index in staying for earlier in range(count, 0, -1)):
+            return False
+        # Either the producer chooses partitions itself, or the topic had grown before the letter was made.
+        return any(
+            each % earlier == original.partition and self._fits(index, earlier)
+            for index, each in enumerate(hashes)
+            for earlier in range(1 if len(self._samples) > 1 else 2, count)
+        )
+
+    def _fits(self, index: int, earlier: int) -> bool:
+        """Return whether one of HASHES explains the last keys, with an earlier partition count or the current one."""
+        if (index, earlier) not in self._fitting:
+            found = ((number, HASHES[index](key)) for number, keys in self._samples.items() for key in keys)
+            fits = all(number in (each % earlier, each % len(self.ends)) for number, each in found)
+            self._fitting[index, earlier] = fits
+        return self._fitting[index, earlier]
+
+    def _against_source(self, record: StoredDeadLetter) -> str | None:
+        newest_ms = max((time_ms for _, time_ms in self._last[_canonical(record.key)].values()), default=None)
+        if newest_ms is not None and (newest_ms == record.timestamp_ms or header(record.headers, OWN_TIME)):
+            return NO_ORDER
+        if newest_ms is not None and newest_ms > record.timestamp_ms:
+            return NEWER_RECORD
+        return NO_HISTORY if record.timestamp_ms < self.forgets_before_ms else None
+
+
+def _table_of(headers: Headers) -> TableHeader | None:
+    found = header(headers, TABLE) if headers else None
+    try:
+        return None if found is None else parse_table(found)
+    except msgspec.MsgspecError:  # that may be why it is a dead letter
+        return None
+
+
+async def _read_history(client: Client, topic: str, letters: Sequence[DeadLetter]) -> _History:
+    history = _History(letters)
+    is_unordered = all(
+        each.record.key is None and each.identity == () and _table_of(each.record.headers) is None for each in letters
+    )
+    if not is_unordered or any(map(history.may_be_decoded, letters)):
+        try:
+            await _read_topic(client, topic, letters, history)
+        except NotAuthorized:
+            if not is_unordered:
+                raise
+    if not history.has_schema and any(each.record.key is None and history.may_be_decoded(each) for each in letters):
+        history.has_schema = await _has_schema(client, topic)
+    return history
+
+
+async def _has_schema(client: Client, topic: str) -> bool:
+    try:
+        await SchemaForm(client).written(Record(topic, b"{}"))
+    except NoSchema as error:
+        if error.retriable:
+            raise
+        return False
+    except Bad:  # the value does not fit the schema
+        pass
+    return True
+
+
+async def _read_topic(client: Client, topic: str, letters: Sequence[DeadLetter], history: _History) -> None:
+    now_ms = time.time_ns() // 1_000_000
+    try:
+        async with client.consumer(topic) as consumer:
+            history.ends = await consumer.end_offsets()
+            trimmed = {number: now_ms for number, start in (await consumer.beginning_offsets()).items() if start > 0}
+            async for record in consumer.read_to_end():
+                history.add(record)
+                if trimmed.get(record.partition) == now_ms:
+                    trimmed[record.partition] = record.timestamp_ms
+        config = {entry.name: entry.value or "" for entry in await client.admin.topic_config(topic)}
+    except TopicNotFound:
+        return
+    except NotAuthorized as error:
+        if error.operation != "describe-configs":
+            raise
+        config = ASSUMED_CONFIG
+        if any(each.number("offset") is None for each in letters):
+            log.warning("%s is assumed to keep tombstones for a day: %s", topic, error)
+    compacted_ms = now_ms - int(config["delete.retention.ms"]) if "compact" in config["cleanup.policy"] else 0
+    history.forgets_before_ms = max([compacted_ms, *trimmed.values()])
+
+
+class _Overtaken(OttlaError):
+    """A record with the key of a letter was written while the topic was read."""
+
+
+async def retry_letters(client: Client, name: str, letters: list[DeadLetter]) -> int:
+    """Write letters into their topics again, as ``retry`` does, and return how many."""
+    return (await retry(client, name, letters)).written
+
+
+async def retry(client: Client, name: str, letters: list[DeadLetter], source: Configured | None = None) -> RetryResult:
+    """Write letters into their topics again, except those that might undo a newer record. Raises OttlaError.
+
+    The records and the note that all letters were handled are one transaction. Letters that have not passed the
+    transforms or the schema of their source need ``source``.
+    """
+    for _ in range(ATTEMPTS - 1):
+        try:
+            return await _retry_once(client, name, letters, source)
+        except _Overtaken:
+            continue
+    return await _retry_once(client, name, letters, source)
+
+
+async def _finish(
+    client: Client, name: str, letters: list[DeadLetter], source: Configured | None
+) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
+    """Apply the pending steps. Returns letters with finished records, and the others with the reason."""
+    finished, left, form = [], [], SchemaForm(client)
+    for letter in letters:
+        stored = letter.record
+        if (step := header(stored.headers, PENDING)) is None:
+            finished.append(letter)
+            continue
+        if source is None:
+            raise ConfigError(
+                f"dead letters of {name} have not passed its {step.decode(errors='replace')}. Nothing was retried.",
+                hint=f"Name the connector's file: ottla connect dead {name} --retry --file FILE",
+            )
+        ours = tuple(each for each in stored.headers if each[0].startswith(PREFIX))
+        try:
+            records = list(chain(source.transforms if step == b"transforms" else ())(_as_yielded(letter)))
+            parts = []
+            for record in records:
+                made = await form.written(record) if source.use_schema else record
+                changed = stored._replace(
+                    key=encoded(made.key), value=encoded(made.value), headers=(*made.headers, *ours)
+                )
+                parts.append(DeadLetter(changed, made.topic, letter.error))
+        except NoSchema:
+            raise
+        except Exception:  # a transform may raise anything
+            left.append((letter, REFUSED_AGAIN))
+        else:
+            finished += parts
+            left += [] if parts else [(letter, DROPPED)]
+    return finished, left
+
+
+def _as_yielded(letter: DeadLetter) -> Record:
+    """Return the record of a source's letter with the types that its key and value had."""
+
+    def typed(data: bytes | None, kind: bytes) -> Any:
+        if data is None or kind not in (b"text", b"json"):
+            return data
+        return data.decode() if kind == b"text" else msgspec.json.decode(data)
+
+    stored = letter.record
+    key_type, _, value_type = (header(stored.headers, TYPES) or b"").partition(b",")
+    headers = tuple(each for each in stored.headers if not each[0].startswith(PREFIX))
+    key, value = typed(stored.key, key_type), typed(stored.value, value_type)
+    return Record(letter.topic, value, key, headers, stored.timestamp_ms, partition=letter.number("partition"))
+
+
+async def _retry_once(client: Client, name: str, given: list[DeadLetter], source: Configured | None) -> RetryResult:
+    letters, left = await _finish(client, name, given, source)
+    histories = {
+        topic: await _read_history(client, topic, [each for each in letters if each.topic == topic])
+        for topic in {each.topic for each in letters if each.topic}
+    }
+    chosen, skipped = _choose(letters, histories)
+    done = await _handled_offsets(client, name, given)
+    sent: defaultdict[str, dict[tuple[int, bytes | None], int]] = defaultdict(dict)  # offsets by partition and key
+    own: set[tuple[str, int, int | None]] = set()
+    async with client.transaction(_group(name)) as transaction:
+        for kept in (letter.record for letter, reason in left if reason == REFUSED_AGAIN):
+            first = str(kept.offset).encode()
+            marked = tuple((key, value or first) if key == ORDER else (key, value) for key, value in kept.headers)
+            if header(marked, TIME) is None:
+                marked += ((TIME, str(kept.timestamp_ms).encode()),)
+            await transaction.send(kept.topic, kept.value, kept.key, marked, partition=kept.partition)
+        for letter in chosen:
+            record = histories[letter.topic].original(letter) or letter.record
+            headers = tuple(each for each in record.headers if not each[0].startswith(PREFIX))
+            partition, time_ms = letter.number("partition"), record.timestamp_ms
+            at = await transaction.send(
+                letter.topic, record.value, record.key, headers, partition=partition, timestamp_ms=time_ms
+            )
+            own.add((letter.topic, at.partition, at.offset))
+            if record.key is not None and at.offset is not None:
+                sent[letter.topic].setdefault((at.partition, _canonical(record.key)), at.offset)
+        for topic, offsets in sent.items():
+            await _check_not_overtaken(client, topic, histories[topic].ends, offsets)
+        for topic in {letter.topic for letter in chosen if letter.identity != ()}:
+            await _check_rows(client, topic, histories[topic], [each for each in chosen if each.topic == topic], own)
+        await transaction.commit_offsets(done, _group(name))
+    return RetryResult(len(chosen), left + skipped)
+
+
+def _in_order(letters: Sequence[DeadLetter]) -> list[DeadLetter]:
+    """Return letters from the oldest to the newest.
+
+    Earlier releases spread a source's letters over partitions. Those come first, merged by their timestamps.
+    """
+    ranked: list[tuple[tuple[int, int, int], DeadLetter]] = []
+    times_ms: dict[int, int] = {}  # the highest of each partition so far
+    for letter in sorted(letters, key=lambda each: each.record.offset):
+        stored = letter.record
+        if (offset := letter.number("offset")) is not None:
+            ranked.append(((2, offset, 0), letter))
+        elif (first := header(stored.headers, ORDER)) is not None:
+            ranked.append(((1, int(first) if first.isdigit() else stored.offset, 0), letter))
+        else:
+            times_ms[stored.partition] = max(stored.timestamp_ms, times_ms.get(stored.partition, 0))
+            ranked.append(((0, times_ms[stored.partition], stored.partition), letter))
+    return [letter for _, letter in sorted(ranked, key=lambda each: each[0])]
+
+
+def _may_follow(letter: DeadLetter, last: DeadLetter) -> bool:
+    """Return whether a letter may be newer than the one that ``_in_order`` has put last."""
+    one, other = letter.record, last.record
+    if last.number("offset") is not None or header(other.headers, ORDER) is not None:
+        return False
+    has_own_time = any(header(each.headers, OWN_TIME) for each in (one, other))
+    return one.partition != other.partition and (has_own_time or one.timestamp_ms >= other.timestamp_ms)
+
+
+def _choose(
+    letters: Sequence[DeadLetter], histories: Mapping[str, _History]
+) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
+    """Return the letters to write, and the others with the reason."""
+    in_order = _in_order(letters)
+    newest = {(each.topic, _canonical(each.record.key)): each for each in in_order}
+    rows = ((each, (each.topic, _canonical(each.record.key))) for each in in_order)
+    unclear = {row for each, row in rows if _may_follow(each, newest[row])}
+    chosen, skipped = [], []
+    seen: set[tuple[object, ...]] = set()
+    for letter in in_order:
+        reason = histories[letter.topic].objection(letter) if letter.topic else NO_TOPIC
+        last = newest[letter.topic, _canonical(letter.record.key)]
+        is_same_partition = last.number("partition") == letter.number("partition")
+        is_other = (last.record.partition, last.record.offset) != (letter.record.partition, letter.record.offset)
+        if reason not in SUPERSEDED and letter.record.key is not None:
+            if (letter.topic, _canonical(letter.record.key)) in unclear:
+                reason = NO_LETTER_ORDER
+            elif is_other and is_same_partition:
+                reason = NEWER_LETTER
+        if reason is None and not letter.is_whole and histories[letter.topic].original(letter) is None:
+            reason = CUT
+        if reason is None and (offset := letter.number("offset")) is not None:
+            stored = histories[letter.topic].original(letter) or letter.record
+            origin = letter.topic, letter.number("partition"), offset, stored.timestamp_ms, stored.value
+            reason = DUPLICATE if origin in seen else None
+            seen.add(origin)
+        if reason is None:
+            chosen.append(letter)
+        else:
+            skipped.append((letter, reason))
+    return chosen, skipped
+
+
+async def _check_not_overtaken(
+    client: Client, topic: str, ends: Mapping[int, int], sent: Mapping[tuple[int, bytes | None], int]
+) -> None:
+    """Raise _Overtaken if a record of the same key, also of an open transaction, precedes one that was just sent."""
+    async with client.consumer(topic, isolation="read_uncommitted") as consumer:
+        for partition, end in ends.items():
+            await consumer.seek(topic, partition, end)
+        async for record in consumer.read_to_end():
+            if record.offset < sent.get((record.partition, _canonical(record.key)), 0):
+                message = f"records with the keys of dead letters are being written to {topic}. Nothing was retried."
+                raise _Overtaken(message, hint="Try again.")
+
+
+async def _check_rows(
+    client: Client, topic: str, history: _History, sent: Sequence[DeadLetter], own: set[tuple[str, int, int | None]]
+) -> None:
+    """Raise _Overtaken if a record that may be of the same row as a letter was written since the topic was read."""
+    async with client.consumer(topic, isolation="read_uncommitted") as consumer:
+        for partition, end in history.ends.items():
+            await consumer.seek(topic, partition, end)
+        async for record in consumer.read_to_end():
+            if (topic, record.partition, record.offset) not in own:
+                history.rows.add(record)
+    if any(map(history.rows.objection, sent)):
+        message = f"records for the rows of dead letters are being written to {topic}. Nothing was retried."
+        raise _Overtaken(message, hint="Try again.")

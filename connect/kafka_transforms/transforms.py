@@ -1,0 +1,422 @@
+"""Transforms of the fields of keys and values."""
+
+import difflib
+import re
+from collections.abc import Callable, Iterator, Mapping
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+
+from ottla.client import ConfigError
+
+from ..model import Bad, Record
+from ..tasks.encoding import encoded
+
+# --- options ----------------------------------------------------------------------------------------------------------
+# The settings of one transform.
+
+
+class TransformOptions:
+    """Settings by name. ``check_all_used`` names those that nobody has asked for."""
+
+    def __init__(self, name: str, given: Mapping[str, str]) -> None:
+        self.name = name
+        self._given = given
+        self._asked: set[str] = set()
+
+    def text(self, name: str, default: str | None = None) -> str:
+        """Return a setting. Raises ConfigError if it is missing and has no default."""
+        self._asked.add(name)
+        found = self._given.get(name, default)
+        if found is None:
+            raise ConfigError(f"{self.name} needs the setting {name}.")
+        return found
+
+    def texts(self, name: str, default: str | None = None) -> list[str]:
+        """Return a setting that is a list, with commas between its items."""
+        return [part.strip() for part in self.text(name, default).split(",") if part.strip()]
+
+    def flag(self, name: str) -> bool:
+        """Return a setting that is false unless it is given."""
+        found = self.text(name, "false").lower()
+        if found not in ("true", "false"):
+            raise ConfigError(f"{self.name}.{name} is {found!r:.50}.", hint="Give true or false.")
+        return found == "true"
+
+    def check_all_used(self) -> None:
+        """Raise ConfigError for an unknown setting."""
+        for unknown in self._given.keys() - self._asked:
+            near = difflib.get_close_matches(unknown, self._asked, 1)
+            hint = f"Did you mean {near[0]}?" if near else f"It has {', '.join(sorted(self._asked))}."
+            raise ConfigError(f"{self.name} has no setting {unknown}.", hint=hint)
+
+
+# --- parts ------------------------------------------------------------------------------------------------------------
+# Reads and replaces the key or the value of a record.
+
+_JSON = msgspec.json.Decoder(float_hook=Decimal)  # with all digits
+
+ChangeValue = Callable[[Any, Record], Any]
+"""Returns the new key or value for the present one."""
+
+
+class KeyOrValue:
+    """The key or the value of records. JSON is decoded, and all other text stays text."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def read(self, record: Record) -> Any:
+        """Return the decoded key or value."""
+        found = getattr(record, self.name)
+        if not isinstance(found, bytes | str):
+            return found
+        try:
+            return _JSON.decode(found)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return found.decode("utf-8", "replace") if isinstance(found, bytes) else found
+
+    def fields(self, record: Record) -> dict[str, Any]:
+        """Return the fields of the key or value. Raises Bad if it has none."""
+        found = self.read(record)
+        if not isinstance(found, dict):
+            raise Bad(record, f"the {self.name} is no JSON object")
+        return found
+
+    def changed(self, change: ChangeValue) -> Callable[[Record], Record]:
+        """Return a transform that changes the fields. A missing key or value stays."""
+
+        def apply(record: Record) -> Record:
+            if getattr(record, self.name) is not None:
+                setattr(record, self.name, change(self.fields(record), record))
+            return record
+
+        return apply
+
+
+# --- times ------------------------------------------------------------------------------------------------------------
+# Java's patterns for dates, as Kafka's transforms have them.
+
+CODES = {
+    "yyyy": "%Y",
+    "yy": "%y",
+    "MMMM": "%B",
+    "MMM": "%b",
+    "MM": "%m",
+    "dd": "%d",
+    "HH": "%H",
+    "hh": "%I",
+    "mm": "%M",
+    "ss": "%S",
+    "a": "%p",
+    "EEEE": "%A",
+    "EEE": "%a",
+    "Z": "%z",
+    "XXX": "%z",
+    "z": "%Z",
+}
+_PART = re.compile(r"'((?:[^']|'')*)'|([A-Za-z])\2*|[^A-Za-z']+")
+MILLISECONDS = "SSS"
+
+
+class TimeFormat:
+    """Writes and reads times in UTC by a pattern such as ``yyyy-MM-dd'T'HH:mm:ss.SSS``. Raises ConfigError."""
+
+    def __init__(self, pattern: str) -> None:
+        self._parts: list[str] = []
+        for found in _PART.finditer(pattern):
+            if found[1] is not None:
+                self._parts.append((found[1].replace("''", "'") or "'").replace("%", "%%"))
+            elif found[2] is None:
+                self._parts.append(found[0].replace("%", "%%"))
+            elif found[0] in CODES:
+                self._parts.append(CODES[found[0]])
+            elif found[0] == MILLISECONDS:
+                self._parts.append(MILLISECONDS)
+            else:
+                raise ConfigError(f"the time format {pattern!r:.50} has {found[0]}.", hint=f"Use {', '.join(CODES)}.")
+
+    def write(self, time_ms: int) -> str:
+        """Return a time as text."""
+        time = datetime.fromtimestamp(time_ms / 1000, UTC)
+        return "".join(f"{time_ms % 1000:03}" if part is MILLISECONDS else time.strftime(part) for part in self._parts)
+
+    def read(self, text: str) -> int:
+        """Return a time in milliseconds. Raises ValueError."""
+        time = datetime.strptime(text, "".join("%f" if part is MILLISECONDS else part for part in self._parts))
+        return round((time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000)
+
+
+# --- of fields --------------------------------------------------------------------------------------------------------
+
+FieldTransform = Callable[[Record], Record]
+
+CASTS: dict[str, Callable[[Any], Any]] = {
+    **dict.fromkeys(
+        ("int8", "int16", "int32", "int64"), lambda value: int(float(value)) if "." in str(value) else int(value)
+    ),
+    **dict.fromkeys(("float32", "float64"), float),
+    "boolean": lambda value: value.strip().lower() == "true" if isinstance(value, str) else bool(value),
+    "string": lambda value: str(value).lower() if isinstance(value, bool) else str(value),
+}
+PRECISIONS = {"seconds": 1000.0, "milliseconds": 1.0, "microseconds": 1e-3, "nanoseconds": 1e-6}
+DAY_MS = 86_400_000
+
+
+def insert_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+    """Add the topic, partition, offset or time of a record, or a fixed text, as fields."""
+    sources: dict[str, Callable[[Record], Any]] = {
+        "topic.field": lambda record: record.topic,
+        "partition.field": lambda record: record.partition,
+        "offset.field": lambda record: record.offset,
+        "timestamp.field": lambda record: record.timestamp_ms,
+        "static.field": lambda _: static,
+    }
+    names = {options.text(name, "").rstrip("!?"): source for name, source in sources.items()}
+    names.pop("", None)
+    static = options.text("static.value", "")
+    options.text("replace.null.with.default", "true")
+    return part.changed(lambda fields, record: fields | {name: source(record) for name, source in names.items()})
+
+
+def replace_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+    """Leave out fields, and rename others."""
+    out = set(options.texts("exclude", "") + options.texts("blacklist", ""))
+    kept = set(options.texts("include", "") + options.texts("whitelist", ""))
+    renames = dict(_pair(options, "renames", each) for each in options.texts("renames", ""))
+    options.text("replace.null.with.default", "true")
+
+    def change(fields: dict[str, Any], _: Record) -> dict[str, Any]:
+        return {
+            renames.get(name, name): value
+            for name, value in fields.items()
+            if name not in out and (not kept or name in kept)
+        }
+
+    transform = part.changed(change)
+    if part.name == "value":
+        vars(transform)["renames"] = renames  # see tasks/transforms.py
+    return transform
+
+
+def mask_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+    """Replace the values of fields by an empty one of the same type, or by a text."""
+    names, replacement = options.texts("fields"), options.text("replacement", "")
+    options.text("replace.null.with.default", "true")
+
+    def masked(value: Any) -> Any:
+        if value is None or not replacement or not isinstance(value, str | int | float):
+            return None if value is None else type(value)()
+        return type(value)(replacement)
+
+    return part.changed(lambda fields, _: fields | {name: masked(fields[name]) for name in names if name in fields})
+
+
+def hoist_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+    """Make an object with one field of the whole key or value."""
+    field = options.text("field")
+
+    def apply(record: Record) -> Record:
+        setattr(record, part.name, {field: part.read(record)})
+        return record
+
+    return apply
+
+
+def extract_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+    """Keep one field as the whole key or value."""
+    field, version = options.text("field"), options.text("field.syntax.version", "V1")
+    options.text("replace.null.with.default", "true")
+    path = field.split(".") if version.upper() == "V2" else [field]
+
+    def change(found: Any, _: Record) -> Any:
+        for name in path:
+            found = found.get(name) if isinstance(found, dict) else None
+        return found
+
+    return part.changed(change)
+
+
+def flatten(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+    """Make fields of the fields of inner objects."""
+    delimiter = options.text("delimiter", ".")
+
+    def pairs(fields: dict[str, Any], before: str) -> Iterator[tuple[str, Any]]:
+        for name, value in fields.items():
+            if isinstance(value, dict):
+                yield from pairs(value, f"{before}{name}{delimiter}")
+            else:
+                yield before + name, value
+
+    return part.changed(lambda fields, _: dict(pairs(fields, "")))
+
+
+def cast(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+    """Convert fields, or the whole key or value, to other types."""
+    spec = options.texts("spec")
+    options.text("replace.null.with.default", "true")
+    whole = spec[0] if len(spec) == 1 and ":" not in spec[0] else None
+    types = {} if whole else dict(_pair(options, "spec", each) for each in spec)
+    for kind in [whole] if whole else types.values():
+        if kind not in CASTS:
+            raise ConfigError(f"{options.name}.spec has {kind!r:.50}.", hint=f"Use {', '.join(CASTS)}.")
+
+    def converted(value: Any, kind: str, record: Record) -> Any:
+        try:
+            return None if value is None else CASTS[kind](value)
+        except (ValueError, TypeError) as error:
+            raise Bad(record, f"{value!r:.50} is no {kind}") from error
+
+    def apply(record: Record) -> Record:
+        setattr(record, part.name, converted(part.read(record), whole or "", record))
+        return record
+
+    if whole:
+        return apply
+    return part.changed(
+        lambda fields, record: {
+            name: converted(value, types[name], record) if name in types else value for name, value in fields.items()
+        }
+    )
+
+
+def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
+    """Convert a time between text and a number."""
+    field, target = options.text("field", ""), options.text("target.type")
+    pattern, precision = options.text("format", ""), options.text("unix.precision", "milliseconds")
+    options.text("replace.null.with.default", "true")
+    if target not in ("string", "unix", "Date", "Time", "Timestamp"):
+        raise ConfigError(f"{options.name}.target.type is {target}.", hint="Use string, unix, Date, Time or Timestamp.")
+    if precision not in PRECISIONS:
+        raise ConfigError(f"{options.name}.unix.precision is {precision}.", hint=f"Use {', '.join(PRECISIONS)}.")
+    if target == "string" and not pattern:
+        raise ConfigError(f"{options.name} needs the setting format.")
+    format_, factor = TimeFormat(pattern), PRECISIONS[precision]
+
+    def converted(value: Any, record: Record) -> Any:
+        if value is None:
+            return None
+        try:
+            time_ms = format_.read(value) if isinstance(value, str) else round(value * factor)
+        except (ValueError, TypeError) as error:
+            raise Bad(record, f"{value!r:.50} is no time: {error}") from error
+        numbers = {"unix": round(time_ms / factor), "Date": time_ms - time_ms % DAY_MS, "Time": time_ms % DAY_MS}
+        return format_.write(time_ms) if target == "string" else numbers.get(target, time_ms)
+
+    def apply(record: Record) -> Record:
+        setattr(record, part.name, converted(part.read(record), record))
+        return record
+
+    if not field:
+        return apply
+    return part.changed(lambda fields, record: fields | {field: converted(fields.get(field), record)})
+
+
+def value_to_key(options: TransformOptions) -> FieldTransform:
+    """Make the key of fields of the value."""
+    names, value = options.texts("fields"), KeyOrValue("value")
+    options.text("replace.null.with.default", "true")
+
+    def apply(record: Record) -> Record:
+        fields = value.fields(record)
+        record.key = {name: fields.get(name) for name in names}
+        return record
+
+    return apply
+
+
+def _pair(options: TransformOptions, setting: str, text: str) -> tuple[str, str]:
+    name, colon, other = text.partition(":")
+    if not colon:
+        raise ConfigError(f"{options.name}.{setting} has {text!r:.50}.", hint="Write NAME:VALUE.")
+    return name.strip(), other.strip()
+
+
+# --- of records -------------------------------------------------------------------------------------------------------
+# Transforms of whole records: their topics and headers.
+
+RecordTransform = Callable[[Record], Record | None]
+
+
+def regex_router(options: TransformOptions) -> RecordTransform:
+    """Rename topics that match a pattern as a whole."""
+    try:
+        pattern = re.compile(options.text("regex"))
+    except re.error as error:
+        raise ConfigError(f"{options.name}.regex: {error}.") from None
+    replacement = re.sub(r"\$(\d+)", r"\\\1", options.text("replacement"))
+
+    def apply(record: Record) -> Record:
+        if found := pattern.fullmatch(record.topic):
+            record.topic = found.expand(replacement)
+        return record
+
+    return apply
+
+
+def timestamp_router(options: TransformOptions) -> RecordTransform:
+    """Add the time of a record to its topic."""
+    name, format_ = (
+        options.text("topic.format", "${topic}-${timestamp}"),
+        TimeFormat(options.text("timestamp.format", "yyyyMMdd")),
+    )
+
+    def apply(record: Record) -> Record:
+        if record.timestamp_ms is not None:
+            time = format_.write(record.timestamp_ms)
+            record.topic = name.replace("${topic}", record.topic).replace("${timestamp}", time)
+        return record
+
+    return apply
+
+
+def filter_out(options: TransformOptions) -> RecordTransform:
+    """Leave out all records, or those that its predicate chooses."""
+    return lambda _: None
+
+
+def set_schema_metadata(options: TransformOptions) -> RecordTransform:
+    """Do nothing: JSON has no schema."""
+    options.text("schema.name", "")
+    options.text("schema.version", "")
+    options.text("replace.null.with.default", "true")
+    return lambda record: record
+
+
+def insert_header(options: TransformOptions) -> RecordTransform:
+    """Add a header."""
+    header = options.text("header"), options.text("value.literal").encode()
+
+    def apply(record: Record) -> Record:
+        record.headers = (*record.headers, header)
+        return record
+
+    return apply
+
+
+def drop_headers(options: TransformOptions) -> RecordTransform:
+    """Leave out headers."""
+    names = set(options.texts("headers"))
+
+    def apply(record: Record) -> Record:
+        record.headers = tuple(header for header in record.headers if header[0] not in names)
+        return record
+
+    return apply
+
+
+def header_from(part: KeyOrValue, options: TransformOptions) -> RecordTransform:
+    """Copy or move fields into headers."""
+    fields, headers, operation = options.texts("fields"), options.texts("headers"), options.text("operation")
+    options.text("replace.null.with.default", "true")
+    if len(fields) != len(headers) or operation not in ("move", "copy"):
+        raise ConfigError(f"{options.name} needs as many headers as fields, and the operation move or copy.")
+
+    def change(found: dict[str, Any], record: Record) -> dict[str, Any]:
+        pairs = zip(fields, headers, strict=True)
+        record.headers += tuple((header, encoded(found[field])) for field, header in pairs if field in found)
+        return {name: value for name, value in found.items() if operation == "copy" or name not in fields}
+
+    return part.changed(change)

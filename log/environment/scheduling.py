@@ -1,0 +1,82 @@
+"""Interface for running blocking calls outside of the event loop."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from typing import Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class RunBlocking(Protocol):
+    """Runs a blocking call in an executor."""
+
+    def __call__(self, call: Callable[[], T], /) -> Awaitable[T]:
+        """Return an awaitable for the result of ``call``."""
+        ...
+
+
+# --- ticks ------------------------------------------------------------------------------------------------------------
+# Lets the periodic tasks of a process wake together. For an idle node, waking costs more than the work.
+
+EARLY_SHARE = 0.1
+"""A timer may fire a little early. Within this share of an interval before a tick, that tick counts as past."""
+
+
+def until_tick_s(now_s: float, interval_s: float) -> float:
+    """Return the seconds until the clock shows the next multiple of ``interval_s``."""
+    if not interval_s:
+        return 0.0
+    early_s = interval_s * EARLY_SHARE
+    return interval_s - (now_s + early_s) % interval_s + early_s
+
+
+async def next_tick(interval_s: float) -> None:
+    """Sleep until the event loop's clock shows the next multiple of ``interval_s``."""
+    await asyncio.sleep(until_tick_s(asyncio.get_running_loop().time(), interval_s))
+
+
+# --- turns ------------------------------------------------------------------------------------------------------------
+# Work on many items in several turns of the event loop, so that it does not stall.
+
+AT_ONCE = 500
+"""Most items in one turn. If each needs 10 microseconds, the loop is busy for 5 ms."""
+SLICE_S = 0.0005
+PATIENCE_S = 0.002
+QUIET_S = 0.000_02
+"""A turn that is shorter had nothing to do. A request takes several turns, some of which are hardly longer."""
+QUIET_TURNS = 3
+
+
+async def in_turns(items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[Sequence[T]]:
+    """Yield the present items in groups, and let other tasks run between two groups."""
+    present = list(items)
+    for start in range(0, len(present), at_once):
+        if start:
+            await asyncio.sleep(0)
+        yield present[start : start + at_once]
+
+
+async def in_slices(steps: Iterable[T]) -> AsyncIterator[list[T]]:
+    """Take ``steps``, each of which is short, and yield what came in SLICE_S. Other tasks have precedence."""
+    taken: list[T] = []
+    until_s = time.perf_counter() + SLICE_S
+    for step in steps:
+        taken.append(step)
+        if time.perf_counter() >= until_s:
+            yield taken
+            taken = []
+            until_s = await _until_idle() + SLICE_S
+    yield taken
+
+
+async def _until_idle() -> float:
+    """Wait until the event loop has had nothing to do for QUIET_TURNS, or for PATIENCE_S. Returns the time."""
+    now_s = began_s = time.perf_counter()
+    quiet = 0
+    while quiet < QUIET_TURNS and now_s < began_s + PATIENCE_S:
+        before_s = now_s
+        await asyncio.sleep(0)
+        now_s = time.perf_counter()
+        quiet = quiet + 1 if now_s < before_s + QUIET_S else 0
+    return now_s

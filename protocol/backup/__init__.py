@@ -1,1 +1,0 @@
-"""The requests with which `ottla backup` copies a cluster and restores it."""

@@ -1,0 +1,170 @@
+"""Requests that copy a cluster for a backup.
+
+A node answers them only to super users, and to whoever knows the cluster's secret.
+"""
+
+from typing import Annotated
+
+import msgspec
+
+from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
+
+from .error_codes import ErrorCode
+from .message import FetchOffset, GroupId, Int32, Many, Message
+
+# --- restoring --------------------------------------------------------------------------------------------------------
+# Requests that write the records and queues of a backup into a cluster.
+
+RESTORED_BYTES_MAX = 16 << 20
+"""Limit of the data in one of these requests."""
+_Data = Annotated[bytes, msgspec.Meta(max_length=RESTORED_BYTES_MAX)]
+
+
+class RestoreLogRequest(Message, tag="restore_log"):
+    """Append batches to a log that is being restored. They keep their offsets and timestamps. Only its leader answers.
+
+    The log must end at ``offset``: OFFSET_OUT_OF_RANGE means that it does not. Records below ``start`` cannot be read.
+    """
+
+    topic_id: TopicId
+    partition: Int32
+    offset: FetchOffset
+    start: FetchOffset
+    batches: _Data = b""
+
+
+class LogRestored(Message, tag="log_restored"):
+    """The end of the log after the batches of RestoreLogRequest."""
+
+    log_end: Offset
+
+
+class RestoreQueueRequest(Message, tag="restore_queue"):
+    """Replace the progress of a share group in one partition.
+
+    ``progress`` is the value of a ShareSnapshot record. The group must have some progress in the partition already.
+    """
+
+    group_id: GroupId
+    topic_id: TopicId
+    partition: Int32
+    progress: _Data
+
+
+class QueueRestored(Message, tag="queue_restored"):
+    """Response to RestoreQueueRequest."""
+
+
+# --- requests ---------------------------------------------------------------------------------------------------------
+
+
+class HoldForBackupRequest(Message, tag="hold_for_backup"):
+    """Have the answering node postpone what would make a backup inconsistent, at most for these times.
+
+    For ``keep_ms`` it begins no compaction, and deletes no stored progress of queues. For ``commits_ms`` it commits no
+    transaction. The answer comes when all partitions know of the transactions that it has committed before, or after
+    half of this time.
+    """
+
+    keep_ms: Int32
+    commits_ms: Int32 = 0
+
+
+class HeldForBackup(Message, tag="held_for_backup"):
+    """The work that the node had postponed from the request before until this one, without a gap.
+
+    ``ending`` has the producers whose transactions are committed, but some partition does not know it yet. The node
+    cannot tell if ``knows_all`` is false, for example because it has just become the coordinator of some.
+    """
+
+    kept: bool
+    commits_waited: bool
+    knows_all: bool
+    ending: tuple[ProducerId, ...] = ()
+
+
+class BackupMadeRequest(Message, tag="backup_made"):
+    """Tell a node that a backup of the whole cluster is complete. Its age is a metric. The response is MadeNoted."""
+
+
+class MadeNoted(Message, tag="backup_made"):
+    """The response to BackupMadeRequest."""
+
+
+class ReadMetadataRequest(Message, tag="read_metadata"):
+    """Ask for all metadata, with the keys that check the passwords of users."""
+
+
+class MetadataRead(Message, tag="metadata_read"):
+    """The metadata after the change at ``metadata_index``, as a file of a snapshot."""
+
+    metadata_index: int
+    snapshot: bytes
+
+
+class DescribeLogsRequest(Message, tag="describe_logs"):
+    """Ask for the extent of logs. Only their leaders answer."""
+
+    partitions: Annotated[tuple[tuple[TopicId, Int32], ...], Many]
+
+
+class DescribedLog(Message):
+    """The extent of one log.
+
+    ``end`` is the high watermark. ``epochs`` has each leader epoch with its first offset. ``uncommitted`` has the
+    producers of transactions that were aborted or are still open, each with the offsets between which their records
+    are. If compaction may have removed records, ``has_gaps`` is true.
+    """
+
+    topic_id: TopicId
+    partition: int
+    error: ErrorCode
+    message: str = ""
+    start: Offset = Offset(0)
+    end: Offset = Offset(0)
+    log_end: Offset = Offset(0)
+    size_bytes: int = 0
+    epochs: tuple[tuple[LeaderEpoch, Offset], ...] = ()
+    uncommitted: tuple[tuple[ProducerId, Offset, Offset], ...] = ()
+    has_gaps: bool = False
+
+
+class DescribeLogsResponse(Message, tag="describe_logs"):
+    """Response to DescribeLogsRequest, in its order."""
+
+    logs: tuple[DescribedLog, ...]
+
+
+class ReadLogRequest(Message, tag="read_log"):
+    """Read whole batches from the one that contains ``offset``, below ``end``. Any replica answers.
+
+    OFFSET_OUT_OF_RANGE means that the log begins later by now.
+    """
+
+    topic_id: TopicId
+    partition: Int32
+    offset: FetchOffset
+    end: FetchOffset
+    max_bytes: Int32
+
+
+class LogRead(Message, tag="log_read"):
+    """Response to ReadLogRequest. The batches follow the header.
+
+    There are none if the replica has not yet got them, or if its ``high_watermark`` has reached the end of the request
+    and compaction has removed them.
+    """
+
+    high_watermark: Offset
+
+
+BackupRequest = (
+    HoldForBackupRequest
+    | BackupMadeRequest
+    | ReadMetadataRequest
+    | DescribeLogsRequest
+    | ReadLogRequest
+    | RestoreLogRequest
+    | RestoreQueueRequest
+)
+BackupResponse = HeldForBackup | MadeNoted | MetadataRead | DescribeLogsResponse | LogRead | LogRestored | QueueRestored

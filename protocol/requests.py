@@ -1,0 +1,138 @@
+"""All requests and responses, named after Kafka's. The Kafka and HTTP interfaces translate to and from them.
+
+They are msgspec structs encoded as arrays, so old and new nodes can both read a field that is appended with a default.
+Record batches are not part of them: a struct has a batch's ``size``, and the bytes follow the header in the same frame,
+in the order of the structs (see frames.py).
+"""
+
+from .admin import (
+    AlterConfigsRequest,
+    AlterPartitionReassignmentsRequest,
+    ConfigsAltered,
+    CreatePartitionsRequest,
+    CreateTopicRequest,
+    DeleteTopicRequest,
+    DescribeConfigsRequest,
+    DescribeConfigsResponse,
+    DescribeReplicasRequest,
+    DescribeReplicasResponse,
+    DrainBrokerRequest,
+    ElectLeadersRequest,
+    MetadataSaved,
+    PartitionsChangedResponse,
+    RetireNodeRequest,
+    SaveMetadataRequest,
+    SetLevelRequest,
+    TopicChanged,
+)
+from .backups import BackupRequest, BackupResponse
+from .dry_runs import CheckPermissionRequest, PermissionGranted, ValidateRequest
+from .error_codes import ErrorCode
+from .fetch import FetchRequest, FetchResponse, ReplicaFetchRequest
+from .groups import GroupRequest, GroupResponse
+from .jobs import JobRequest, JobResponse
+from .message import Message
+from .metadata import MetadataRequest, MetadataResponse
+from .nodes import (
+    ClientMetricsRequest,
+    ClientMetricsResponse,
+    DescribeNodeRequest,
+    DescribeNodeResponse,
+    HistoryRequest,
+    HistoryResponse,
+    KafkaMetricsRequest,
+    KafkaMetricsResponse,
+    ListClientsRequest,
+    ListClientsResponse,
+)
+from .offsets import DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse
+from .produce import InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse
+from .replicas import ReplicaRequest, ReplicaResponse
+from .schemas import SchemasRequest, SchemasResponse
+from .security.requests import SecurityRequest, SecurityResponse
+from .transactions import (
+    HangingRequest,
+    HangingResponse,
+    ListTransactionsRequest,
+    ListTransactionsResponse,
+    TransactionRequest,
+    TransactionResponse,
+)
+
+
+class ErrorResponse(Message, tag="error"):
+    """The whole request was refused."""
+
+    error: ErrorCode
+    message: str
+    hint: str = ""
+
+
+Request = (
+    MetadataRequest
+    | ProduceRequest
+    | FetchRequest
+    | ReplicaFetchRequest
+    | ListOffsetsRequest
+    | DeleteRecordsRequest
+    | InitProducerIdRequest
+    | CreateTopicRequest
+    | DeleteTopicRequest
+    | CreatePartitionsRequest
+    | AlterConfigsRequest
+    | AlterPartitionReassignmentsRequest
+    | ElectLeadersRequest
+    | DrainBrokerRequest
+    | SaveMetadataRequest
+    | SetLevelRequest
+    | RetireNodeRequest
+    | DescribeReplicasRequest
+    | DescribeConfigsRequest
+    | DescribeNodeRequest
+    | KafkaMetricsRequest
+    | HistoryRequest
+    | ListClientsRequest
+    | ClientMetricsRequest
+    | GroupRequest
+    | ReplicaRequest
+    | TransactionRequest
+    | ListTransactionsRequest
+    | HangingRequest
+    | JobRequest
+    | SecurityRequest
+    | SchemasRequest
+    | BackupRequest
+    | ValidateRequest
+    | CheckPermissionRequest
+)
+
+Response = (
+    MetadataResponse
+    | ProduceResponse
+    | FetchResponse
+    | ListOffsetsResponse
+    | DeleteRecordsResponse
+    | InitProducerIdResponse
+    | TopicChanged
+    | ConfigsAltered
+    | MetadataSaved
+    | PartitionsChangedResponse
+    | DescribeReplicasResponse
+    | DescribeConfigsResponse
+    | DescribeNodeResponse
+    | KafkaMetricsResponse
+    | HistoryResponse
+    | ListClientsResponse
+    | ClientMetricsResponse
+    | GroupResponse
+    | ReplicaResponse
+    | TransactionResponse
+    | ListTransactionsResponse
+    | HangingResponse
+    | JobResponse
+    | SecurityResponse
+    | SchemasResponse
+    | BackupResponse
+    | PermissionGranted
+    | ErrorResponse
+)

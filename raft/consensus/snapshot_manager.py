@@ -1,0 +1,305 @@
+"""Taking snapshots when they are due, and fetching and installing those that a leader offers.
+
+At most one of each is in progress. Disk access, encoding and decoding run in the executor. Changes of the engine or of
+the state are single steps on the event loop.
+"""
+
+import asyncio
+import errno
+import logging
+from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+from ottla.log.environment.clock import Clock
+from ottla.log.environment.randomness import RandomSource
+from ottla.log.environment.storage import Storage
+
+from ..peers.session import PeerSession
+from .barrier import RunSync
+from .compaction import SnapshotOffer
+from .engine import SafeSyncObj
+from .recovery import OpenedLog, note_seat, open_log
+from .snapshot import (
+    Snapshot,
+    SnapshotDamaged,
+    SnapshotId,
+    SnapshotMeta,
+    SnapshotStore,
+    decode_snapshot,
+    encode_snapshot,
+    snapshot_meta,
+)
+from .snapshot_transfer import SnapshotFetcher, SnapshotHandler, TransferFailed
+from .voter_set import VoterEndpoint, VoterHistory, VoterRecord, VoterSet
+from .wal import EntryId, WriteAheadLog
+from .wal_segments import WalFull
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+RETRY_S = 5.0
+"""Seconds between attempts to write a snapshot while the disk is full."""
+FETCH_RETRY_S = 0.5
+"""Seconds between attempts to fetch a snapshot."""
+
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+
+
+class Captured(NamedTuple):
+    """A state that no longer changes.
+
+    ``encode`` runs in an executor. It returns all bytes at once, or pieces, between which the log is synced.
+    """
+
+    feature_level: int
+    encode: Callable[[], bytes | Iterator[bytes]]
+
+
+class StateHooks(NamedTuple):
+    """Functions with which snapshots read and replace the state machine's state.
+
+    ``snapshot`` is called on the event loop and captures the state after the last applied command. ``restore`` is
+    called in an executor with the bytes of a state, and raises ValueError if they are invalid. The function it returns
+    is called on the event loop; it replaces the present state and never raises.
+    """
+
+    snapshot: Callable[[], Captured]
+    restore: Callable[[bytes], Callable[[], None]]
+
+
+class SnapshotManager:
+    """Takes, fetches and installs a voter's snapshots.
+
+    Call ``recover``, then ``start``, and ``look`` after each tick of the engine. ``failed`` is called with a job that
+    ended with a fatal error. Without ``hooks`` no snapshot is taken or fetched.
+    """
+
+    def __init__(
+        self,
+        *,
+        cluster_id: str,
+        founders: VoterSet,
+        addresses: Mapping[int, VoterEndpoint],
+        directory: Path,
+        storage: Storage,
+        clock: Clock,
+        chance: RandomSource,
+        secret: bytes | None,
+        hooks: StateHooks | None,
+        run_blocking: RunSync,
+        wake: Callable[[], None],
+        failed: Callable[[asyncio.Task[None]], None],
+    ) -> None:
+        self._cluster_id = cluster_id
+        self._founders = founders
+        self._addresses = addresses
+        self._directory = directory
+        self._storage = storage
+        self._clock = clock
+        self._hooks = hooks
+        self._run_blocking = run_blocking
+        self._wake = wake
+        self._failed = failed
+        self._store = SnapshotStore(directory / "snapshots", storage, cluster_id)
+        self._fetcher = SnapshotFetcher(secret, cluster_id, chance)
+        self.desk = SnapshotHandler(self._store, secret, cluster_id, run_blocking)
+        self.jobs: set[asyncio.Task[None]] = set()
+        self.installed = 0  # number of snapshots installed from a leader since the start
+        self._saving = asyncio.Lock()  # only one file is written at a time
+        self._taking = self._fetching = False
+        self._asking: tuple[int, asyncio.Timeout] | None = None  # the leader whose answer a fetch waits for
+        self._not_before = self._fetch_not_before = 0.0
+
+    async def recover(self) -> tuple[WriteAheadLog, SnapshotId | None, VoterHistory]:
+        """Return the log, the id of the snapshot whose state was restored, and the voters.
+
+        Raises WalDamaged, SnapshotDamaged and OSError.
+        """
+        opened: OpenedLog = await self._run_blocking(self._open)
+        snapshot = opened.snapshot
+        try:
+            voters = VoterHistory(self._founders, None if snapshot is None else snapshot.meta.voter_record)
+            voters.recover(opened.wal[0:])
+            if snapshot is not None:
+                await self._restore(snapshot)
+        except BaseException:
+            opened.wal.close()
+            raise
+        return opened.wal, None if snapshot is None else snapshot.id, voters
+
+    async def seed(self, place: EntryId, voters: VoterRecord) -> None:
+        """Begin, or continue after a gap, with the present state, which is that after the entry at ``place``.
+
+        Call this before ``recover``. A log that this directory has already keeps its term and vote. Raises WalDamaged,
+        SnapshotDamaged and OSError.
+        """
+        assert self._hooks is not None
+        captured = self._hooks.snapshot()
+        await self._run_blocking(lambda: self._begin_log(place.term))
+        meta = snapshot_meta(place, self._cluster_id, captured.feature_level, voters)
+        await self._save(await self._in_steps(_encode(meta, captured)))
+        await self._run_blocking(lambda: note_seat(self._directory, self._storage, takes_part=True))
+
+    async def leave(self, *, went_back: bool) -> None:
+        """Note durably that this node takes no part any more. Its log stays, because its term and vote still count."""
+        await self._run_blocking(
+            lambda: note_seat(self._directory, self._storage, takes_part=False, went_back=went_back)
+        )
+
+    def _begin_log(self, term: int) -> None:
+        """Create the log if there is none, and reach the term of the entry after which it is to continue."""
+        wal = self._open().wal
+        try:
+            if wal.getCurrentTerm() < term:
+                wal.setCurrentTerm(term, None)
+                wal.sync_file()
+        finally:
+            wal.close()
+
+    def _open(self) -> OpenedLog:
+        self._storage.mkdir(self._directory, private=True)  # the metadata has the keys by which passwords are checked
+        return open_log(self._directory / "wal", self._storage, self._store)
+
+    async def _restore(self, snapshot: Snapshot) -> None:
+        hooks = self._hooks
+        if hooks is None:
+            raise SnapshotDamaged("there is a snapshot, but this node has no state machine to read it")
+        try:
+            put = await self._run_blocking(lambda: hooks.restore(snapshot.state))
+        except ValueError as error:
+            raise SnapshotDamaged(f"the snapshot at entry {snapshot.id.index} cannot be read: {error}") from error
+        put()
+
+    def start(self, session: PeerSession) -> None:
+        """Set the HTTP session for fetching. It stays the caller's."""
+        self._fetcher.session = session
+
+    def look(self, core: SafeSyncObj) -> None:
+        """Start a snapshot or a fetch if one is due."""
+        hooks, now = self._hooks, self._clock.monotonic()
+        if hooks is None:
+            return
+        due, offer = core.snapshot_due, core.snapshot_offer
+        if due is not None and not self._taking and now >= self._not_before:
+            self._taking = True
+            self._begin(self._take(core, due, core.voters_at(due.index), hooks.snapshot()), "raft-snapshot")
+        if offer is not None and self._asking is not None and self._asking[0] != offer.node_id:
+            self._asking[1].reschedule(0)  # another node leads now, and the previous one may be gone without an answer
+            self._asking = None
+        if offer is not None and not self._fetching and now >= self._fetch_not_before:
+            self._fetching = True
+            self._begin(self._fetch(core, hooks, offer), "raft-snapshot-fetch")
+
+    def _begin(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        job = asyncio.create_task(work, name=name)
+        self.jobs.add(job)
+        job.add_done_callback(self._ended)
+
+    def _ended(self, job: asyncio.Task[None]) -> None:
+        self.jobs.discard(job)
+        if not job.cancelled() and job.exception() is not None:
+            self._failed(job)
+
+    async def _take(self, core: SafeSyncObj, place: EntryId, voters: VoterRecord, captured: Captured) -> None:
+        meta = snapshot_meta(place, self._cluster_id, captured.feature_level, voters)
+        try:
+            taken = await self._save(await self._in_steps(_encode(meta, captured)))
+        except OSError as error:
+            self._complain(error)
+            return
+        finally:
+            self._taking = False
+        log.info("snapshot at entry %d: %d bytes", place.index, taken.id.size)
+        core.snapshot_taken(taken.id)
+
+    async def _save(self, data: bytes) -> Snapshot:
+        async with self._saving:
+            return await self._in_steps(self._store.saving(data))
+
+    async def _in_steps(self, work: Generator[None, None, T]) -> T:
+        """Run ``work`` in the executor, one step per call, so that a waiting sync of the log runs in between."""
+        while (end := await self._run_blocking(lambda: _step(work))) is None:
+            pass
+        result: T = end.value
+        return result
+
+    def _complain(self, error: OSError) -> None:
+        if error.errno not in _NO_SPACE:
+            raise error  # the disk can no longer be trusted
+        self._not_before = self._clock.monotonic() + RETRY_S
+        log.warning("the disk has no room for a snapshot, so the log keeps growing; free some space: %s", error)
+
+    async def _fetch(self, core: SafeSyncObj, hooks: StateHooks, offer: SnapshotOffer) -> None:
+        try:
+            data = await self._ask(offer)
+            # Decode it before saving it: a file with a state that this release cannot read would prevent the next
+            # start.
+            put = await self._run_blocking(lambda: self._read(hooks, data))
+            snapshot = await self._save(data)
+            self._install(core, snapshot, put)
+        except (TransferFailed, SnapshotDamaged, ValueError, WalFull) as problem:
+            log.warning(
+                "could not install the snapshot of node %d at entry %d; trying again: %s",
+                offer.node_id,
+                offer.snapshot.index,
+                problem,
+            )
+            self._decline(core, offer)
+        except OSError as error:
+            self._decline(core, offer)
+            self._complain(error)
+        finally:
+            self._fetching = False
+            self._wake()
+
+    async def _ask(self, offer: SnapshotOffer) -> bytes:
+        try:
+            async with asyncio.timeout(None) as patience:
+                self._asking = (offer.node_id, patience)
+                endpoint = self._addresses.get(offer.node_id)
+                if endpoint is None:
+                    raise TransferFailed(f"node {offer.node_id} has no address any more")
+                return await self._fetcher.fetch(endpoint.url, offer.snapshot)
+        except TimeoutError:
+            raise TransferFailed("another node is the leader now and will be asked instead") from None
+        finally:
+            self._asking = None
+
+    def _read(self, hooks: StateHooks, data: bytes) -> Callable[[], None]:
+        return hooks.restore(decode_snapshot(data, self._cluster_id).state)
+
+    def _decline(self, core: SafeSyncObj, offer: SnapshotOffer) -> None:
+        self._fetch_not_before = self._clock.monotonic() + FETCH_RETRY_S
+        if core.snapshot_offer == offer:
+            core.snapshot_offer = None  # the leader offers it again with each heartbeat
+
+    def _install(self, core: SafeSyncObj, snapshot: Snapshot, put: Callable[[], None]) -> None:
+        if not core.may_install(snapshot.id):
+            core.snapshot_offer = None
+            return
+        core.install(snapshot.id, snapshot.meta.voter_record)
+        put()
+        self.installed += 1
+        log.info("installed the snapshot of the leader at entry %d", snapshot.id.index)
+
+
+def _encode(meta: SnapshotMeta, captured: Captured) -> Generator[None, None, bytes]:
+    state = captured.encode()
+    if isinstance(state, bytes):
+        return encode_snapshot(meta, state)
+    pieces = []
+    for piece in state:
+        pieces.append(piece)
+        yield
+    return encode_snapshot(meta, *pieces)
+
+
+def _step(work: Generator[None, None, Any]) -> StopIteration | None:
+    # The end is returned and not raised, because a future cannot have a StopIteration.
+    try:
+        next(work)
+    except StopIteration as end:
+        return end
+    return None

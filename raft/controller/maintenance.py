@@ -1,0 +1,122 @@
+"""Returning leaderships to preferred replicas: when, and which (pure functions).
+
+Kafka checks every five minutes. Ottla does the same, and also checks every ten seconds while a broker has come back
+within the last five minutes. Ten seconds are long enough that a broker which fails again at once gets no leadership,
+and short enough that the load is soon even again after a rolling restart.
+"""
+
+from collections import Counter
+from collections.abc import Collection
+
+from ottla.log.model import BrokerEpoch, BrokerId
+
+from ..metadata.commands import AlterPartitionReassignments, Election, ElectLeaders, Reassignment
+from ..metadata.decision import ordered_topics
+from ..metadata.election import prefers_another
+from ..metadata.image import MetadataImage
+from ..metadata.placement import count_machines
+
+SETTLE_S = 10.0
+"""Seconds after its return before a broker gets leaderships back."""
+ELECTIONS_AT_ONCE = 50
+"""Most leaderships that one round moves. The next round comes ``ROUND_S`` seconds later."""
+ROUND_S = 1.0
+
+_Comers = dict[BrokerId, tuple[BrokerEpoch, float]]
+
+
+def imbalance(image: MetadataImage, candidates: frozenset[BrokerId], limit: int) -> tuple[Election, ...]:
+    """Return up to ``limit`` partitions whose preferred replica, one of ``candidates``, could lead but does not."""
+    able = {broker_id for broker_id, broker in image.brokers.items() if broker_id in candidates and broker.willing}
+    found: list[Election] = []
+    for topic in ordered_topics(image):
+        for number, partition in enumerate(topic.partitions):
+            if prefers_another(partition, able):
+                found.append(Election(topic.topic_id, number))
+                if len(found) == limit:
+                    return tuple(found)
+    return tuple(found)
+
+
+class Balancer:
+    """Decides when to return leaderships. Times are monotonic seconds, given by the caller.
+
+    ``interval_s`` is the time between checks while no broker has come or gone.
+    """
+
+    def __init__(self, interval_s: float) -> None:
+        self._interval_s = interval_s
+        self._came: _Comers = {}  # broker epochs of the brokers that may lead, and since when
+        self._next_s: float | None = None
+
+    def clear(self) -> None:
+        """Forget when brokers came, because another node was the controller meanwhile. All count as new."""
+        self._came.clear()
+        self._next_s = None
+
+    def round(self, image: MetadataImage, now_s: float) -> ElectLeaders | None:
+        """Return the elections to propose now, or None."""
+        self._note(image, now_s)
+        if self._next_s is None or now_s < self._next_s:
+            return None
+        stayed = frozenset(broker for broker, (_, since_s) in self._came.items() if now_s - since_s >= SETTLE_S)
+        elections = imbalance(image, stayed, ELECTIONS_AT_ONCE)
+        self._next_s = now_s + (ROUND_S if elections else self._pause_s(now_s))
+        return ElectLeaders(elections) if elections else None
+
+    def _note(self, image: MetadataImage, now_s: float) -> None:
+        came: _Comers = {}
+        for broker in image.brokers.values():
+            if broker.willing:
+                known = self._came.get(broker.broker_id)
+                if known is None or known[0] != broker.broker_epoch:
+                    known = (broker.broker_epoch, now_s)
+                    self._next_s = min(self._next_s or now_s + SETTLE_S, now_s + SETTLE_S)
+                came[broker.broker_id] = known
+        self._came = came
+
+    def _pause_s(self, now_s: float) -> float:
+        ages = [now_s - since_s for _, since_s in self._came.values()]
+        pauses = [SETTLE_S - age for age in ages if age < SETTLE_S]
+        pauses += [SETTLE_S] if any(age < self._interval_s for age in ages) else []
+        return min([*pauses, self._interval_s])
+
+
+# --- internal topics --------------------------------------------------------------------------------------------------
+# Gives internal topics more replicas when the cluster has grown (pure functions).
+#
+# They are created when the first group or transaction needs them. If that happens while there is one node, all groups
+# would depend on it for ever.
+
+REPLICAS = 3
+AT_ONCE = 10
+"""Partitions that get a replica at the same time."""
+
+
+def next_replicas(image: MetadataImage, names: Collection[str]) -> AlterPartitionReassignments | None:
+    """Return the next partitions of these topics that need more replicas, or None.
+
+    A topic that an operator has given fewer replicas later keeps what it has: only a single replica is extended.
+    """
+    able = {broker_id: broker for broker_id, broker in image.brokers.items() if broker.willing}
+    topics = [image.topics[name] for name in sorted(names) if name in image.topics]
+    if count_machines(able) < REPLICAS or any(partition.adding for topic in topics for partition in topic.partitions):
+        return None
+    load = Counter(replica for topic in topics for partition in topic.partitions for replica in partition.replicas)
+    changes: list[Reassignment] = []
+    for topic in topics:
+        for number, partition in enumerate(topic.partitions):
+            if len(partition.replicas) == 1 and partition.leader is not None and len(changes) < AT_ONCE:
+                replicas = _extended(image, partition.replicas, sorted(able, key=lambda b: (load[b], b)))
+                load.update(replicas[1:])
+                changes.append(Reassignment(topic.topic_id, number, replicas))
+    return AlterPartitionReassignments(tuple(changes)) if changes else None
+
+
+def _extended(image: MetadataImage, replicas: tuple[BrokerId, ...], able: list[BrokerId]) -> tuple[BrokerId, ...]:
+    """Add the first brokers that are on other machines, up to ``REPLICAS``."""
+    brokers = image.brokers
+    for broker_id in able:
+        if len(replicas) < REPLICAS and all(brokers[broker_id].place != brokers[other].place for other in replicas):
+            replicas = (*replicas, broker_id)
+    return replicas

@@ -1,0 +1,144 @@
+"""The controller's care for the quorum's voters: it gathers what it knows, and takes the steps of voter_planner.py."""
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from typing import Protocol
+
+from ..consensus.voter_changes import BEHIND_MAX
+from ..consensus.voter_set import VoterEndpoint, VoterSet
+from ..metadata.image import ALL_BROKERS, MetadataImage
+from .interfaces import ProposalView
+from .member_levels import MemberLevels
+from .sessions import BrokerSessions
+from .voter_planner import AUTO, QuorumMember, SlowLearners, VoterPolicy, VoterStep, next_step
+
+log = logging.getLogger(__name__)
+
+
+QUORUM_VOTERS = "quorum.voters"
+QUORUM_REPLACE_MS = "quorum.replace.ms"
+CHANGE_TIMEOUT_S = 10.0
+CALM_AFTER_S = 2.0
+CALM_LOOK_S = 1.0
+"""If the metadata has not changed and no step was due for CALM_AFTER_S, the voters are checked only this often."""
+
+
+class VotersPort(Protocol):
+    """The part of the quorum that changes its voters."""
+
+    @property
+    def voters(self) -> VoterSet:
+        """The voters in force."""
+        ...
+
+    @property
+    def leader_id(self) -> int | None:
+        """The quorum's leader."""
+        ...
+
+    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
+        """Send the log to these nodes as well."""
+        ...
+
+    def behind(self, node_id: int) -> int | None:
+        """Return how many entries a voter or learner lacks."""
+        ...
+
+    def hears(self, node_id: int) -> bool:
+        """Return whether a voter or learner has answered lately."""
+        ...
+
+    def hand_over(self) -> bool:
+        """Ask another voter to lead."""
+        ...
+
+    async def change_voters(self, wanted: VoterSet, timeout_s: float | None = None) -> ProposalView:
+        """Replace the voters."""
+        ...
+
+
+class VoterManager:
+    """Takes one step at a time. Only the active controller calls ``look``."""
+
+    def __init__(self, quorum: VotersPort, defaults: VoterPolicy) -> None:
+        self._quorum = quorum
+        self._defaults = defaults
+        self._learners: Mapping[int, VoterEndpoint] = {}
+        self._slow = SlowLearners()
+        self._changing: asyncio.Task[None] | None = None
+        self._said = ""
+        self._calm_in: MetadataImage | None = None  # the image in which no step has been due ...
+        self._calm_since = self._looked_at = 0.0  # ... since this time
+
+    def wants(self, node_id: int) -> bool:
+        """Return whether a node should get the quorum's log."""
+        return node_id in self._quorum.voters or node_id in self._learners
+
+    def clear(self) -> None:
+        """Forget the learners, because this node becomes or stops being the controller."""
+        self._learners, self._slow = {}, SlowLearners()
+        self._calm_in = None
+        if self._changing is not None:
+            self._changing.cancel()
+
+    def look(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> None:
+        """Take the next step if one is due and none is under way."""
+        if self._changing is not None and not self._changing.done():
+            return
+        is_calm = image is self._calm_in and self._looked_at - self._calm_since >= CALM_AFTER_S
+        if is_calm and now - self._looked_at < CALM_LOOK_S:
+            return
+        step = self._next(image, sessions, levels, now)
+        self._looked_at = now
+        if step != VoterStep({}):
+            self._calm_in = None
+        elif image is not self._calm_in:
+            self._calm_in, self._calm_since = image, now
+        if step.learners != self._learners:
+            self._learners = step.learners
+            self._quorum.teach(step.learners)
+        if step.hands_over:
+            self._quorum.hand_over()
+        elif step.voters is not None:
+            self._changing = asyncio.create_task(self._change(step.voters, step.why), name="quorum-voters")
+
+    def _next(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> VoterStep:
+        members = {
+            int(broker.broker_id): QuorumMember(
+                int(broker.broker_id),
+                VoterEndpoint(broker.host, broker.port, broker.directory_id),
+                broker.rack,
+                sessions.silence_s(broker, now),
+                not (broker.draining or broker.drained or broker.fenced) and levels.is_sealed(image, broker.broker_id),
+                self._quorum.behind(int(broker.broker_id)),
+                self._quorum.hears(int(broker.broker_id)),
+                broker.machine,
+                broker.eligible,
+            )
+            for broker in image.brokers.values()
+        }
+        members = self._slow.marked(members, self._learners, BEHIND_MAX, now)
+        voters = self._quorum.voters
+        gone = {node_id for node_id, endpoint in voters.items() if endpoint.directory_id in image.retired}
+        return next_step(voters, self._quorum.leader_id or 0, members, gone, self._wish(image), BEHIND_MAX)
+
+    def _wish(self, image: MetadataImage) -> VoterPolicy:
+        configs = image.broker_configs.get(ALL_BROKERS, {})
+        voters, replace_ms = configs.get(QUORUM_VOTERS, AUTO), configs.get(QUORUM_REPLACE_MS)
+        return VoterPolicy(
+            None if voters == AUTO else int(voters),
+            self._defaults.replace_s if replace_ms is None else int(replace_ms) / 1000,
+            bool(image.retired),
+        )
+
+    async def _change(self, voters: VoterSet, why: str) -> None:
+        try:
+            proposal = await self._quorum.change_voters(voters, CHANGE_TIMEOUT_S)
+        except Exception:
+            log.exception("changing the quorum's voters failed; a later pass tries again")
+            return
+        said = f"{why}: {proposal.outcome.name} {proposal.reason}".strip()
+        if said != self._said:
+            self._said = said
+            log.info("the quorum's voters are %s; %s", ", ".join(f"n{node}" for node in self._quorum.voters), said)

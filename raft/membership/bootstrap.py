@@ -1,0 +1,451 @@
+"""Forming a cluster over HTTP: nodes ask each other with ``POST /internal/forming`` until they can decide.
+
+bootstrap_rules.py has the decision. A node that is no voter of a formed cluster joins it as an observer (joining.py).
+"""
+
+import asyncio
+import hashlib
+import hmac
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Annotated
+
+import aiohttp
+import msgspec
+from aiohttp import web
+
+from ottla.log.environment.randomness import RandomSource
+from ottla.protocol.addresses import Address
+
+from ..consensus.barrier import RunSync
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
+from ..peers.feature_levels import KNOWN
+from ..peers.identity import FIRST_GENERATION, Generation, accepted
+from ..peers.session import BodyTooLarge, read_body
+from .bootstrap_rules import (
+    JOIN_MISMATCH,
+    AdoptVoters,
+    BootstrapDecision,
+    BootstrapResponse,
+    LocalState,
+    Observe,
+    Refuse,
+    Wait,
+    WriteVoters,
+    decide_forming,
+    normalize_join,
+    split_address,
+    split_text,
+)
+from .generations import KnownQuorum
+from .identity import (
+    DirectoryIdentity,
+    LockedDirectory,
+    Voter,
+    cluster_id_of,
+    founders_of,
+    read_known_voters,
+    save_known_voters,
+)
+from .joining import JoinRefused, join_cluster
+
+log = logging.getLogger(__name__)
+
+
+# --- forming desk -----------------------------------------------------------------------------------------------------
+# Questions between nodes about themselves: ``POST /internal/forming``, before and after a cluster is formed.
+#
+#     request   {"nonce": ..., "asker": ...}      X-Ottla-Proof: HMAC-SHA256(secret, "request" | body), as hex
+#     answer    BootstrapResponse as JSON             X-Ottla-Proof: HMAC-SHA256(secret, "answer" | nonce | body)
+#
+# The request changes nothing, so repeating an old one does no harm. The answer is bound to the nonce of its request.
+# Without a secret there are no proofs; nodes with and without a secret refuse each other.
+
+FORMING_PATH = "/internal/forming"
+PROOF_HEADER = "X-Ottla-Proof"
+ASK_TIMEOUT_S = 2.0
+BODY_BYTES_MAX = 64 << 10
+OTHER_SECRET = "it has another cluster secret, or none; give each node the same --secret-file"
+
+
+class _Ask(msgspec.Struct, frozen=True):
+    nonce: str  # new for each request
+    asker: str  # the asking node's own nonce
+    # what the asking node follows; the first release neither sends nor reads these fields
+    cluster_id: Annotated[str, msgspec.Meta(max_length=300)] | None = None
+    generation: Generation = FIRST_GENERATION
+    newest_index: Annotated[int, msgspec.Meta(ge=0)] = 0
+    newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
+
+
+class BootstrapHandler:
+    """Answers other nodes' questions about this node, before and after the cluster is formed.
+
+    Register its route before calling ``form``.
+    """
+
+    def __init__(
+        self, directory: LockedDirectory, join: Sequence[str], secret: bytes | None, chance: RandomSource
+    ) -> None:
+        """``join`` has host:port of every voter, this one included; it is empty for a single node.
+
+        Raises ValueError.
+        """
+        self.directory = directory
+        self.secret = secret
+        self.chance = chance
+        self.local = LocalState(
+            chance.token_bytes(16).hex(), directory.identity.directory_id, normalize_join(list(join))
+        )
+        self.asked = asyncio.Event()  # set when a node asks that has not asked before
+        self.found_itself = False  # an address in the list has led to this node
+        self.known = KnownQuorum(
+            directory, read_known_voters(directory.path, directory.storage, directory.identity.generation)
+        )
+        self._askers: set[str] = set()
+        self._answered_at: dict[str, tuple[str, int]] = {}  # where the node with a data directory was found last
+
+    def add_routes(self, app: web.Application) -> None:
+        """Register the HTTP route."""
+        app.router.add_post(FORMING_PATH, self.handle)
+
+    async def handle(self, request: web.Request) -> web.Response:
+        """Handle requests for FORMING_PATH (aiohttp handler)."""
+        try:
+            body = await read_body(request.content, BODY_BYTES_MAX)
+        except BodyTooLarge:
+            return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=413)
+        if not _proved(self.secret, request.headers.get(PROOF_HEADER, ""), b"request", body):
+            return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
+        try:
+            ask = msgspec.json.decode(body, type=_Ask)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
+        self._note(ask.asker)
+        self.known.learn([ask])
+        answer = msgspec.json.encode(self.answer())
+        proof = _prove(self.secret, b"answer", ask.nonce.encode(), answer)
+        return web.Response(body=answer, content_type="application/json", headers={PROOF_HEADER: proof})
+
+    def answer(self) -> BootstrapResponse:
+        """Return this node's present state."""
+        identity = self.directory.identity
+        return BootstrapResponse(
+            node_nonce=self.local.node_nonce,
+            directory_id=identity.directory_id,
+            state=identity.state,
+            join=self.local.join,
+            cluster_id=identity.cluster_id,
+            voters=identity.voters,
+            levels=KNOWN,
+            founded_level=identity.founded_level,
+            newest_index=self.known.newest_index,
+            newest_voters=self.known.newest_voters,
+            generation=identity.generation,
+        )
+
+    def ask(self, nonce: str) -> bytes:
+        """Return the body of a question to another node."""
+        identity = self.directory.identity
+        known = (identity.cluster_id, identity.generation, self.known.newest_index, self.known.newest_voters)
+        return msgspec.json.encode(_Ask(nonce, self.local.node_nonce, *known))
+
+    def learn_voters(self, newest: VoterRecord) -> None:
+        """Tell others of these voters from now on."""
+        self.known.newest = newest
+
+    def addresses(self, more: Iterable[str]) -> list[str]:
+        """Return the addresses of all nodes that this one knows, and ``more``."""
+        identity = self.directory.identity
+        voters = () if self.known.newest is None else self.known.newest.voters.values()
+        known = (str(Address(each.host, each.port)) for each in voters)
+        founders = (voter.address for voter in identity.voters)
+        return list(dict.fromkeys((*self.local.join, *identity.joined_by, *known, *founders, *more)))
+
+    async def find_voters(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> VoterRecord:
+        """Ask these nodes, and those that this one knows, for the newest voters, and where they are now."""
+        await self.ask_nodes(session, self.addresses(addresses))
+        newest = self.known.newest or VoterRecord(0, founders_of(self.directory.identity.voters))
+        return VoterRecord(newest.index, VoterSet({number: self._located(at) for number, at in newest.voters.items()}))
+
+    async def locate(self, session: aiohttp.ClientSession, voters: VoterSet, addresses: Iterable[str]) -> VoterSet:
+        """Return where ``voters`` are now, and the newest ones, too. This asks the same nodes as ``find_voters``.
+
+        A voter passes those of its log, because this desk knows only committed ones. It may need the vote of a node
+        that its last leader was about to add.
+        """
+        newest = await self.find_voters(session, addresses)
+        return VoterSet({**{number: self._located(at) for number, at in voters.items()}, **newest.voters})
+
+    def _located(self, known: VoterEndpoint) -> VoterEndpoint:
+        host, port = self._answered_at.get(known.directory_id or "", known[:2])
+        return known._replace(host=host, port=port)
+
+    async def ask_nodes(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> None:
+        """Exchange with these nodes what each knows of the quorum."""
+        asked = list(addresses)
+        answers = await asyncio.gather(*(ask_node(self, session, address) for address in asked))
+        told = {address: answer for address, answer in zip(asked, answers, strict=True) if not isinstance(answer, str)}
+        self._answered_at |= {answer.directory_id: split_address(address) for address, answer in told.items()}
+        self.known.learn(told.values())
+
+    def _note(self, asker: str) -> None:
+        # A new node ends the pause between questions, so that the cluster forms as soon as the last node starts.
+        if asker not in self._askers and len(self._askers) < 1000:
+            self._askers.add(asker)
+            self.asked.set()
+
+
+async def ask_node(desk: BootstrapHandler, session: aiohttp.ClientSession, address: str) -> BootstrapResponse | str:
+    """Return a node's answer, or why there is none."""
+    nonce = desk.chance.token_bytes(16).hex()
+    body = desk.ask(nonce)
+    headers = {PROOF_HEADER: _prove(desk.secret, b"request", body)}
+    url = url_of(address)
+    timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S)
+    try:
+        async with session.post(url + FORMING_PATH, data=body, headers=headers, timeout=timeout) as response:
+            data = await read_body(response.content, BODY_BYTES_MAX)
+            if response.status == 403:
+                return OTHER_SECRET
+            if response.status != 200:
+                return response.headers.get("Ottla-Problem") or f"it answered with HTTP status {response.status}"
+            if not _proved(desk.secret, response.headers.get(PROOF_HEADER, ""), b"answer", nonce.encode(), data):
+                return OTHER_SECRET
+            return msgspec.json.decode(data, type=BootstrapResponse)
+    except (aiohttp.ClientError, OSError, TimeoutError):
+        return ""
+    except (BodyTooLarge, msgspec.MsgspecError, UnicodeDecodeError):
+        return "it did not answer like an Ottla node"
+
+
+def url_of(address: str) -> str:
+    """Return the base URL of ``host:port``."""
+    host, _, port = address.rpartition(":")
+    return f"http://[{host}]:{port}" if ":" in host else f"http://{address}"
+
+
+def _prove(secret: bytes | None, *parts: bytes) -> str:
+    if secret is None:
+        return ""
+    transcript = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
+    return hmac.new(secret, transcript, hashlib.sha256).hexdigest()
+
+
+def _proved(secret: bytes | None, proof: str, *parts: bytes) -> bool:
+    shown = proof.encode("utf-8", "replace")
+    return any(hmac.compare_digest(_prove(each, *parts).encode(), shown) for each in accepted(secret))
+
+
+# --- forming ----------------------------------------------------------------------------------------------------------
+
+JOIN_REFUSED = "OTTLA-JOIN-REFUSED"
+POLL_FIRST_S = 0.05
+POLL_MAX_S = 1.0
+MOVED_TRIES = 30
+"""So often a node asks whether its cluster has moved to the addresses in ``--join``, until one answers."""
+
+
+class BootstrapRefused(Exception):
+    """This node cannot join the cluster that it was given. ``code`` and the message are for the operator."""
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(f"{code}: {message}")
+        self.code = code
+        self.message = message
+
+
+@dataclass(frozen=True, slots=True)
+class BootstrapResult:
+    """The cluster that this node belongs to. ``voter`` is None for an observer; a voter's position is its node id."""
+
+    cluster_id: str
+    node_id: int
+    voters: tuple[Voter, ...]
+    founded_level: int  # the level at which the cluster began
+    generation: Generation = FIRST_GENERATION  # of the quorum that this node follows
+
+    @property
+    def name(self) -> str:
+        """The name by which the nodes of this generation call the cluster."""
+        return self.generation.name_of(self.cluster_id)
+
+    @property
+    def founders(self) -> VoterSet:
+        """The nodes that vote until a record in the log says otherwise. A recovered quorum has none.
+
+        Otherwise a node that has nothing of its log yet could take itself for a voter, and lead by the old rules.
+        """
+        is_first = self.generation == FIRST_GENERATION
+        return founders_of(self.voters) if is_first else VoterSet({})
+
+    @property
+    def is_founder(self) -> bool:
+        """Whether this node votes until a record in its log says otherwise."""
+        return self.node_id in self.founders
+
+    @property
+    def voter(self) -> Voter | None:
+        """This node in the voter set; None for an observer."""
+        return next((voter for voter in self.voters if voter.position == self.node_id), None)
+
+
+async def form(
+    desk: BootstrapHandler,
+    *,
+    host: str,
+    port: int,
+    session: aiohttp.ClientSession,
+    run_blocking: RunSync,
+    report: Callable[[str], None],
+) -> BootstrapResult:
+    """Form or join a cluster, or read from the data directory which cluster this node belongs to.
+
+    This waits without a limit. ``host`` and ``port`` are the address of a node without a ``join`` list. ``report`` is
+    called with a line of text whenever the reason for waiting changes. Raises BootstrapRefused.
+    """
+    identity = desk.directory.identity
+    if identity.state == "formed":
+        known = _is_of(identity, desk.local.join) or desk.known.newest is not None
+        return _remembered(desk.local, identity, is_known=known or await _has_moved(desk, session))
+    if not desk.local.join:
+        alone = (Voter(1, host, port, identity.directory_id),)
+        return await _become(desk, WriteVoters(alone, 1, KNOWN.newest), run_blocking)
+    desk.local = replace(desk.local, address=f"{host.lower()}:{port}")
+    said: tuple[str, ...] = ()
+    poll_s = POLL_FIRST_S
+    while True:
+        match await _ask_all(desk, session):
+            case Observe() as observed:
+                return await _become(desk, await _join(desk, observed, session, report), run_blocking)
+            case Refuse(code, message):
+                raise BootstrapRefused(code, message)
+            case (WriteVoters() | AdoptVoters()) as decision:
+                return await _become(desk, decision, run_blocking)
+            case Wait(waiting_for):
+                if waiting_for != said:
+                    report("waiting for " + ", ".join(waiting_for) + _absence(desk, host, port))
+                    said, poll_s = waiting_for, POLL_FIRST_S
+        poll_s = await _pause(desk, poll_s)
+
+
+def _absence(desk: BootstrapHandler, host: str, port: int) -> str:
+    """Return a warning if no address in the list is this node's, and none has led to it; otherwise ""."""
+    if desk.found_itself or (host.lower(), port) in map(split_address, desk.local.join):
+        return ""
+    return (
+        f"; this node listens on {host}:{port}, which --join does not name: it joins as an observer, once there is a "
+        "cluster. To form one, put the address at which others reach this node into every node's --join"
+    )
+
+
+async def _pause(desk: BootstrapHandler, poll_s: float) -> float:
+    """Wait before asking again, for less time if a new node asks. Returns the length of the next pause."""
+    await asyncio.sleep(POLL_FIRST_S)
+    desk.asked.clear()
+    try:
+        async with asyncio.timeout(poll_s - POLL_FIRST_S):
+            await desk.asked.wait()
+        return POLL_FIRST_S
+    except TimeoutError:
+        return min(poll_s * 1.5, POLL_MAX_S)
+
+
+async def _has_moved(desk: BootstrapHandler, session: aiohttp.ClientSession) -> bool:
+    """Return whether this node's cluster is at the addresses in the list now, which are all new.
+
+    This waits for another node of it for a while, because all of them may be starting.
+    """
+    identity, join = desk.directory.identity, desk.local.join
+    if {split_text(voter.address) for voter in identity.voters} & {split_text(address) for address in join}:
+        return False
+    for _ in range(MOVED_TRIES):
+        answers = await asyncio.gather(*(ask_node(desk, session, address) for address in join))
+        told = [each for each in answers if isinstance(each, BootstrapResponse)]
+        others = {each.cluster_id for each in told if each.node_nonce != desk.local.node_nonce} - {None}
+        if others or len(told) == len(join):
+            return others <= {identity.cluster_id}
+        await asyncio.sleep(POLL_MAX_S)
+    return False
+
+
+def _remembered(local: LocalState, identity: DirectoryIdentity, *, is_known: bool) -> BootstrapResult:
+    assert identity.cluster_id is not None
+    assert identity.node_id is not None
+    if not is_known:
+        raise BootstrapRefused(
+            JOIN_MISMATCH,
+            f"this node's cluster was formed by {','.join(voter.address for voter in identity.voters)}, but it was "
+            f"started with --join {','.join(local.join)}. Use the former list, or none: the voters change by "
+            "themselves.",
+        )
+    return BootstrapResult(
+        identity.cluster_id, identity.node_id, identity.voters, identity.founded_level, identity.generation
+    )
+
+
+def _is_of(identity: DirectoryIdentity, join: tuple[str, ...]) -> bool:
+    """Return whether a ``--join`` list fits the cluster in this data directory.
+
+    A founder's list must name all founders; others may have joined since. An observer's list must name at least one of
+    them, or be the list it joined with.
+    """
+    voters = {split_text(voter.address) for voter in identity.voters}
+    named = {split_text(address) for address in join}
+    if not named or named >= voters:
+        return True
+    return not identity.is_voter and (join == identity.joined_by or bool(named & voters))
+
+
+async def _join(
+    desk: BootstrapHandler, observed: Observe, session: aiohttp.ClientSession, report: Callable[[str], None]
+) -> AdoptVoters:
+    """Get a node id from any node of the cluster."""
+    voters, level = observed.voters, observed.founded_level
+    addresses = dict.fromkeys((*desk.local.join, *(voter.address for voter in voters)))
+    try:
+        node_id = await join_cluster(
+            session,
+            [url_of(address) for address in addresses],
+            secret=desk.secret,
+            chance=desk.chance,
+            cluster_id=observed.generation.name_of(cluster_id_of(voters, level)),
+            directory_id=desk.local.directory_id,
+            report=report,
+        )
+    except JoinRefused as refused:
+        raise BootstrapRefused(JOIN_REFUSED, str(refused)) from refused
+    return AdoptVoters(voters, node_id, level, observed.generation)
+
+
+async def _become(
+    desk: BootstrapHandler, decision: WriteVoters | AdoptVoters, run_blocking: RunSync
+) -> BootstrapResult:
+    # Save the identity before others can see it, so that no node adopts what this one could still forget.
+    cluster_id = cluster_id_of(decision.voters, decision.founded_level)
+    generation = decision.generation if isinstance(decision, AdoptVoters) else FIRST_GENERATION
+    identity = DirectoryIdentity(
+        format_version=decision.founded_level,  # no older release starts on it
+        directory_id=desk.directory.identity.directory_id,
+        state="formed",
+        node_id=decision.node_id,
+        cluster_id=cluster_id,
+        voters=decision.voters,
+        joined_by=() if decision.node_id <= len(decision.voters) else desk.local.join,
+        founded_level=decision.founded_level,
+        generation=generation,
+    )
+    if (newest := desk.known.newest) is not None:
+        await run_blocking(partial(save_known_voters, desk.directory.path, desk.directory.storage, newest, generation))
+    await run_blocking(lambda: desk.directory.save(identity))
+    return BootstrapResult(cluster_id, decision.node_id, decision.voters, decision.founded_level, generation)
+
+
+async def _ask_all(desk: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapDecision:
+    answers = await asyncio.gather(*(ask_node(desk, session, address) for address in desk.local.join))
+    told = [answer for answer in answers if isinstance(answer, BootstrapResponse)]
+    desk.known.learn(told)
+    desk.found_itself = desk.found_itself or any(answer.node_nonce == desk.local.node_nonce for answer in told)
+    return decide_forming(desk.local, dict(zip(desk.local.join, answers, strict=True)))

@@ -1,0 +1,224 @@
+"""Rules by which nodes with the same list of addresses become one cluster. Pure functions.
+
+Every node says "forming" until the first one of the sorted list has heard that from all others with the same list. Only
+this node then writes the voter set, and the others copy it from any node that has it. So there is one writer, and two
+halves of a list can never become two clusters. A node whose data directory is not in the set joins as an observer,
+even if its list has other addresses than the set: the cluster may have grown, or the node may have lost its disk.
+
+A cluster begins at the highest level that all its founders know. Its id depends on that level.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+
+from ..peers.feature_levels import FIRST, KNOWN, SupportedLevels
+from ..peers.handshake import WRONG_LEVEL
+from ..peers.identity import FIRST_GENERATION, Generation
+from .identity import Voter, cluster_id_of
+
+JOIN_MISMATCH = "OTTLA-JOIN-MISMATCH"
+VOTERS_MAX = 7
+
+_Text: TypeAlias = Annotated[str, msgspec.Meta(max_length=300)]
+
+
+class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's description of itself.
+
+    ``node_nonce`` is new at each start, so a node that receives its own has asked itself. ``voters`` are the founders.
+    If others have replaced them, ``newest_voters`` is the record of the quorum's log with ``newest_index``. The first
+    release neither sends nor reads the fields from ``levels`` on.
+    """
+
+    node_nonce: _Text
+    directory_id: _Text
+    state: Literal["forming", "formed"]
+    join: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=64)] = ()
+    cluster_id: _Text | None = None
+    voters: Annotated[tuple[Voter, ...], msgspec.Meta(max_length=VOTERS_MAX)] = ()
+    levels: SupportedLevels = FIRST
+    founded_level: Annotated[int, msgspec.Meta(ge=1, le=1_000)] = 1
+    newest_index: Annotated[int, msgspec.Meta(ge=0)] = 0
+    newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
+    generation: Generation = FIRST_GENERATION
+
+
+@dataclass(frozen=True, slots=True)
+class LocalState:
+    """This node.
+
+    ``join`` is its normalized list, and ``address`` the one at which others reach it, as far as it knows.
+    """
+
+    node_nonce: str
+    directory_id: str
+    join: tuple[str, ...]
+    address: str = ""
+
+    def is_listed(self, told: "Mapping[str, BootstrapResponse]") -> bool:
+        """Return whether the list names this node: an address in it leads here, or equals this node's own."""
+        return self.address in self.join or any(answer.node_nonce == self.node_nonce for answer in told.values())
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Keep waiting. ``waiting_for`` has one phrase for each missing node, with the reason."""
+
+    waiting_for: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class WriteVoters:
+    """This node decides the voter set. It must be durable here before others may see it."""
+
+    voters: tuple[Voter, ...]
+    node_id: int
+    founded_level: int = 1
+
+
+@dataclass(frozen=True, slots=True)
+class AdoptVoters:
+    """Another node has decided the voter set, and this node is in it."""
+
+    voters: tuple[Voter, ...]
+    node_id: int
+    founded_level: int = 1
+    generation: Generation = FIRST_GENERATION
+
+
+@dataclass(frozen=True, slots=True)
+class Observe:
+    """The cluster was formed without this node's data directory. The node joins as an observer with a new node id."""
+
+    voters: tuple[Voter, ...]
+    founded_level: int = 1
+    generation: Generation = FIRST_GENERATION
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """Waiting cannot solve this problem. The message is for the operator."""
+
+    code: str
+    message: str
+
+
+BootstrapDecision: TypeAlias = Wait | WriteVoters | AdoptVoters | Observe | Refuse
+
+
+def normalize_join(join: "tuple[str, ...] | list[str]") -> tuple[str, ...]:
+    """Return the addresses in the form in which all nodes compare them: lower case, sorted, without duplicates.
+
+    Raises ValueError for an address that is not ``host:port``, and for more than seven addresses.
+    """
+    addresses = sorted({split_address(address) for address in join})
+    if len(addresses) > VOTERS_MAX:
+        raise ValueError(f"--join names {len(addresses)} nodes; a quorum has 1 to {VOTERS_MAX} voters")
+    return tuple(f"{host}:{port}" for host, port in addresses)
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Return (host, port) of ``host:port`` or ``[v6]:port``. Raises ValueError."""
+    host, colon, port = address.strip().rpartition(":")
+    host = host.strip("[]").lower()
+    if not colon or not host or not (port.isascii() and port.isdigit()) or not 1 <= int(port) <= 65535:
+        raise ValueError(f"{address!r} is not host:port")
+    return host, int(port)
+
+
+def decide_forming(local: LocalState, answers: Mapping[str, BootstrapResponse | str]) -> BootstrapDecision:
+    """Return what to do after each address of the list gave this answer, or none for the given reason."""
+    told = {address: answer for address, answer in answers.items() if isinstance(answer, BootstrapResponse)}
+    formed = {address: answer for address, answer in told.items() if answer.state == "formed"}
+    if formed:
+        return _join_formed(local, formed)
+    refusal = _check_identities(local, told)
+    if refusal is not None:
+        return refusal
+    missing = [_waiting_phrase(local, address, answers.get(address)) for address in local.join]
+    waiting = tuple(phrase for phrase in missing if phrase is not None)
+    if waiting:
+        return Wait(waiting)
+    if not local.is_listed(told):
+        return Wait(tuple(f"{address} (not a cluster yet)" for address in local.join))
+    return _settle(local, told)
+
+
+def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
+    sets = {(answer.voters, answer.founded_level) for answer in formed.values()}
+    if len(sets) > 1:
+        return Refuse(
+            JOIN_MISMATCH,
+            f"{' and '.join(sorted(formed))} belong to different clusters. Name the nodes of one cluster in --join.",
+        )
+    voters, level = sets.pop()
+    if level > KNOWN.newest:
+        return Refuse(WRONG_LEVEL, f"this node cannot join {', '.join(sorted(formed))}: {KNOWN.why_unfit(level)}.")
+    if {answer.cluster_id for answer in formed.values()} != {cluster_id_of(voters, level)}:
+        return Refuse(
+            JOIN_MISMATCH, f"{', '.join(sorted(formed))} have a cluster id that does not belong to their voters."
+        )
+    generations = {answer.generation for answer in formed.values()}
+    newest = max(generations)
+    if any(other.number == newest.number for other in generations - {newest}):
+        return Refuse(
+            JOIN_MISMATCH,
+            f"the quorum of {' and '.join(sorted(formed))} was recovered twice. Name the nodes that follow one of the "
+            "two quorums in --join.",
+        )
+    mine = [voter.position for voter in voters if voter.directory_id == local.directory_id]
+    there = {split_text(voter.address) for voter in voters}
+    if mine and there != {split_text(address) for address in local.join}:
+        return Refuse(
+            JOIN_MISMATCH,
+            f"this node was started with --join {','.join(local.join)}, but the cluster was formed by "
+            f"{','.join(voter.address for voter in voters)}. Start it with that list.",
+        )
+    return AdoptVoters(voters, mine[0], level, newest) if mine else Observe(voters, level, newest)
+
+
+def split_text(address: str) -> str:
+    """Return an address in lower case and without the brackets of IPv6, for comparison."""
+    return address.replace("[", "").replace("]", "").lower()
+
+
+def _check_identities(local: LocalState, told: Mapping[str, BootstrapResponse]) -> Refuse | None:
+    by_nonce: dict[str, str] = {}
+    for address, answer in sorted(told.items()):
+        if answer.node_nonce in by_nonce:
+            return Refuse(
+                JOIN_MISMATCH,
+                f"{by_nonce[answer.node_nonce]} and {address} are the same node. Name each node once in --join.",
+            )
+        by_nonce[answer.node_nonce] = address
+    directories = [answer.directory_id for answer in told.values()]
+    if len(set(directories)) < len(directories):
+        return Refuse(
+            JOIN_MISMATCH,
+            "two nodes have the same directory id, because a data directory was copied. Empty one of the two.",
+        )
+    return None
+
+
+def _waiting_phrase(local: LocalState, address: str, answer: BootstrapResponse | str | None) -> str | None:
+    if answer is None:
+        return address
+    if isinstance(answer, str):
+        return f"{address} ({answer})" if answer else address
+    if answer.join != local.join:
+        return f"{address} (it was started with another list: {','.join(answer.join)})"
+    return None
+
+
+def _settle(local: LocalState, told: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
+    first = local.join[0]
+    if told[first].node_nonce != local.node_nonce:
+        return Wait((f"{first} (it decides)",))
+    voters = tuple(
+        Voter(position, *split_address(address), told[address].directory_id)
+        for position, address in enumerate(local.join, start=1)
+    )
+    return WriteVoters(voters, 1, min(answer.levels.newest for answer in told.values()))

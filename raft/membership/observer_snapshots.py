@@ -1,0 +1,112 @@
+"""A copy of the metadata on an observer's disk. If all voters are lost, a person can begin a new quorum with it.
+
+``copy.snapshot`` has the format of a voter's snapshots (snapshot.py). The observer itself never starts from it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from ottla.log.environment.storage import Storage
+from ottla.log.partition.checkpoint import write_atomically
+
+from ..consensus.barrier import RunSync
+from ..consensus.snapshot import (
+    Snapshot,
+    SnapshotDamaged,
+    SnapshotMeta,
+    decode_snapshot,
+    encode_snapshot,
+    snapshot_meta,
+)
+from ..consensus.snapshot_manager import Captured
+from ..consensus.wal import EntryId
+from .place import LogPosition
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 60.0
+"""Seconds between two copies. Without changes there is no new one."""
+FILE = "copy.snapshot"
+NOTHING = EntryId(0, 0)
+FIRST_ENTRY = 1
+"""Index of the entry with which every log begins. It has no effect on the metadata."""
+
+
+def read_copy(directory: Path, storage: Storage, cluster_id: str) -> Snapshot | None:
+    """Return the copy in a node's Raft directory, or None if there is none. Blocks. Raises SnapshotDamaged."""
+    path = directory / FILE
+    return decode_snapshot(storage.read_bytes(path), cluster_id) if storage.exists(path) else None
+
+
+class ObserverSnapshots:
+    """Writes copies while the node is an observer.
+
+    ``look`` returns the node's place in the log, or None if it is no observer now. ``capture`` returns the state there.
+    """
+
+    def __init__(
+        self,
+        *,
+        directory: Path,
+        storage: Storage,
+        cluster_id: str,
+        look: Callable[[], LogPosition | None],
+        capture: Callable[[], Captured],
+        run_blocking: RunSync,
+        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+    ) -> None:
+        self._directory = directory
+        self._storage = storage
+        self._cluster_id = cluster_id
+        self._look = look
+        self._capture = capture
+        self._run_blocking = run_blocking
+        self._sleep = sleep
+        self._saved: EntryId | None = None  # the place of the copy on disk, once it is known
+
+    async def run(self) -> None:
+        """Write a copy now, and after each interval in which the metadata changed. Runs until cancelled."""
+        while True:
+            try:
+                await self.save()
+            except OSError as problem:  # the node itself does not need the copy
+                log.warning("the disk has no new copy of the metadata: %s", problem)
+            await self._sleep(INTERVAL_S)
+
+    async def newest(self) -> EntryId:
+        """Return the place of the newest state that this node has, in memory or on disk."""
+        if self._saved is None:
+            self._saved = await self._run_blocking(self._find)
+        place = self._look()
+        return self._saved if place is None or place.entry.index < self._saved.index else place.entry
+
+    async def save(self) -> None:
+        """Write a copy of the present state, unless the disk has it, or a newer one. Raises OSError.
+
+        After a restart without any voter, the node's state is empty, and the copy is all that is left.
+        """
+        newest, place = await self.newest(), self._look()
+        if place is None or place.entry != newest or newest == self._saved or newest.index <= FIRST_ENTRY:
+            return
+        captured = self._capture()
+        meta = snapshot_meta(place.entry, self._cluster_id, captured.feature_level, place.voters)
+        await self._run_blocking(lambda: self._write(meta, captured))
+        self._saved = place.entry
+
+    def _find(self) -> EntryId:
+        try:
+            found = read_copy(self._directory, self._storage, self._cluster_id)
+        except SnapshotDamaged as damage:
+            log.warning("the copy of the metadata is damaged, and will be replaced: %s", damage)
+            found = None
+        return NOTHING if found is None else EntryId(found.id.index, found.id.term)
+
+    def _write(self, meta: SnapshotMeta, captured: Captured) -> None:
+        state = captured.encode()
+        data = encode_snapshot(meta, *([state] if isinstance(state, bytes) else state))
+        if not self._storage.exists(self._directory):
+            self._storage.mkdir(self._directory, private=True)  # the metadata has keys by which passwords are checked
+            self._storage.sync_directory(self._directory.parent)
+        write_atomically(self._storage, self._directory / FILE, data)

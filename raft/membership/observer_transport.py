@@ -1,0 +1,161 @@
+"""The observer's side of observer_fetch.py: it asks a voter for committed entries."""
+
+import asyncio
+import re
+from collections.abc import Callable
+
+import aiohttp
+import msgspec
+from aiohttp import web
+
+from ottla.log.environment.randomness import RandomSource
+
+from ..consensus.wal import EntryId
+from ..consensus.wal_format import MAX_COMMAND_BYTES
+from ..peers.handshake import WRONG_CLUSTER
+from ..peers.session import (
+    NONCE_HEADER,
+    PROOF_HEADER,
+    TLS_HEADER,
+    BodyTooLarge,
+    PeerSession,
+    has_proved,
+    is_relayed,
+    prove,
+    proves,
+    read_body,
+)
+from .observer_fetch import DECODE, ENCODE, TAIL_BYTES, TAIL_PATH, WAIT_MS_MAX, Diverged, LeaderAndTerm, TailResponse
+
+WAIT_MS = 500
+ANSWER_TIMEOUT_S = 1.5
+"""WAIT_MS plus enough time for a busy voter's answer, so that only a voter that hangs exceeds it."""
+ANSWER_BYTES_MAX = 2 * (TAIL_BYTES + MAX_COMMAND_BYTES)
+
+
+class TailFailed(Exception):
+    """This voter could not provide more entries. The message has the reason."""
+
+
+class TailClient:
+    """Asks voters for committed entries through ``session``, which stays the caller's."""
+
+    def __init__(self, session: PeerSession, secret: bytes | None, cluster_id: str, chance: RandomSource) -> None:
+        self._session = session
+        self._secret = secret
+        self._cluster_id = cluster_id
+        self._chance = chance
+
+    async def ask(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
+        """Return the entries after ``after`` as soon as there are any, or an answer without entries after WAIT_MS.
+
+        Raises TailFailed and Diverged.
+        """
+        numbers = (after.index, after.term, known.leader_id, known.term, WAIT_MS)
+        nonce = self._chance.token_bytes(16).hex()
+        query = dict(zip(("after", "term", "leader", "leader_term", "wait_ms"), map(str, numbers), strict=True))
+        query["cluster"] = self._cluster_id
+        proof = prove(self._secret, "tail-request", self._cluster_id, nonce, *numbers)
+        try:
+            async with self._session.get(
+                url + TAIL_PATH,
+                params=query,
+                headers={NONCE_HEADER: nonce, PROOF_HEADER: proof},
+                timeout=aiohttp.ClientTimeout(total=ANSWER_TIMEOUT_S),
+            ) as response:
+                body = await read_body(response.content, ANSWER_BYTES_MAX)
+                shown = response.headers.get(PROOF_HEADER, "")
+        except (BodyTooLarge, aiohttp.ClientError, OSError, TimeoutError) as error:
+            raise TailFailed(f"{url}: {type(error).__name__} {error}") from error
+        if response.status not in (200, 409):
+            raise TailFailed(f"{url} answered with HTTP status {response.status}: {body[:100]!r}")
+        if not proves(shown, self._secret, "tail-answer", nonce, response.status, body):
+            raise TailFailed(
+                f"{url} sent no valid proof; check that it belongs to this cluster and has the same secret"
+            )
+        if response.status == 409:
+            raise Diverged(f"{url}: {body.decode('utf-8', 'replace')[:300]}")
+        try:
+            return DECODE(body)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise TailFailed(f"{url} sent an invalid answer: {error}") from error
+
+
+# --- tail server ------------------------------------------------------------------------------------------------------
+# The voter's side of observer_fetch.py: it serves committed entries to observers.
+
+_NUMBER = re.compile(r"[0-9]{1,18}", re.ASCII)
+_FIELDS = ("after", "term", "leader", "leader_term", "wait_ms")
+WAITING_MAX = 2_000
+"""Number of requests that may wait for news. Further ones are answered at once."""
+
+
+class TailHandler:
+    """Serves the committed Raft log to observers.
+
+    ``look(after)`` returns the answer for the present state, or None before the log is open; it raises Diverged. Call
+    ``changed`` whenever that answer may have changed.
+    """
+
+    def __init__(self, look: Callable[[EntryId], TailResponse | None], secret: bytes | None, cluster_id: str) -> None:
+        self._look = look
+        self._secret = secret
+        self._cluster_id = cluster_id
+        self._change = asyncio.Event()
+        self._waiting = 0
+
+    def changed(self) -> None:
+        """Wake the waiting requests."""
+        if self._waiting:
+            self._change.set()
+            self._change = asyncio.Event()
+
+    async def handle(self, request: web.Request) -> web.Response:
+        """Handle requests for TAIL_PATH (aiohttp handler)."""
+        if request.query.get("cluster", "") != self._cluster_id:  # without a secret, only this shows it
+            return web.json_response(
+                {"code": WRONG_CLUSTER, "detail": f"this node belongs to cluster {self._cluster_id}"}, status=403
+            )
+        fields = [request.query.get(name, "") for name in _FIELDS]
+        if not all(map(_NUMBER.fullmatch, fields)):
+            return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
+        numbers, nonce = [int(field) for field in fields], request.headers.get(NONCE_HEADER, "")
+        shown = request.headers.get(PROOF_HEADER, "")
+        is_false = is_relayed(self._secret, nonce, request.headers.get(TLS_HEADER, ""), has_tls=request.secure)
+        if is_false or not proves(shown, self._secret, "tail-request", self._cluster_id, nonce, *numbers):
+            return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
+        has_proved()
+        index, term, leader, leader_term, wait_ms = numbers
+        try:
+            answer = await self._news(
+                EntryId(index, term), LeaderAndTerm(leader, leader_term), min(wait_ms, WAIT_MS_MAX) / 1000
+            )
+        except Diverged as diverged:
+            return self._proved(409, nonce, str(diverged).encode())
+        if answer is None:
+            return web.json_response({"code": "OTTLA-NOT-READY"}, status=503)
+        return self._proved(200, nonce, ENCODE(answer))
+
+    def _proved(self, status: int, nonce: str, body: bytes) -> web.Response:
+        headers = {PROOF_HEADER: prove(self._secret, "tail-answer", nonce, status, body)}
+        return web.Response(status=status, body=body, headers=headers, content_type="application/octet-stream")
+
+    async def _news(self, after: EntryId, known: LeaderAndTerm, wait_s: float) -> TailResponse | None:
+        """Return an answer as soon as there is news for an observer that knows this much, or after ``wait_s``."""
+        self._waiting += 1
+        try:
+            async with asyncio.timeout(wait_s if self._waiting <= WAITING_MAX else 0):
+                while True:
+                    answer = self._look(after)
+                    if answer is None or answer.entries or answer.snapshot is not None or _is_newer(answer.view, known):
+                        return answer
+                    await self._change.wait()
+        except TimeoutError:
+            return self._look(after)
+        finally:
+            self._waiting -= 1
+
+
+def _is_newer(view: LeaderAndTerm, known: LeaderAndTerm) -> bool:
+    # A view of an older term is no news, because the observer knows more than this voter.
+    return view.term >= known.term and view != known

@@ -1,0 +1,382 @@
+"""A node's seat in the quorum: observer, or learner and voter, behind one interface.
+
+The controller says with each heartbeat whether the node takes part in Raft. The seat is then exchanged while the node
+runs. The new one continues with the state after the last applied entry, and nothing is applied twice.
+
+- An observer that takes part is a learner at first. It becomes a voter with a record in the log.
+- A voter that was removed never gets the record of its removal. It learns of it from the controller, or, if it finds no
+  controller any more, from the committed entries of the voters that it knows.
+- A voter that lacks entries which it has acknowledged may have forgotten votes, too. It observes until the other voters
+  have committed a new entry without it. Then it has all that it promised, and no older election can still be won.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from aiohttp import web
+
+from ottla.log.environment.clock import Clock
+
+from ..consensus.proposals import AppliedIndex, Proposal, failed
+from ..consensus.snapshot import SnapshotDamaged
+from ..consensus.voter_set import VOTERS, VoterEndpoint, VoterRecord, VoterSet
+from ..consensus.wal import EntryId, WalFull
+from ..consensus.wal_format import WalDamaged
+from .observer_fetch import Diverged, LeaderAndTerm
+from .observer_transport import TailClient, TailFailed
+from .place import LogPosition
+from .quorum import MetadataQuorum
+
+if TYPE_CHECKING:
+    from .observer import MetadataObserver
+
+log = logging.getLogger(__name__)
+
+UNWANTED_S = 2.0
+"""A node gives its seat up when the controller has not wanted it for so long. A new controller has to learn first."""
+ALONE_S = 5.0
+"""A voter without a leader asks the others in such intervals whether it was removed."""
+RETRY_S = 5.0
+"""Pause after a failed attempt to take part, for example because the disk is full. The vote may be needed."""
+
+MakeVoter = Callable[[AppliedIndex], MetadataQuorum]
+MakeObserver = Callable[[AppliedIndex, LogPosition | None, VoterRecord | None], "MetadataObserver"]
+"""Returns an observer that begins after a place, and asks these voters first."""
+FindRemoval = Callable[[LogPosition], Awaitable[VoterRecord | None]]
+"""See ``find_removal``."""
+
+
+class QuorumRole:
+    """The quorum as a node uses it. The methods are those of MetadataQuorum.
+
+    ``votes`` says whether the node begins as a voter. ``changed`` is called with the voters at the last applied entry,
+    at the start and when they change. ``on_fatal`` is called if an exchange fails because of a bug, since the node then
+    has no seat at all. ``went_back`` says whether the last run lacked acknowledged entries. ``catch_up`` waits until
+    this node has applied an entry that was appended after the call.
+    """
+
+    def __init__(
+        self,
+        node_id: int,
+        clock: Clock,
+        *,
+        votes: bool,
+        make_voter: MakeVoter,
+        make_observer: MakeObserver,
+        catch_up: Callable[[], Awaitable[None]],
+        went_back: bool = False,
+        changed: Callable[[VoterRecord], None] = lambda record: None,
+        on_fatal: Callable[[BaseException], None] = lambda error: None,
+    ) -> None:
+        self._on_fatal = on_fatal
+        self._catch_up = catch_up
+        self.went_back = went_back  # stays True for this run, because the node's other data are as old
+        self._lacks_entries = went_back
+        self._node_id = node_id
+        self._clock = clock
+        self._make_voter = make_voter
+        self._make_observer = make_observer
+        self._changed = changed
+        self._applied = AppliedIndex()
+        self._known: VoterRecord | None = None
+        self._now: MetadataQuorum | MetadataObserver = (
+            make_voter(self._applied) if votes else make_observer(self._applied, None, None)
+        )
+        self._exchange: asyncio.Task[None] | None = None
+        self._unwanted_since: float | None = None
+        self._not_before = 0.0
+        self._is_stopped = False
+        self._applied.add_listener(self._look_at_voters)
+        self._listen_to_voters()
+
+    async def start(self) -> None:
+        """See MetadataQuorum.start."""
+        await self._now.start()
+
+    async def stop(self) -> None:
+        """See MetadataQuorum.stop. A second call does nothing."""
+        if self._is_stopped:
+            return
+        self._is_stopped = True
+        if self._exchange is not None:
+            self._exchange.cancel()
+            await asyncio.gather(self._exchange, return_exceptions=True)
+        await self._now.stop()
+
+    @property
+    def takes_part(self) -> bool:
+        """Whether this node is a voter or learner."""
+        return isinstance(self._now, MetadataQuorum)
+
+    @property
+    def place(self) -> LogPosition:
+        """The last applied entry, and the voters in force there."""
+        return self._now.place
+
+    @property
+    def last_entry(self) -> EntryId:
+        """The last entry that this node has, committed or not."""
+        return self._now.last_entry if isinstance(self._now, MetadataQuorum) else self._now.place.entry
+
+    def _look_at_voters(self) -> None:
+        voters = self._now.place.voters
+        if voters is not self._known:
+            self._known = voters
+            self._changed(voters)
+        if not self.takes_part and self._node_id in voters.voters:
+            self.wanted(takes_part=True)  # the others may need this node's vote before there is a controller again
+
+    def _listen_to_voters(self) -> None:
+        if isinstance(self._now, MetadataQuorum):
+            self._now.on_went_back = self._note_went_back
+        else:
+            self._now.on_courted = self._courted
+
+    def _note_went_back(self) -> None:
+        self.went_back = self._lacks_entries = True
+        self.leave()
+
+    def _courted(self) -> None:
+        """Take part if the quorum has no leader, and a voter takes this node for another one.
+
+        A leader may have ended right after it gave this node a vote. Its heirs need the vote before there is a
+        controller that could tell this node.
+        """
+        if self.leader_id is None:
+            self.wanted(takes_part=True)
+
+    # --- exchanging the seat -----------------------------------------------------------------------------------------
+
+    def wanted(self, takes_part: bool | None) -> None:
+        """Note what the controller wants of this node. None: it does not say."""
+        now = self._clock.monotonic()
+        if takes_part is None or takes_part == self.takes_part or self._is_busy or self._now.is_leader:
+            self._unwanted_since = None
+        elif takes_part:
+            if now >= self._not_before:
+                self._begin_exchange(self._take_part())
+        elif self._unwanted_since is None:
+            self._unwanted_since = now
+        elif now - self._unwanted_since >= UNWANTED_S:
+            self.leave()
+
+    async def watch(self, find_removal: FindRemoval) -> None:
+        """Leave the quorum if it has removed this node without its notice. Runs until cancelled.
+
+        A removed voter hears no leader, so it finds no controller that could tell it.
+        """
+        while True:
+            await asyncio.sleep(ALONE_S)
+            if not self.takes_part or self.leader_id is not None or self._is_busy:
+                continue
+            if self._node_id not in self.voters:
+                self.leave()  # a learner whose leader is gone
+                continue
+            removal = await find_removal(self._now.place)
+            if removal is not None and self.leader_id is None:
+                self.leave(removal)
+
+    def leave(self, contacts: VoterRecord | None = None) -> None:
+        """Become an observer, because the voters have changed without this node. ``contacts`` are the new ones."""
+        if not self._is_busy and self.takes_part:
+            self._begin_exchange(self._observe(contacts))
+
+    def _begin_exchange(self, work: Coroutine[Any, Any, None]) -> None:
+        self._exchange = asyncio.create_task(work, name="quorum-seat")
+        self._exchange.add_done_callback(self._exchanged)
+
+    def _exchanged(self, exchange: "asyncio.Task[None]") -> None:
+        if not exchange.cancelled() and (error := exchange.exception()) is not None:
+            log.critical("this node has no seat in the quorum any more: %s", error, exc_info=error)
+            self._on_fatal(error)
+
+    @property
+    def _is_busy(self) -> bool:
+        """Whether no exchange may begin, because one is under way or this node stops."""
+        return self._is_stopped or (self._exchange is not None and not self._exchange.done())
+
+    async def _take_part(self) -> None:
+        """Become a learner."""
+        observer = self._now
+        if self._lacks_entries:
+            log.warning("this node's log went back, so it waits until the other voters have committed a new entry")
+            await self._catch_up()
+        with self._applied.exchanged():
+            await observer.stop()
+            place = observer.place
+            voter = self._make_voter(self._applied)
+            try:
+                await voter.seed(*place)
+                await voter.start()
+            except (WalDamaged, SnapshotDamaged, WalFull, OSError) as problem:
+                log.warning("this node cannot take part in the quorum now: %s", problem)
+                self._not_before = self._clock.monotonic() + RETRY_S
+                await voter.stop()
+                await self._continue_as_observer(place)
+                return
+            self._now, self._lacks_entries = voter, False
+            self._listen_to_voters()
+        log.info("this node gets the quorum's log, and may become a voter")
+
+    async def _observe(self, contacts: VoterRecord | None) -> None:
+        voter = self._now
+        assert isinstance(voter, MetadataQuorum)
+        with self._applied.exchanged():
+            await voter.stop()
+            try:
+                await voter.leave(went_back=self._lacks_entries)
+            except OSError as problem:  # after a restart, this node would leave again
+                log.warning("the disk does not note that this node left the quorum: %s", problem)
+            newest = voter.newest_voters
+            if contacts is None and newest is not None and newest.voters:  # a learner may have no record yet
+                contacts = newest
+            await self._continue_as_observer(voter.place, contacts)
+        log.info("this node is an observer of the quorum now")
+
+    async def _continue_as_observer(self, place: LogPosition, contacts: VoterRecord | None = None) -> None:
+        self._now = self._make_observer(self._applied, place, contacts)
+        self._listen_to_voters()
+        await self._now.start()
+
+    # --- the interface of MetadataQuorum -----------------------------------------------------------------------------
+
+    async def raft_handler(self, request: web.Request) -> web.StreamResponse:
+        """Handle the Raft route."""
+        return await self._now.raft_handler(request)
+
+    async def snapshot_handler(self, request: web.Request) -> web.StreamResponse:
+        """Handle the snapshot route."""
+        return await self._now.snapshot_handler(request)
+
+    async def tail_handler(self, request: web.Request) -> web.StreamResponse:
+        """Handle the route that observers follow."""
+        return await self._now.tail_handler(request)
+
+    def add_listener(self, callback: Callable[[], None]) -> None:
+        """See MetadataQuorum.add_listener."""
+        self._applied.add_listener(callback)
+
+    async def propose(self, command: bytes, timeout_s: float | None = None) -> Proposal:
+        """See MetadataQuorum.propose."""
+        return await self._now.propose(command, timeout_s)
+
+    async def read_barrier(self, timeout_s: float | None = None) -> int:
+        """See MetadataQuorum.read_barrier."""
+        return await self._now.read_barrier(timeout_s)
+
+    async def read_index(self, timeout_s: float | None = None) -> int:
+        """See MetadataQuorum.read_index."""
+        return await self._now.read_index(timeout_s)
+
+    async def wait_applied(self, index: int, timeout_s: float) -> None:
+        """See MetadataQuorum.wait_applied."""
+        await self._applied.wait(index, timeout_s)
+
+    async def change_voters(self, wanted: VoterSet, timeout_s: float | None = None) -> Proposal:
+        """See MetadataQuorum.change_voters."""
+        now = self._now
+        return await now.change_voters(wanted, timeout_s) if isinstance(now, MetadataQuorum) else failed("NOT_LEADER")
+
+    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
+        """See MetadataQuorum.teach."""
+        if isinstance(self._now, MetadataQuorum):
+            self._now.teach(learners)
+
+    def behind(self, node_id: int) -> int | None:
+        """See MetadataQuorum.behind."""
+        return self._now.behind(node_id) if isinstance(self._now, MetadataQuorum) else None
+
+    def hears(self, node_id: int) -> bool:
+        """See MetadataQuorum.hears."""
+        return isinstance(self._now, MetadataQuorum) and self._now.hears(node_id)
+
+    def found(self, voters: VoterSet) -> None:
+        """See MetadataQuorum.found. An observer finds the voters by itself."""
+        if isinstance(self._now, MetadataQuorum):
+            self._now.found(voters)
+
+    def address_of(self, node_id: int) -> VoterEndpoint | None:
+        """See MetadataQuorum.address_of."""
+        return self._now.address_of(node_id)
+
+    def hand_over(self) -> bool:
+        """See MetadataQuorum.hand_over."""
+        return isinstance(self._now, MetadataQuorum) and self._now.hand_over()
+
+    @property
+    def is_leader(self) -> bool:
+        """See MetadataQuorum.is_leader."""
+        return self._now.is_leader
+
+    @property
+    def is_active(self) -> bool:
+        """See MetadataQuorum.is_active."""
+        return self._now.is_active
+
+    @property
+    def leader_id(self) -> int | None:
+        """See MetadataQuorum.leader_id."""
+        return self._now.leader_id
+
+    @property
+    def term(self) -> int:
+        """See MetadataQuorum.term."""
+        return self._now.term
+
+    @property
+    def commit_index(self) -> int:
+        """See MetadataQuorum.commit_index."""
+        return self._now.commit_index
+
+    @property
+    def applied_index(self) -> int:
+        """See MetadataQuorum.applied_index."""
+        return self._now.applied_index
+
+    @property
+    def last_index(self) -> int:
+        """See MetadataQuorum.last_index."""
+        return self._now.last_index
+
+    @property
+    def snapshots_installed(self) -> int:
+        """See MetadataQuorum.snapshots_installed."""
+        return self._now.snapshots_installed
+
+    @property
+    def voters(self) -> VoterSet:
+        """See MetadataQuorum.voters."""
+        return self._now.voters
+
+
+# --- removal ----------------------------------------------------------------------------------------------------------
+# Finds out whether the quorum has removed a voter that was away meanwhile.
+
+
+async def find_removal(
+    asker: TailClient, endpoints: Iterable[VoterEndpoint], place: LogPosition, node_id: int
+) -> VoterRecord | None:
+    """Return the newest voters if a later record than that of ``place`` has removed ``node_id``, otherwise None.
+
+    Only committed entries count. If a snapshot has replaced them, the result is the record of ``place``, but only if
+    the others have a leader: an observer gets that snapshot, and the controller says later whether the node votes.
+    Without a leader all voters may be looking for each other, and none must leave.
+    """
+    newest = place.voters
+    for endpoint in endpoints:
+        try:
+            answer = await asker.ask(endpoint.url, place.entry, LeaderAndTerm(0, 0))
+        except (TailFailed, Diverged):
+            continue
+        if answer.snapshot is not None:
+            if answer.view.leader_id:
+                return newest
+            continue
+        for command, index, _ in answer.entries:
+            if command[0] == VOTERS and index > newest.index:
+                newest = VoterRecord(index, VoterSet.decoded(memoryview(command)[1:]))
+        if newest.index > place.voters.index:
+            return None if node_id in newest.voters else newest
+    return None

@@ -1,0 +1,303 @@
+"""Begins a new quorum from one node's copy of the metadata, after a majority of the voters was lost for good.
+
+The node becomes the only voter of the next generation (generations.py). Its log and snapshots get a directory of their
+own, and the identity of the data directory names it last, in one write: a recovery that is interrupted is done or not
+done. All entries of the old log count, committed or not, since nobody is left who could tell.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Annotated, NamedTuple, Protocol
+
+import aiohttp
+import msgspec
+from aiohttp import web
+
+from ottla.log.environment.randomness import RandomSource
+
+from ..consensus.pysyncobj_core import regular_command
+from ..consensus.recovery import open_log, takes_part
+from ..consensus.snapshot import SnapshotDamaged, SnapshotStore, encode_snapshot, snapshot_meta
+from ..consensus.snapshot_manager import Captured
+from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
+from ..consensus.wal import EntryId
+from ..metadata.image import empty_image
+from ..metadata.image_codec import decode_image, encode_image
+from ..metadata.recovered_image import recovered_image
+from ..metadata.state_machine import MetadataStateMachine
+from ..peers.identity import FIRST_GENERATION, Generation
+from ..peers.session import PROOF_HEADER, BodyTooLarge, prove, proves, read_body
+from .generations import RecoveredQuorum, follow
+from .identity import LockedDirectory
+from .observer_snapshots import read_copy
+
+INDEX_LEAP = 1_000_000
+"""The lost voters may have committed entries that this node lacks. Indexes are also broker epochs."""
+TERM_LEAP = 1_000
+
+
+class RecoverableState(Protocol):
+    """The state machine, as a recovery uses it."""
+
+    def restore(self, state: bytes) -> None:
+        """Replace the state by that of a snapshot. Raises ValueError."""
+        ...
+
+    def apply(self, index: int, term: int, command: bytes) -> object:
+        """Apply a command of the old log."""
+        ...
+
+    def renumbered(self, index: int) -> Captured:
+        """Return the state with which the new quorum begins after ``index``."""
+        ...
+
+
+class RecoverableMetadata:
+    """The cluster's metadata."""
+
+    def __init__(self, cluster_id: str, founded_level: int) -> None:
+        self._machine = MetadataStateMachine(empty_image(cluster_id, founded_level))
+
+    def restore(self, state: bytes) -> None:
+        """See RecoverableState.restore."""
+        self._machine.restore(decode_image(state))
+
+    def apply(self, index: int, term: int, command: bytes) -> object:
+        """See RecoverableState.apply."""
+        return self._machine.apply(index, term, command)
+
+    def renumbered(self, index: int) -> Captured:
+        """See RecoverableState.renumbered."""
+        image = recovered_image(self._machine.image, index)
+        return Captured(image.feature_level, lambda: encode_image(image))
+
+
+class _End(NamedTuple):
+    entry: EntryId
+    term: int  # of the node, which may be later
+
+
+class GenerationSuperseded(Exception):
+    """The directory follows another generation already."""
+
+
+def begin_generation(
+    directory: LockedDirectory, old: Generation, endpoint: VoterEndpoint, heir: RecoverableState, tag: str
+) -> RecoveredQuorum:
+    """Make the node of this directory, at ``endpoint``, the only voter of the generation after ``old``.
+
+    Nothing else may use the directory's log meanwhile. ``tag`` is random. Blocks. Raises GenerationSuperseded, WalDamaged,
+    SnapshotDamaged and OSError; then nothing has changed.
+    """
+    storage, identity = directory.storage, directory.identity
+    if identity.generation != old:
+        raise GenerationSuperseded(f"this node follows generation {identity.generation} of the quorum now")
+    assert identity.cluster_id is not None
+    assert identity.node_id is not None
+    _remove_unfinished(directory)
+    end = _inherit(directory, identity.generation.name_of(identity.cluster_id), heir)
+    place = EntryId(end.entry.index + INDEX_LEAP, end.term + TERM_LEAP)
+    generation = Generation(identity.generation.number + 1, tag)
+    voters = VoterRecord(place.index, VoterSet({identity.node_id: endpoint}))
+    home, name = directory.path / generation.directory, generation.name_of(identity.cluster_id)
+    captured = heir.renumbered(place.index)
+    state = captured.encode()
+    meta = snapshot_meta(place, name, captured.feature_level, voters)
+    storage.mkdir(home, private=True)  # the metadata has the keys by which passwords are checked
+    store = SnapshotStore(home / "snapshots", storage, name)
+    store.save(encode_snapshot(meta, *([state] if isinstance(state, bytes) else state)))
+    wal = open_log(home / "wal", storage, store).wal
+    try:
+        wal.setCurrentTerm(place.term, None)
+        wal.sync_file()
+    finally:
+        wal.close()
+    recovered = RecoveredQuorum(generation, voters)
+    follow(directory, recovered)
+    return recovered
+
+
+def _remove_unfinished(directory: LockedDirectory) -> None:
+    """Remove what an interrupted recovery has left. Older generations stay, in case that a person needs them."""
+    number = directory.identity.generation.number + 1
+    for name in directory.storage.listdir(directory.path):
+        if name.startswith(f"raft-{number}-"):
+            directory.storage.remove_tree(directory.path / name)
+
+
+def _inherit(directory: LockedDirectory, name: str, heir: RecoverableState) -> _End:
+    """Bring the state of the heir to the end of what this node has. Returns that end."""
+    storage, identity = directory.storage, directory.identity
+    home = directory.path / identity.generation.directory
+    founder = identity.is_voter and identity.generation == FIRST_GENERATION
+    copy = None if takes_part(home, storage, is_founder=founder) else read_copy(home, storage, name)
+    if copy is not None:
+        heir.restore(copy.state)
+        return _End(EntryId(copy.id.index, copy.id.term), copy.id.term)
+    if not storage.exists(home / "wal"):
+        raise SnapshotDamaged(f"{home} has neither a log nor a copy of the metadata")
+    opened = open_log(home / "wal", storage, SnapshotStore(home / "snapshots", storage, name))
+    try:
+        begins = 0
+        if opened.snapshot is not None:
+            heir.restore(opened.snapshot.state)
+            begins = opened.snapshot.id.index
+        for command, index, term in opened.wal[0:]:
+            regular = regular_command(command) if index > begins else None
+            if regular is not None:
+                heir.apply(index, term, regular)
+        return _End(opened.wal.last, max(opened.wal.last.term, opened.wal.getCurrentTerm()))
+    finally:
+        opened.wal.close()
+
+
+# --- survey -----------------------------------------------------------------------------------------------------------
+# A survey of the surviving nodes when a majority of the voters is lost: ``POST /internal/recovery``.
+#
+#     request   {"nonce": ..., "begin": null or {"challenge": ..., "cluster_id": ...}}
+#               X-Ottla-Proof: HMAC-SHA256(secret, "recovery-request" | body), as hex
+#     answer    200 and a Survivor as JSON, or 403, 409 (refused), 503 (not now) and why
+#               X-Ottla-Proof: HMAC-SHA256(secret, "recovery-answer" | nonce | status | body)
+#
+# A request with ``begin`` makes the asked node the only voter of a new quorum (unsafe_recovery.py). It repeats the
+# challenge of an earlier answer. A challenge is good for one attempt, so a recorded request has no effect.
+
+RECOVERY_PATH = "/internal/recovery"
+LOOK_TIMEOUT_S = 3.0
+BEGIN_TIMEOUT_S = 60.0
+BODY_BYTES_MAX = 256 << 10
+
+_Text = Annotated[str, msgspec.Meta(max_length=300)]
+
+
+class Survivor(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's description of its metadata.
+
+    ``index`` and ``term`` are those of its last entry. An observer has only committed entries, a voter also later ones.
+    """
+
+    node_id: int
+    cluster_id: str
+    generation: Generation
+    is_voter: bool
+    index: int
+    term: int
+    leader_id: int | None  # the quorum's leader, as far as the node knows
+    voters: dict[int, str]  # addresses by node id
+    members: tuple[str, ...]  # addresses of all nodes that it knows
+    challenge: str
+
+
+class BeginRecovery(msgspec.Struct, frozen=True):
+    """The wish to begin a new quorum. ``cluster_id`` is what the operator has typed."""
+
+    challenge: _Text
+    cluster_id: _Text
+
+
+class _Ask(msgspec.Struct, frozen=True):
+    nonce: _Text
+    begin: BeginRecovery | None = None
+
+
+class SurvivorUnreachable(Exception):
+    """A node gave no usable answer. The message has the reason."""
+
+
+class RecoveryRefused(Exception):
+    """A new quorum must not begin now. The message has the reason."""
+
+
+def why_not_lost(own: Survivor, others: Sequence[Survivor]) -> str | None:
+    """Return why there is a quorum, or will be one without help. None: a majority of the voters does not answer."""
+    survivors = (own, *others)
+    for each in survivors:
+        if each.generation.number > own.generation.number:
+            return f"n{each.node_id} follows a newer quorum. This node will follow it, too"
+        if each.generation == own.generation and each.leader_id is not None:
+            return f"the quorum has a leader: n{each.node_id} follows n{each.leader_id}"
+    voting = {each.node_id for each in survivors if each.is_voter and each.generation == own.generation}
+    for each in survivors:  # a node that was away may not know the newest voters
+        answering = sorted(voting & each.voters.keys())
+        if 2 * len(answering) > len(each.voters):
+            names = ", ".join(f"n{number}" for number in answering)
+            return f"a majority of the voters answers: {names}. They elect a leader by themselves"
+    return None
+
+
+class RecoveryHandler:
+    """Answers questions about this node's metadata.
+
+    ``look`` describes them, with a challenge. ``begin`` begins a new quorum, and describes that; it raises
+    RecoveryRefused. Both are None until the node is in a cluster.
+    """
+
+    look: Callable[[str], Awaitable[Survivor]] | None = None
+    begin: Callable[[BeginRecovery], Awaitable[Survivor]] | None = None
+
+    def __init__(self, secret: bytes | None, chance: RandomSource) -> None:
+        self._secret = secret
+        self._chance = chance
+        self._challenge = ""  # made at the first question
+
+    async def handle(self, request: web.Request) -> web.Response:
+        """Handle requests for RECOVERY_PATH (aiohttp handler)."""
+        try:
+            body = await read_body(request.content, BODY_BYTES_MAX)
+        except BodyTooLarge:
+            return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=413)
+        if not proves(request.headers.get(PROOF_HEADER, ""), self._secret, "recovery-request", body):
+            return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
+        try:
+            ask = msgspec.json.decode(body, type=_Ask)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
+        if self.look is None or self.begin is None:
+            return self._proved(503, ask, b"it is not in a cluster yet")
+        self._challenge = self._challenge or self._chance.token_bytes(16).hex()
+        try:
+            found = await (self.look(self._challenge) if ask.begin is None else self._begin(self.begin, ask.begin))
+        except RecoveryRefused as refused:
+            return self._proved(409, ask, str(refused).encode())
+        return self._proved(200, ask, msgspec.json.encode(found))
+
+    async def _begin(self, begin: Callable[[BeginRecovery], Awaitable[Survivor]], wish: BeginRecovery) -> Survivor:
+        expected, self._challenge = self._challenge, ""
+        if wish.challenge != expected:
+            raise RecoveryRefused("somebody has tried this since you looked. Look again, and repeat it if needed")
+        return await begin(wish)
+
+    def _proved(self, status: int, ask: _Ask, body: bytes) -> web.Response:
+        headers = {PROOF_HEADER: prove(self._secret, "recovery-answer", ask.nonce, status, body)}
+        return web.Response(status=status, body=body, headers=headers, content_type="application/json")
+
+
+async def ask_survivor(
+    session: aiohttp.ClientSession,
+    url: str,
+    secret: bytes | None,
+    chance: RandomSource,
+    begin: BeginRecovery | None = None,
+) -> Survivor:
+    """Return what a node has, and let it begin a new quorum before that if asked. Raises SurvivorUnreachable, RecoveryRefused."""
+    nonce = chance.token_bytes(16).hex()
+    body = msgspec.json.encode(_Ask(nonce, begin))
+    headers = {PROOF_HEADER: prove(secret, "recovery-request", body)}
+    timeout = aiohttp.ClientTimeout(total=LOOK_TIMEOUT_S if begin is None else BEGIN_TIMEOUT_S)
+    try:
+        async with session.post(url + RECOVERY_PATH, data=body, headers=headers, timeout=timeout) as response:
+            data = await read_body(response.content, BODY_BYTES_MAX)
+            status, shown = response.status, response.headers.get(PROOF_HEADER, "")
+    except (BodyTooLarge, aiohttp.ClientError, OSError, TimeoutError) as error:
+        raise SurvivorUnreachable("no answer") from error
+    if status == 403 or (
+        status in (200, 409, 503) and not proves(shown, secret, "recovery-answer", nonce, status, data)
+    ):
+        raise SurvivorUnreachable("it has another cluster secret, or none")
+    if status == 409:
+        raise RecoveryRefused(data.decode("utf-8", "replace")[:1000])
+    if status != 200:
+        raise SurvivorUnreachable(data.decode("utf-8", "replace")[:300] if status == 503 else f"HTTP status {status}")
+    try:
+        return msgspec.json.decode(data, type=Survivor)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise SurvivorUnreachable("it did not answer like an Ottla node") from error

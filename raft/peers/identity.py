@@ -1,0 +1,117 @@
+"""The secret that the nodes of a cluster share."""
+
+from dataclasses import dataclass
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+
+class ClusterSecret(bytes):
+    """The cluster's secret. While it is being changed, nodes may also prove that they know the ``other`` one."""
+
+    other: bytes | None = None
+
+    @classmethod
+    def of(cls, secret: bytes, other: bytes | None) -> "ClusterSecret":
+        """Return the secret with the other one that is accepted."""
+        made = cls(secret)
+        made.other = other
+        return made
+
+
+def accepted(secret: bytes | None) -> tuple[bytes | None, ...]:
+    """Return all secrets that another node may prove."""
+    other = secret.other if isinstance(secret, ClusterSecret) else None
+    return (secret,) if other is None else (secret, other)
+
+
+# --- generation -------------------------------------------------------------------------------------------------------
+# The generation of a cluster's quorum. It rises when a person begins a new quorum after a majority was lost.
+#
+# Nodes of different generations must not hear each other: the old quorum may still exist on disks that return. So the
+# generation is a part of the name by which nodes call their cluster, and each side refuses every other name.
+
+
+class Generation(NamedTuple):
+    """Number of recoveries so far, and a random tag, which tells two recoveries with the same number apart."""
+
+    number: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
+    tag: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{0,16}\Z")] = ""
+
+    def __str__(self) -> str:
+        return f"{self.number}-{self.tag}" if self.tag else str(self.number)
+
+    @property
+    def directory(self) -> str:
+        """Name of the directory with this generation's log and snapshots, within a node's data directory."""
+        return f"raft-{self}" if self.number else "raft"
+
+    def name_of(self, cluster_id: str) -> str:
+        """Return the name by which nodes of this generation call their cluster."""
+        return f"{cluster_id}.{self}" if self.number else cluster_id
+
+
+FIRST_GENERATION = Generation()
+
+
+def why_strangers(one: str, other: str) -> str | None:
+    """Return why nodes with these names of one cluster do not belong together, or None if these are two clusters."""
+    (first, _, mine), (second, _, theirs) = one.partition("."), other.partition(".")
+    if first != second or mine == theirs:
+        return None
+    if mine.partition("-")[0] == theirs.partition("-")[0]:
+        return (
+            "the quorum was recovered twice, and the two nodes follow different ones. Keep one: empty the data "
+            "directories of all nodes that follow the other"
+        )
+    return "the quorum was recovered, and only one of the two nodes follows the new one. The other joins it by itself"
+
+
+# --- copied directories -----------------------------------------------------------------------------------------------
+# Recognizes copies of a voter's data directory: an old one, or one that runs beside the original. Pure.
+
+TWIN_SILENT_S = 5.0
+"""A process counts as ended if it has not connected for so long. One that is refused connects every second."""
+RUNS_KEPT = 8
+
+
+class Acknowledged(NamedTuple):
+    """A voter has told its leader in ``term`` that an entry, and all before it, are on its disk."""
+
+    term: int
+    entry_index: int
+    entry_term: int
+
+
+@dataclass(slots=True)
+class _Run:
+    """The handshakes of one process. It was alive at some moment during each of them."""
+
+    first_ended: float
+    last_began: float
+    last_ended: float
+    has_twin: bool = False
+
+
+class DuplicateNodeDetector:
+    """Finds two processes that run as one node. Times are monotonic seconds, given by the caller.
+
+    A process that ends never speaks again. So if one speaks before and after another one, both run.
+    """
+
+    def __init__(self) -> None:
+        self._runs: dict[int, dict[str, _Run]] = {}  # by node and incarnation; the last one has spoken last
+
+    def has_twin(self, node_id: int, incarnation: str, began: float, ended: float) -> bool:
+        """Note a complete handshake. Returns whether another process runs as the same node now."""
+        runs = self._runs.setdefault(node_id, {})
+        run = runs.pop(incarnation, None) or _Run(ended, began, ended)
+        run.last_began, run.last_ended = began, ended
+        for other in runs.values():
+            if run.first_ended < other.last_began and other.last_ended < began:
+                run.has_twin = other.has_twin = True
+        both_run = any(other.has_twin and ended - other.last_ended < TWIN_SILENT_S for other in runs.values())
+        runs[incarnation] = run
+        if len(runs) > RUNS_KEPT:
+            del runs[next(iter(runs))]
+        return run.has_twin and both_run

@@ -1,0 +1,88 @@
+"""Does jobs with large schemas in a short process: ``python -m ottla.schemas.subprocess_runner``, with the job on standard input.
+
+Python runs one thread at a time. So a schema that takes a second to check would slow down everything else that this
+process does, even if another thread checked it.
+"""
+
+import subprocess
+import sys
+import time
+from typing import Any
+
+import msgspec
+
+from .jobs import Compare, FindEquivalent, Normalize, SchemaJob, do
+from .model import DEADLINE, InvalidSchema
+
+LARGE = 32 << 10
+"""Characters. To start a process takes as long as to check an Avro schema of this size."""
+JSON_SLOWER = 10
+"""How much longer each character of a JSON Schema takes that is registered: jsonschema looks at every part of it."""
+TIMEOUT_S = 6.0
+
+
+class _Answer(msgspec.Struct):
+    """``problem`` is the message of a InvalidSchema."""
+
+    done: msgspec.Raw = msgspec.Raw(b"null")
+    problem: str | None = None
+
+
+def do_here_or_aside(job: SchemaJob, answer: Any) -> Any:
+    """Do a job, and wait for it. ``answer`` is the type of what it returns. Raises InvalidSchema."""
+    return _do_here(job) if _size(job) < LARGE else _do_aside(job, answer)
+
+
+def _do_here(job: SchemaJob) -> Any:
+    deadline_s = time.monotonic() + TIMEOUT_S
+
+    def check() -> None:
+        if time.monotonic() > deadline_s:
+            raise _timed_out()
+
+    token = DEADLINE.set(check)
+    try:
+        return do(job)
+    finally:
+        DEADLINE.reset(token)
+
+
+def _timed_out() -> InvalidSchema:
+    return InvalidSchema(f"it could not be checked within {TIMEOUT_S:.0f} seconds")
+
+
+def _size(job: SchemaJob) -> int:
+    schemas = [job.new if isinstance(job, Compare) else job.schema]
+    if isinstance(job, Compare | FindEquivalent):
+        schemas += [known for _, known in job.versions]
+    size = sum(len(text.schema) + sum(len(other.schema) for other in text.others) for _, text in schemas)
+    return size * JSON_SLOWER if isinstance(job, Normalize) and job.schema.kind == "JSON" else size
+
+
+def _do_aside(job: SchemaJob, answer: Any) -> Any:
+    command = [sys.executable, "-P", "-m", __name__]
+    try:
+        ran = subprocess.run(command, input=msgspec.json.encode(job), capture_output=True, timeout=TIMEOUT_S)
+    except subprocess.TimeoutExpired as error:
+        raise _timed_out() from error
+    if ran.returncode != 0:
+        last = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        raise InvalidSchema(f"its check ended with {ran.returncode}: {last[:200]}")
+    found = msgspec.json.decode(ran.stdout, type=_Answer)
+    if found.problem is not None:
+        raise InvalidSchema(found.problem)
+    return msgspec.json.decode(found.done, type=answer)
+
+
+def main() -> None:
+    """Do the job on standard input."""
+    job = msgspec.json.decode(sys.stdin.buffer.read(), type=SchemaJob)
+    try:
+        answer = _Answer(msgspec.Raw(msgspec.json.encode(do(job))))
+    except InvalidSchema as error:
+        answer = _Answer(problem=str(error))
+    sys.stdout.buffer.write(msgspec.json.encode(answer))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,30 @@
+"""The names of applications, topics and stores."""
+
+import re
+from datetime import timedelta
+
+from ottla.client import ConfigError
+from ottla.client.durations import Duration, seconds_of
+
+_NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
+
+
+def check_name(what: str, given: object) -> None:
+    """Check that a topic can have this name, or one that is made of it. Raises ConfigError."""
+    if not isinstance(given, str) or not _NAME.fullmatch(given) or given in (".", ".."):
+        raise ConfigError(f"{what} is {given!r:.100}.", hint="Use letters of ASCII, digits, '.', '_' and '-'.")
+
+
+# --- durations --------------------------------------------------------------------------------------------------------
+# Durations of an application's description, in milliseconds.
+
+
+def duration_ms(name: str, given: Duration) -> int:
+    """Return a duration of at least a millisecond. Raises ConfigError, which names the option."""
+    return max(1, round(seconds_of(name, given) * 1000))
+
+
+def duration_or_zero_ms(name: str, given: Duration) -> int:
+    """Return a duration that may be 0. Raises ConfigError, which names the option."""
+    is_zero = given in (0, "0", "0s", timedelta(0)) and not isinstance(given, bool)
+    return 0 if is_zero else duration_ms(name, given)

@@ -1,0 +1,442 @@
+"""The figures that ``agg`` can calculate from the values of a key: numbers of them, sums, extremes and others.
+
+Each takes a field of the values, or a function of a value: ``Sum("amount")``, ``Max(len)``. The default is the value.
+As in PostgreSQL, Sum, Mean, Min, Max and Top ignore None, and NaN is larger than every number.
+"""
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from itertools import islice
+from typing import Any
+from uuid import UUID
+
+import msgspec
+
+from ottla.client import ConfigError
+
+from ..state.codecs import Bounded, ExactCodec
+from ..state.steps import Fold
+from ..state.tagged import INT_END, Tagged
+from ..values import copied, copied_all, is_immutable
+
+NUMBER_BYTES = 32
+"""The most that a number, or the frame around a figure's state, needs in a store."""
+_NUMBERS = int, float
+_WRITTEN_AS_TEXT = Decimal, date, time, timedelta, UUID, bytes
+
+Field = str | Callable[[Any], Any] | None
+
+
+class Aggregate(ABC):
+    """One figure of an ``agg``. Its methods change neither states nor values in place."""
+
+    initial: Any = None
+
+    def __init__(self, field: Field = None) -> None:
+        if not (field is None or isinstance(field, str) or callable(field)):
+            raise ConfigError(f"the field is {field!r:.100}.", hint="Give the name of a field, or a function.")
+        self._field = field
+
+    def of(self, value: Any) -> Any:
+        """Return what the figure is calculated from."""
+        field = self._field
+        if field is None:
+            return value
+        if isinstance(field, str):
+            return value[field] if isinstance(value, Mapping) else getattr(value, field)
+        return field(copied(value))
+
+    @abstractmethod
+    def add(self, state: Any, value: Any) -> Any:
+        """Return the state with one more value."""
+
+    @abstractmethod
+    def merge(self, state: Any, other: Any) -> Any:
+        """Return the state for the values of both. ``other`` is the later one."""
+
+    def result(self, state: Any) -> Any:
+        """Return the figure."""
+        return state
+
+    def packed(self, state: Any) -> Any:
+        """Return a state as the store has it. Lists take less room than tuples."""
+        return state
+
+    def unpacked(self, packed: Any) -> Any:
+        """Undo ``packed``."""
+        return packed
+
+    def bound(self, state: Any) -> int | None:
+        """Return the most bytes that a state needs if it is immutable and can be stored, or else None."""
+        return _size(state) if is_immutable(state) and type(self).packed is Aggregate.packed else None
+
+
+def _size(value: Any) -> int | None:
+    """Return the most bytes that a value and a comma need in a store, or None if it cannot be stored."""
+    kind = type(value)
+    if kind is float:
+        return NUMBER_BYTES
+    if kind is int and -INT_END <= value < INT_END:
+        return len(str(value)) + 1
+    try:
+        return len(Tagged().encode(value)) + 1
+    except (TypeError, ValueError):  # the store raises it, with its name
+        return None
+
+
+def _plus(total: Any, value: Any) -> Any:
+    """Add two sums or values. The empty sum is 0, also among timedeltas."""
+    if type(value) is timedelta and type(total) is int and not total:
+        return value
+    return total if type(total) is timedelta and type(value) is int and not value else total + value
+
+
+def _rank(value: Any) -> tuple[int, Any]:
+    """Return the sort key of a value. NaN is above all numbers, and inside a tuple or list None is above NaN."""
+    if isinstance(value, float):
+        return (1, 0) if math.isnan(value) else (0, value)
+    if isinstance(value, tuple | list):
+        return 0, tuple(map(_rank, value))
+    if isinstance(value, Decimal) and value.is_nan():
+        return 1, 0
+    return (2, 0) if value is None else (0, value)
+
+
+def _total(packed: Any) -> Any:
+    """Return a stored sum. Earlier releases wrote a Decimal as text, and infinity and NaN as null."""
+    if packed is None:
+        raise ValueError("an earlier release has stored a sum of infinity or NaN as null")
+    return Decimal(packed) if type(packed) is str else packed
+
+
+class Count(Aggregate):
+    """The number of values."""
+
+    initial = 0
+
+    def add(self, state: int, value: Any) -> int:
+        """See Aggregate.add."""
+        return state + 1
+
+    def merge(self, state: int, other: int) -> int:
+        """See Aggregate.merge."""
+        return state + other
+
+    def bound(self, state: int) -> int:
+        """See Aggregate.bound."""
+        return NUMBER_BYTES
+
+
+class Sum(Aggregate):
+    """The sum, which is 0 without values."""
+
+    initial = 0
+
+    def add(self, state: Any, value: Any) -> Any:
+        """See Aggregate.add."""
+        found = self.of(value)
+        if type(found) is type(state):  # the fast path
+            return state + found
+        return state if found is None else _plus(state, found)
+
+    def merge(self, state: Any, other: Any) -> Any:
+        """See Aggregate.merge."""
+        return _plus(state, other)
+
+    def unpacked(self, packed: Any) -> Any:
+        """See Aggregate.unpacked."""
+        return _total(packed)
+
+
+class Mean(Aggregate):
+    """The arithmetic mean, which is None without values."""
+
+    initial = (0, 0)
+
+    def add(self, state: tuple[Any, int], value: Any) -> tuple[Any, int]:
+        """See Aggregate.add."""
+        found = self.of(value)
+        return state if found is None else (_plus(state[0], found), state[1] + 1)
+
+    def merge(self, state: tuple[Any, int], other: tuple[Any, int]) -> tuple[Any, int]:
+        """See Aggregate.merge."""
+        return _plus(state[0], other[0]), state[1] + other[1]
+
+    def result(self, state: tuple[Any, int]) -> float | None:
+        """See Aggregate.result."""
+        return state[0] / state[1] if state[1] else None
+
+    def packed(self, state: tuple[Any, int]) -> list[Any]:
+        """See Aggregate.packed."""
+        return list(state)
+
+    def unpacked(self, packed: list[Any]) -> tuple[Any, int]:
+        """See Aggregate.unpacked."""
+        return _total(packed[0]), packed[1]
+
+    def bound(self, state: tuple[Any, int]) -> int | None:
+        """See Aggregate.bound."""
+        return _both(_size(state[0]), NUMBER_BYTES) if is_immutable(state[0]) else None
+
+
+class _Chosen(Aggregate):
+    """One of the values."""
+
+    def add(self, state: Any, value: Any) -> Any:
+        """See Aggregate.add."""
+        found = self.of(value)
+        chosen = found if state is None else self.choose(state, found)
+        return copied(chosen) if chosen is found else chosen
+
+    def merge(self, state: Any, other: Any) -> Any:
+        """See Aggregate.merge."""
+        return other if state is None else state if other is None else self.choose(state, other)
+
+    @abstractmethod
+    def choose(self, earlier: Any, later: Any) -> Any:
+        """Return one of two values."""
+
+
+def _comparable(one: Any, other: Any) -> tuple[Any, Any]:
+    """Return two values, with the type restored that an earlier release lost when it stored one of them as JSON."""
+    if type(one) is type(other):
+        return one, other
+    return _restored(one, other), _restored(other, one)
+
+
+def _restored(value: Any, like: Any) -> Any:
+    if (type(value) is str and isinstance(like, _WRITTEN_AS_TEXT)) or (type(value) is list and type(like) is tuple):
+        with suppress(msgspec.ValidationError):  # the comparison fails then
+            return msgspec.convert(value, type(like))
+    return value
+
+
+class Min(_Chosen):
+    """The smallest value."""
+
+    def choose(self, earlier: Any, later: Any) -> Any:
+        """See _Chosen.choose."""
+        if type(earlier) in _NUMBERS and type(later) in _NUMBERS:  # the fast path; only NaN differs from itself
+            return later if later < earlier or earlier != earlier else earlier
+        return earlier if later is None else min(_comparable(earlier, later), key=_rank)
+
+
+class Max(_Chosen):
+    """The largest value."""
+
+    def choose(self, earlier: Any, later: Any) -> Any:
+        """See _Chosen.choose."""
+        if type(earlier) in _NUMBERS and type(later) in _NUMBERS:  # the fast path; only NaN differs from itself
+            return later if later > earlier or later != later else earlier
+        return earlier if later is None else max(_comparable(earlier, later), key=_rank)
+
+
+class First(_Chosen):
+    """The first value that is not None."""
+
+    def choose(self, earlier: Any, later: Any) -> Any:
+        """See _Chosen.choose."""
+        return earlier
+
+
+class Last(_Chosen):
+    """The value that came last."""
+
+    def choose(self, earlier: Any, later: Any) -> Any:
+        """See _Chosen.choose."""
+        return later
+
+
+class _Prefix:
+    """The first ``count`` values of a collection that only grows: an immutable state to which adding is cheap.
+
+    Later states share ``values``, a list, or a dictionary with the position of each value. ``size`` is the most bytes
+    that the values need, or None if one cannot be stored.
+    """
+
+    __slots__ = ("count", "size", "values")
+
+    def __init__(self, values: Any, size: int | None) -> None:
+        self.values = values
+        self.count = len(values)
+        self.size = size
+
+    def listed(self) -> list[Any]:
+        return list(islice(self.values, self.count))
+
+    @property
+    def is_newest(self) -> bool:
+        """Whether a value can be added to ``values`` itself. The empty state belongs to all keys."""
+        return 0 < self.count == len(self.values)
+
+
+def _both(size: int | None, other: int | None) -> int | None:
+    return None if size is None or other is None else size + other
+
+
+def _positions(values: Iterable[Any]) -> dict[Any, int]:
+    return {value: position for position, value in enumerate(dict.fromkeys(values))}
+
+
+def _distinct(value: Any) -> Any:
+    """Return the same object for each NaN, which a dictionary finds only by its identity."""
+    return math.nan if type(value) is float and math.isnan(value) else value
+
+
+def _stored_distinct(value: Any) -> Any:
+    """Return a stored value of Distinct. Earlier releases wrote a tuple as a list."""
+    return tuple(map(_stored_distinct, value)) if type(value) is list else _distinct(value)
+
+
+class Distinct(Aggregate):
+    """The number of different values."""
+
+    initial = _Prefix({}, 0)
+
+    def add(self, state: _Prefix, value: Any) -> _Prefix:
+        """See Aggregate.add."""
+        found = _distinct(self.of(value))
+        if state.values.get(found, state.count) < state.count:
+            return state
+        values = state.values if state.is_newest else _positions(state.listed())
+        values[copied(found)] = state.count
+        return _Prefix(values, _both(state.size, _size(found)))
+
+    def merge(self, state: _Prefix, other: _Prefix) -> _Prefix:
+        """See Aggregate.merge."""
+        return _Prefix(_positions(state.listed() + other.listed()), _both(state.size, other.size))
+
+    def result(self, state: _Prefix) -> int:
+        """See Aggregate.result."""
+        return state.count
+
+    def packed(self, state: _Prefix) -> list[Any]:
+        """See Aggregate.packed."""
+        return sorted(state.listed(), key=repr)
+
+    def unpacked(self, packed: list[Any]) -> _Prefix:
+        """See Aggregate.unpacked."""
+        values = _positions(map(_stored_distinct, packed))
+        return _Prefix(values, _size(list(values)))
+
+    def bound(self, state: _Prefix) -> int | None:
+        """See Aggregate.bound."""
+        return state.size
+
+
+class Collect(Aggregate):
+    """All values, as a list in the order of their arrival."""
+
+    initial = _Prefix([], 0)
+
+    def add(self, state: _Prefix, value: Any) -> _Prefix:
+        """See Aggregate.add."""
+        found = copied(self.of(value))
+        values = state.values if state.is_newest else state.listed()
+        values.append(found)
+        return _Prefix(values, _both(state.size, _size(found)))
+
+    def merge(self, state: _Prefix, other: _Prefix) -> _Prefix:
+        """See Aggregate.merge."""
+        return _Prefix(state.listed() + other.listed(), _both(state.size, other.size))
+
+    def result(self, state: _Prefix) -> list[Any]:
+        """See Aggregate.result."""
+        return list(copied_all(state.listed()))
+
+    def packed(self, state: _Prefix) -> list[Any]:
+        """See Aggregate.packed."""
+        return state.listed()
+
+    def unpacked(self, packed: list[Any]) -> _Prefix:
+        """See Aggregate.unpacked."""
+        return _Prefix(packed, _size(packed))
+
+    def bound(self, state: _Prefix) -> int | None:
+        """See Aggregate.bound."""
+        return state.size
+
+
+class Top(Aggregate):
+    """The ``n`` largest values as a list, the largest first: ``Top(3, "price")``, or whole values ``by="price"``.
+
+    Of equal ones, that which came first stays first. With ``ties``, all that equal the last one are kept.
+    """
+
+    initial = ()
+
+    def __init__(self, n: int, field: Field = None, *, by: Field = None, ties: bool = False) -> None:
+        super().__init__(field)
+        if type(n) is not int or n < 1:
+            raise ConfigError(f"n is {n!r:.100}.", hint="Give a number from 1.")
+        self._n = n
+        self._by = None if by is None else Last(by)
+        self._ties = ties
+
+    def largest(self, ranked: Sequence[tuple[Any, Any]]) -> tuple[tuple[Any, Any], ...]:
+        """Return those pairs of rank and value that the figure keeps. A rank of None is left out."""
+        found = [pair for pair in ranked if pair[0] is not None]
+        found.sort(key=lambda pair: _rank(pair[0]), reverse=True)  # keeps the order of equal ones
+        rest = found[self._n :] if self._ties else []
+        tied = [pair for pair in rest if _rank(pair[0]) == _rank(found[self._n - 1][0])]
+        return (*found[: self._n], *tied)
+
+    def add(self, state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
+        """See Aggregate.add."""
+        found = self.of(value)
+        return self.largest((*state, (found if self._by is None else self._by.of(value), found)))
+
+    def merge(self, state: tuple[Any, ...], other: tuple[Any, ...]) -> tuple[Any, ...]:
+        """See Aggregate.merge."""
+        return self.largest((*state, *other))
+
+    def result(self, state: tuple[Any, ...]) -> list[Any]:
+        """See Aggregate.result."""
+        return [copied(value) for _, value in state]
+
+
+def calculating(figures: Mapping[str, Aggregate]) -> Fold:
+    """Return the fold whose results are dictionaries with these figures. Raises ConfigError."""
+    for name, figure in figures.items():
+        if not isinstance(figure, Aggregate):
+            raise ConfigError(f"{name} is {figure!r:.100}.", hint=f"Write {name}=Count(), for example.")
+    if not figures:
+        raise ConfigError("agg needs at least one figure.", hint="Write agg(name, n=Count()).")
+    parts = tuple(figures.values())
+    start = tuple(part.initial for part in parts)
+
+    def add(state: tuple[Any, ...] | None, value: Any) -> tuple[Any, ...]:
+        return tuple([part.add(each, value) for part, each in zip(parts, state or start, strict=True)])
+
+    def merge(state: tuple[Any, ...], other: tuple[Any, ...]) -> tuple[Any, ...]:
+        return tuple([part.merge(one, two) for part, one, two in zip(parts, state, other, strict=True)])
+
+    def result(state: tuple[Any, ...]) -> dict[str, Any]:
+        return {name: part.result(each) for (name, part), each in zip(figures.items(), state, strict=True)}
+
+    names = (f"{name}={type(figure).__name__}" for name, figure in figures.items())
+    return Fold(add, merge, _codec(parts), result, name=f"agg {', '.join(names)}", result_codec=ExactCodec(dict))
+
+
+def _codec(parts: tuple[Aggregate, ...]) -> Bounded:
+    codec = ExactCodec(list)
+
+    def encode(state: tuple[Any, ...]) -> bytes:
+        return codec.encode([part.packed(each) for part, each in zip(parts, state, strict=True)])
+
+    def decode(data: bytes) -> tuple[Any, ...]:
+        return tuple([part.unpacked(each) for part, each in zip(parts, codec.decode(data), strict=True)])
+
+    def bound(state: tuple[Any, ...]) -> int | None:
+        total = 0
+        for part, each in zip(parts, state, strict=True):
+            if (size := part.bound(each)) is None:
+                return None
+            total += size + NUMBER_BYTES
+        return total
+
+    return Bounded(encode, decode, bound)

@@ -1,0 +1,309 @@
+"""The description of an application: which steps its records pass. Nothing runs here.
+
+Topics whose records meet in a store form a unit. A task runs the steps of one unit for one partition number, so all
+topics of a unit have equally many partitions.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from ottla.client import Codec, ConfigError, OttlaError
+from ottla.client.durations import Duration
+from ottla.client.serializers import codec_for
+
+from ..arguments import check_name, duration_ms
+from ..joins.global_table import GlobalTableSpec
+from ..joins.views import VERSIONS
+from ..state.codecs import format_of
+from ..state.expiry import WRITE_TIMES, ExpiryStep
+from ..state.store import Grouped, StoreSpec
+from ..steps.source import SourceStep
+from ..steps.step import Step, TaskContext
+
+PASSAGE = "-repartition"
+"""Ends the name of a topic that brings records with new keys to the partition of their key."""
+PENDING = "-pending"
+"""Ends the name of the store for those of its records that wait for their turn."""
+
+
+@dataclass(eq=False, slots=True)
+class GraphNode:
+    """A step of the description. ``make`` creates the step for one task. ``target`` is the topic that it writes to."""
+
+    name: str
+    make: Callable[[str, TaskContext], Step]
+    outputs: "list[GraphNode]" = field(default_factory=list)
+    target: str = ""
+
+
+@dataclass(eq=False, slots=True)
+class SourceNode(GraphNode):
+    """The first step of a stream: reads a topic."""
+
+    topic: str = ""
+
+
+class Graph:
+    """All steps and stores of an application.
+
+    ``passages`` are topics that bring records with new keys to the partition of their key. The records of ``tables``
+    come before others of the same time. ``whole`` has the tables of which each worker has all partitions.
+    ``follows_time`` is set if a step depends on event time. ``ordered`` has the passages whose records are merged in
+    the order of event time, each with the store for those that wait.
+    """
+
+    def __init__(self, app: str) -> None:
+        self.app = app
+        self.sources: list[SourceNode] = []
+        self.passages: list[str] = []
+        self.ordered: dict[str, StoreSpec] = {}
+        self.stores: dict[str, StoreSpec] = {}
+        self.changelogs: dict[str, str] = {}  # a topic whose records use a store, by the store's own topic
+        self.formats: dict[str, tuple[str, ...]] = {}  # of the keys and values, by internal topic
+        self.tables: set[str] = set()
+        self.whole: dict[str, GlobalTableSpec] = {}
+        self.codecs: list[Codec[Any] | None] = []  # of all topics
+        self.follows_time = False
+        self.disorder_ms = 0  # the largest of all inputs
+        self._expiries: dict[str, GraphNode] = {}  # the steps that delete expired entries, by store
+        self._names: set[str] = set()
+        self._joined: dict[str, str] = {}  # leads from each topic of a unit but one to another
+
+    def name(self, wanted: str) -> str:
+        """Return a name for a step that no other has. Errors, metrics and dead letters show it."""
+        name, number = wanted, 1
+        while name in self._names:
+            number += 1
+            name = f"{wanted} ({number})"
+        self._names.add(name)
+        return name
+
+    # --- stores ------------------------------------------------------------------------------------------------------
+
+    def add_store(
+        self,
+        name: str,
+        key: Codec[Any] | None,
+        value: Codec[Any] | None,
+        *,
+        keeps_times: bool = False,
+        result: Callable[[Any], Any] | None = None,
+        meaning: str = "",
+        grouped: Grouped | None = None,
+        lends: bool = False,
+        framing: Codec[Any] | None = None,
+        ttl: Duration | None = None,
+        contents: Iterable[Codec[Any] | None] = (),
+    ) -> StoreSpec:
+        """Describe a store: see StoreSpec. Raises ConfigError if there is one of this name.
+
+        ``contents`` are the codecs of the program's keys and values, if ``key`` and ``value`` wrap them.
+        """
+        check_name("the name of a store", name)
+        if name in self.stores:
+            raise ConfigError(f"there are two stores with the name {name}.", hint="Give each a name of its own.")
+        spec = StoreSpec(
+            name,
+            f"{self.app}-{name}-changelog",
+            key,
+            value,
+            keeps_times,
+            meaning=meaning,
+            grouped=grouped,
+            lends=lends,
+            framing=framing,
+        )
+        self.formats[spec.changelog] = tuple(map(format_of, contents or (key, value)))
+        if ttl is not None:
+            ttl_ms, times = duration_ms("ttl", ttl), f"{name}{WRITE_TIMES}"
+            write_times = self.add_store(times, None, codec_for(int), keeps_times=True, meaning="write times")
+            spec = spec._replace(ttl_ms=ttl_ms, write_times=write_times)
+            self._expiries[name] = GraphNode(self.name(f"expiry of {name}"), partial(ExpiryStep, spec=spec))
+            self.follows_time = True
+        self.stores[name] = spec if result is None else spec._replace(result=result)
+        return self.stores[name]
+
+    def place_store(self, spec: StoreSpec, topic: str) -> None:
+        """Note that the records of a topic use a store."""
+        self.join(self.changelogs.setdefault(spec.changelog, topic), topic)
+        if spec.ttl_ms:
+            self.place_store(spec.write_times, topic)
+
+    def expire_behind(self, node: GraphNode, specs: Iterable[StoreSpec]) -> None:
+        """Note that a step uses these stores. An entry with a ttl is deleted once all such steps have passed it."""
+        node.outputs += [self._expiries[name] for name in sorted({spec.name for spec in specs if spec.ttl_ms})]
+
+    @property
+    def has_state(self) -> bool:
+        """Whether tasks have more than the records that they are handling."""
+        return bool(self.stores or self.whole)
+
+    # --- event time --------------------------------------------------------------------------------------------------
+
+    def order(self, topic: str) -> None:
+        """Note that the order of a topic's records matters, if it is a passage."""
+        if topic in self.passages and topic not in self.ordered:
+            name = topic.removeprefix(f"{self.app}-").removesuffix(PASSAGE) + PENDING
+            self.ordered[topic] = self.add_store(name, None, None, keeps_times=True, meaning="records that wait")
+            self.place_store(self.ordered[topic], topic)
+
+    def order_before(self, node: GraphNode) -> None:
+        """Note that it matters in which order records reach a step."""
+        for source in list(self.sources):
+            if source.topic in self.passages and node in _behind(source):
+                self.order(source.topic)
+
+    @property
+    def has_watermarks(self) -> bool:
+        """Whether tasks keep track of event time."""
+        return self.follows_time or bool(self.ordered)
+
+    @property
+    def cyclic(self) -> frozenset[str]:
+        """The passages that get results of the tasks which read them."""
+        return frozenset(topic for topic in self.passages if self.unit_of(topic) in self._units_upstream(topic))
+
+    def _units_upstream(self, passage: str) -> set[str]:
+        found, waiting, units = set[str](), [passage], self.units
+        while waiting:
+            for unit in self.units_before(waiting.pop()) - found:
+                found.add(unit)
+                waiting += [topic for topic in units[unit] if topic in self.passages]
+        return found
+
+    @property
+    def partners(self) -> dict[str, frozenset[str]]:
+        """For each input whose watermark may hold back others, the inputs whose records meet with its own."""
+        units = self.units
+        groups = [{self.unit_of(topic), *self._units_upstream(topic)} for topic in self.passages]
+        groups += [{unit} for unit, topics in units.items() if len(set(topics) - self.tables or topics) > 1]
+        found: dict[str, frozenset[str]] = {}
+        for group in groups:
+            inputs = {topic for unit in group for topic in units[unit] if topic not in self.passages}
+            found.update({topic: found.get(topic, frozenset()) | inputs for topic in inputs})
+        for spec in self.stores.values():  # a table keeps its versions until the watermarks of its readers pass them
+            if spec.meaning == VERSIONS:
+                for topic in set(units[self.unit_of(self.changelogs[spec.changelog])]) - set(self.passages):
+                    found.setdefault(topic, frozenset({topic}))
+        return found
+
+    # --- units -------------------------------------------------------------------------------------------------------
+
+    def join(self, one: str, other: str) -> None:
+        """Put two topics into one unit, because their records meet."""
+        first, second = sorted((self.unit_of(one), self.unit_of(other)))
+        if first != second:
+            self._joined[second] = first
+            self.order(one)
+            self.order(other)
+
+    def unit_of(self, topic: str) -> str:
+        """Return the name of a topic's unit, which is its first topic."""
+        while topic in self._joined:
+            topic = self._joined[topic]
+        return topic
+
+    @property
+    def units(self) -> dict[str, list[str]]:
+        """The topics of each unit, tables first."""
+        found: dict[str, list[str]] = {}
+        for topic in sorted(self.topics, key=lambda topic: (topic not in self.tables, topic)):
+            found.setdefault(self.unit_of(topic), []).append(topic)
+        return found
+
+    def units_before(self, topic: str) -> set[str]:
+        """Return the units whose tasks write to a topic."""
+        return {
+            self.unit_of(source.topic) for source in self.sources if any(topic == n.target for n in _behind(source))
+        }
+
+    @property
+    def topics(self) -> list[str]:
+        """The topics that the application reads."""
+        return sorted({source.topic for source in self.sources})
+
+    @property
+    def outputs(self) -> list[str]:
+        """The topics that the application writes to for others."""
+        return sorted({target for unit in self.units for target in self.outputs_of(unit)})
+
+    def outputs_of(self, unit: str) -> set[str]:
+        """Return the topics that the tasks of a unit write to for others."""
+        sources = (source for source in self.sources if self.unit_of(source.topic) == unit)
+        return {node.target for source in sources for node in _behind(source) if node.target} - set(self.passages)
+
+    def steps_for(
+        self, unit: str, parts: TaskContext, only: str | None = None
+    ) -> tuple[dict[str, list[SourceStep]], list[Step]]:
+        """Create the steps of a unit for one task. Returns the first steps by topic, and all of them.
+
+        With the name of a step as ``only``, records reach that step and those behind it, but no other branches.
+        """
+        made: dict[GraphNode, Step] = {}
+
+        def make(node: GraphNode, is_free: bool = only is None) -> Step:
+            if node not in made:
+                is_free = is_free or node.name == only
+                outputs = [output for output in node.outputs if is_free or _leads_to(output, only)]
+                parts.requested.clear()
+                step = made[node] = node.make(node.name, parts)
+                step.ways, step.stores = 0, frozenset(parts.requested)
+                step.outputs = tuple(make(output, is_free) for output in outputs)
+                for output in set(step.outputs):
+                    output.ways += 1
+            return made[node]
+
+        entries: dict[str, list[SourceStep]] = {}
+        for source in self.sources:
+            if self.unit_of(source.topic) == unit and (only is None or _leads_to(source, only)):
+                step = make(source)
+                assert isinstance(step, SourceStep)
+                step.ways = 1  # the topic itself
+                entries.setdefault(source.topic, []).append(step)
+        return entries, list(made.values())
+
+    def __str__(self) -> str:
+        return "\n".join(_lines(self.sources, ""))
+
+
+def _behind(node: GraphNode) -> Iterator[GraphNode]:
+    """Yield a node and all that follow it."""
+    yield node
+    for output in node.outputs:
+        yield from _behind(output)
+
+
+def _leads_to(node: GraphNode, name: str | None) -> bool:
+    return any(each.name == name for each in _behind(node))
+
+
+def _lines(nodes: Iterable[GraphNode], indent: str) -> Iterator[str]:
+    for node in nodes:
+        yield f"{indent}{node.name}"
+        yield from _lines(node.outputs, indent + "  ")
+
+
+# --- resources --------------------------------------------------------------------------------------------------------
+# Things that functions of an application share, such as an HTTP session: opened and closed with each worker.
+
+T = TypeVar("T")
+
+
+class Resource(Generic[T]):
+    """One thing that each worker opens. Calling it returns the open one."""
+
+    def __init__(self, make: Callable[[], AbstractAsyncContextManager[T]], name: str) -> None:
+        self.make = make
+        self.name = name
+        self.opened: list[T] = []  # one, while a worker runs in this process
+
+    def __call__(self) -> T:
+        """Return the open one. Raises an error if no worker runs."""
+        if not self.opened:
+            raise OttlaError(
+                f"the resource {self.name} is not open.", code="OTTLA-CLOSED", hint="It is open while a worker runs."
+            )
+        return self.opened[-1]

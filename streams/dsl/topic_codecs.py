@@ -1,0 +1,79 @@
+"""Codecs of topics whose records have schemas: ``app.stream("orders", value=ottla.Avro(Order))``.
+
+The steps of a task never wait. So a worker asks the registry before: for the schemas of what it has read, and at its
+start for those of what it writes. Stores and the topics that only the application uses have the same objects without
+schemas. So do the topics of tests, which have no cluster.
+"""
+
+from collections.abc import Iterable
+from typing import Any, TypeVar
+
+from ottla.client import Client, Codec
+from ottla.client.serializers import ClusterCodec, NeedsCluster, codec_for
+
+from ..rows import InputBatch
+from ..state.codecs import exact
+
+T = TypeVar("T")
+TopicKind = type[T] | Codec[T] | NeedsCluster[T]
+"""The type or codec that an application gives for the keys or values of a topic."""
+
+
+class TopicCodec:
+    """The codec of the keys or values of one topic. ``plain`` is that for stores."""
+
+    def __init__(self, kind: NeedsCluster[Any], topic: str, what: str) -> None:
+        self.plain = kind.plain
+        self.topic = topic
+        self.what = what
+        self._kind = kind
+        self._bound: ClusterCodec[Any] | None = None
+
+    def open(self, client: Client) -> None:
+        """Use the registry of a cluster from now on."""
+        self._bound = self._kind.bound(client.cluster, self.what)
+
+    async def learn(self, contents: Iterable[bytes | None]) -> None:
+        """Ask for the schemas of these keys or values. Raises OttlaError."""
+        if self._bound is not None:
+            await self._bound.learn(contents)
+
+    def encode(self, given: Any, /) -> bytes:
+        """See Codec.encode. If the schema has no id yet, the producer waits for it."""
+        codec: Codec[Any] = self.plain if self._bound is None else self._bound.for_topic(self.topic)
+        return codec.encode(given)
+
+    def decode(self, data: bytes, /) -> Any:
+        """See Codec.decode."""
+        return self.plain.decode(data) if self._bound is None else self._bound.decode(data)
+
+
+def codec_of_topic(given: Any, topic: str, what: str) -> Codec[Any] | None:
+    """Return the codec for a topic's keys or values, or None for bytes. Raises ConfigError."""
+    return TopicCodec(given, topic, what) if isinstance(given, NeedsCluster) else codec_for(given, what)
+
+
+def without_schema(codec: Codec[Any] | None) -> Codec[Any] | None:
+    """Return the codec of the same objects that needs no registry."""
+    return codec.plain if isinstance(codec, TopicCodec) else codec
+
+
+def for_stores(codec: Codec[Any] | None, what: str) -> Codec[Any] | None:
+    """Return the codec of the same keys or values for stores."""
+    return exact(without_schema(codec), what)
+
+
+def opened(codecs: Iterable[Codec[Any] | None], client: Client) -> list[TopicCodec]:
+    """Return those of the codecs that need the registry, which they can ask from now on."""
+    found = [codec for codec in codecs if isinstance(codec, TopicCodec)]
+    for codec in found:
+        codec.open(client)
+    return found
+
+
+async def learn(codecs: Iterable[TopicCodec], batches: Iterable[InputBatch]) -> None:
+    """Ask for the schemas of what was read. Raises OttlaError."""
+    for batch in batches:
+        for codec in codecs:
+            if codec.topic == batch.topic:
+                await codec.learn(batch.keys if codec.what == "key" else batch.values)

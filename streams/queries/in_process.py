@@ -1,0 +1,92 @@
+"""The queries of a program that has a worker in its process."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from ottla.client import ConfigError, OttlaError
+from ottla.client.administration.times import parse_time
+
+from ..state.store import ALWAYS, StoreSpec
+
+if TYPE_CHECKING:
+    from ..state.timers import WaitingTimer
+    from ..windows.step import WindowResult
+    from .service import QueryService
+
+QueryTime = str | int | datetime
+"""A time: "-5m" for five minutes ago, "2026-11-01T00:00Z", milliseconds since 1970, or a datetime."""
+
+
+class Queries:
+    """An application's answers about its stores, as of the last commit, or a little older while a task moves.
+
+    All methods raise OTTLA-CLOSED if no worker runs in this process, and OTTLA-NOT-FOUND for an unknown store.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.answers: list[QueryService] = []  # of the workers in this process
+
+    def _asked(self, what: str, store: str) -> "tuple[QueryService, StoreSpec]":
+        if not self.answers:
+            raise OttlaError(
+                f"no worker of {self.name} runs in this process.", code="OTTLA-CLOSED", hint="Start one: app.serve()."
+            )
+        return self.answers[-1], self.answers[-1].spec_of(store, what)
+
+    async def get(self, store: str, key: Any, default: Any = None) -> Any:
+        """Return what a store has for a key, or ``default``."""
+        answers, spec = self._asked("stores", store)
+        value = await answers.value(spec, spec.codecs[0].encode(key))
+        return default if value is None else value
+
+    async def windows(
+        self,
+        store: str,
+        key: Any,
+        *,
+        at: QueryTime | None = None,
+        begin: QueryTime | None = None,
+        end: QueryTime | None = None,
+    ) -> "Sequence[WindowResult]":
+        """Return the windows of a key in order: those around the time ``at``, or that touch a span of time, or all.
+
+        Each has a value, ``start_ms`` and ``end_ms``.
+        """
+        answers, spec = self._asked("windows", store)
+        return (await answers.grouped(spec, _encoded(spec, key), span_of_time(answers.now_ms(), at, begin, end)))[0]
+
+    async def timers(self, store: str, key: Any) -> "Sequence[WaitingTimer]":
+        """Return the timers of a key that are not due yet. ``store`` is the first one of the step that has set them."""
+        answers, spec = self._asked("timers", store)
+        return (await answers.grouped(spec, _encoded(spec, key), ALWAYS))[0]
+
+
+def _encoded(spec: StoreSpec, key: Any) -> bytes:
+    assert spec.grouped is not None
+    codec = spec.grouped.key
+    data: bytes = key if codec is None else codec.encode(key)
+    return data
+
+
+def span_of_time(now_ms: int, at: QueryTime | None, begin: QueryTime | None, end: QueryTime | None) -> tuple[int, int]:
+    """Return the first millisecond, and the first one behind the last. Raises ConfigError."""
+    if at is not None:
+        if (begin, end) != (None, None):
+            raise ConfigError("a query has either one time, or a begin and an end.")
+        at_ms = moment_ms(at, now_ms)
+        return at_ms, at_ms + 1
+    first_ms, last_ms = ALWAYS
+    begin_ms = first_ms if begin is None else moment_ms(begin, now_ms)
+    return begin_ms, last_ms if end is None else moment_ms(end, now_ms)
+
+
+def moment_ms(given: QueryTime, now_ms: int) -> int:
+    """Return a time in milliseconds since 1970. Raises ConfigError."""
+    if isinstance(given, datetime):
+        given = given.isoformat()
+    try:
+        return parse_time(str(given), now_ms)
+    except ValueError as error:
+        raise ConfigError(f"{error}.") from None

@@ -1,0 +1,361 @@
+"""Finds what the stores of an application have, in this worker and in others."""
+
+import asyncio
+import logging
+import random
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Protocol
+
+import aiohttp
+import msgspec
+from msgspec.structs import astuple, replace
+
+from ottla.client import OttlaError, partition_for_key
+from ottla.client.cluster.worker_port import Peer, WorkerTls
+from ottla.client.records import TopicPartitionKey
+
+from ..dsl.graph import Graph
+from ..registry.entries import RUNNING, STANDBY, WorkerEntry, is_loopback, this_network
+from ..registry.reader import WorkerRegistry
+from ..runtime.stateful_task import StatefulTask
+from ..state.codecs import MARK, ExactCodec, plain_key
+from ..state.standbys import fetch_copy
+from ..state.store import StoreSpec
+from ..state.timers import TIMERS
+
+log = logging.getLogger("ottla.streams")
+
+
+# --- questions --------------------------------------------------------------------------------------------------------
+# Questions for the entries of a store, as workers ask them each other, and the answers.
+
+Span = tuple[bytes, bytes | None]
+"""Encoded keys: from the first one up to, but without, the second one. None means all that follow."""
+StoreEntry = tuple[bytes, bytes]
+"""An encoded key and value."""
+
+
+class StoreQuery(msgspec.Struct, frozen=True):
+    """A choice of entries: those of these partitions, with a key in these spans, and only the first ones.
+
+    With ``of_copies``, they come from copies of other workers' stores, and may be a little old.
+    """
+
+    partitions: frozenset[int]
+    spans: tuple[Span, ...]
+    limit: int
+    of_copies: bool = False
+
+
+class QueryResult(msgspec.Struct, frozen=True):
+    """The entries that a worker has, and the partitions in which it has looked. ``lag_ms`` is their age in copies."""
+
+    entries: list[StoreEntry]
+    partitions: frozenset[int]
+    lag_ms: int = 0
+
+
+def span_of(key: bytes) -> Span:
+    """Return the span of a single key."""
+    return key, key + b"\0"
+
+
+def in_order(entries: Iterable[StoreEntry], spans: Sequence[Span], limit: int) -> list[StoreEntry]:
+    """Return the first entries in the order of the spans, and of the keys in each span."""
+    present, found = sorted(entries), list[StoreEntry]()
+    for begin, end in spans:
+        found += [entry for entry in present if begin <= entry[0] and (end is None or entry[0] < end)]
+    return found[:limit]
+
+
+# --- answers ----------------------------------------------------------------------------------------------------------
+
+PATIENCE_S = 30.0
+"""A query waits this long for a worker that should answer. If it has died, others have its tasks after ten seconds."""
+PAUSE_S = 0.1
+ENTRIES_MAX = 10_000
+"""The most windows or timers of a key."""
+Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[StoreEntry], int] | None]
+"""Returns entries from this worker's copy of another one's store, and their age. See ``Standbys.read``."""
+
+
+class LocalTasks(Protocol):
+    """The source of the tasks whose stores are in this process."""
+
+    @property
+    def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:
+        """The tasks by unit and partition number."""
+
+
+class RemoteTasks(Protocol):
+    """The workers in other processes. See ``OtherWorkers``."""
+
+    async def ask(self, store: str, unit: str, question: StoreQuery) -> list[QueryResult]:
+        """Return the responses of the workers that have partitions of the question."""
+
+    def silent(self, unit: str, partitions: Iterable[int]) -> WorkerEntry | None:
+        """Return a worker that should have responded for one of these partitions."""
+
+
+class QueryService:
+    """Answers queries. ``partitions`` has the number of partitions of each topic that the application reads.
+
+    A query always gets an answer: while a task moves to another worker, from a copy of its stores, with its age. If
+    there is none, the query waits until the task is there.
+    """
+
+    def __init__(
+        self,
+        graph: Graph,
+        engine: LocalTasks,
+        partitions: Mapping[str, int],
+        others: RemoteTasks,
+        now_ms: Callable[[], int],
+        copies: Copies,
+    ) -> None:
+        self._copies = copies
+        self.now_ms = now_ms
+        self._graph = graph
+        self._engine = engine
+        self._partitions = partitions
+        self._others = others
+
+    def spec_of(self, store: str, what: str = "stores") -> StoreSpec:
+        """Return the description of a store, or of a store with "windows" or "timers". Raises OTTLA-NOT-FOUND."""
+        known = {name: kind for name, spec in self._graph.stores.items() if (kind := self._kind(spec)) is not None}
+        name = store + TIMERS if what == "timers" else store
+        if known.get(name) != what:
+            names = ", ".join(sorted(name.removesuffix(TIMERS) for name, kind in known.items() if kind == what))
+            hint = f"See /v1/{known[store]}/{store}/KEY." if store in known else names and f"It has {names}."
+            wanted = f"store {store}" if what == "stores" else f"{what} of {store}"
+            raise OttlaError(
+                f"{self._graph.app} has no {wanted} that can be queried.", code="OTTLA-NOT-FOUND", hint=hint
+            )
+        return self._graph.stores[name]
+
+    def any_spec(self, name: str) -> StoreSpec:
+        """Return the description of any store that can be queried. Raises OTTLA-NOT-FOUND."""
+        spec = self._graph.stores.get(name)
+        if spec is None or self._kind(spec) is None:
+            raise OttlaError(f"{self._graph.app} has no store {name} that can be queried.", code="OTTLA-NOT-FOUND")
+        return spec
+
+    def _kind(self, spec: StoreSpec) -> str | None:
+        """Return what a store has for queries, or None if it is not used or only for joins."""
+        if spec.changelog not in self._graph.changelogs or (spec.keeps_times and spec.grouped is None):
+            return None
+        return "stores" if spec.grouped is None else spec.grouped.what
+
+    def decoded(self, spec: StoreSpec, entry: StoreEntry) -> tuple[Any, Any]:
+        """Return the key and value of an entry. The value may be None."""
+        return spec.read_key(entry[0]), spec.result(spec.read_value(*entry))
+
+    async def value(self, spec: StoreSpec, key: bytes) -> Any:
+        """Return the value of an encoded key, or None. Raises OttlaError."""
+        entries = (await self.entry(spec, key)).entries
+        return self.decoded(spec, entries[0])[1] if entries else None
+
+    async def entry(self, spec: StoreSpec, key: bytes) -> QueryResult:
+        """Return the entry of an encoded key, or nothing. Raises OttlaError."""
+        found = await self.entries_of(spec, key, span_of(key), 1)
+        if not found.entries and isinstance(spec.key, ExactCodec):
+            plain = plain_key(spec.key, key)  # a URL has only this, and so had earlier releases
+            span = (key + MARK, key + b"\1") if plain == key else span_of(plain)
+            found = await self.entries_of(spec, key, span, 1)
+        return found
+
+    async def grouped(self, spec: StoreSpec, key: bytes, span_ms: tuple[int, int]) -> tuple[Sequence[Any], int]:
+        """Return the windows or timers of an encoded key between two times, and their age. Raises OttlaError."""
+        assert spec.grouped is not None
+        part = await self.entries_of(spec, key, spec.grouped.span(key, *span_ms))
+        entries = [(spec.read_key(place), spec.read_value(place, data)) for place, data in part.entries]
+        return spec.grouped.shown(entries, *span_ms), part.lag_ms
+
+    async def entries_of(self, spec: StoreSpec, key: bytes, span: Span, limit: int = ENTRIES_MAX) -> QueryResult:
+        """Return the entries of an encoded key in a span. Raises OttlaError.
+
+        They are usually in the partition that the SDK chooses for the key. But other producers of an input topic may
+        have chosen another one.
+        """
+        topic = self._graph.changelogs[spec.changelog]
+        count = self._partitions[topic]
+        codec = spec.key if spec.grouped is None else spec.grouped.key
+        likely = frozenset({partition_for_key(plain_key(codec, key), count)})
+        found = await self._ask(spec, StoreQuery(likely, (span,), limit))
+        if not found.entries and topic not in self._graph.passages and count > 1:
+            found = await self._ask(spec, StoreQuery(frozenset(range(count)) - likely, (span,), limit))
+        return found
+
+    async def entries(self, spec: StoreSpec, spans: Sequence[Span], limit: int) -> QueryResult:
+        """Return the first entries in these spans, in order. Raises OttlaError."""
+        count = self._partitions[self._graph.changelogs[spec.changelog]]
+        return await self._ask(spec, StoreQuery(frozenset(range(count)), tuple(spans), limit))
+
+    async def _ask(self, spec: StoreSpec, question: StoreQuery) -> QueryResult:
+        """Ask until somebody has each partition: its worker, or else one with a copy."""
+        loop = asyncio.get_running_loop()
+        moving_s = loop.time()
+        unit = self._graph.unit_of(self._graph.changelogs[spec.changelog])
+        while True:
+            parts, missing = list[QueryResult](), question.partitions
+            for of_copies in (False, True):
+                asked = replace(question, partitions=missing, of_copies=of_copies)
+                parts.append(self.here(spec, asked))
+                missing -= parts[-1].partitions
+                if missing:
+                    parts += await self._others.ask(spec.name, unit, replace(asked, partitions=missing))
+                    missing = missing.difference(*(part.partitions for part in parts))
+                if not missing:
+                    entries = in_order(
+                        (entry for part in parts for entry in part.entries), question.spans, question.limit
+                    )
+                    return QueryResult(entries, question.partitions, max(part.lag_ms for part in parts))
+            silent = self._others.silent(unit, missing)
+            if silent is None:
+                moving_s = loop.time()  # the answer comes as soon as another worker has the stores
+            elif loop.time() - moving_s > PATIENCE_S:
+                raise OttlaError(
+                    f"the worker on {silent.host} with the port {silent.address} does not answer.",
+                    code="OTTLA-CONNECT-FAILED",
+                    hint="Look into its log, and whether its port can be reached from here.",
+                )
+            await asyncio.sleep(PAUSE_S)
+
+    def here(self, spec: StoreSpec, question: StoreQuery) -> QueryResult:
+        """Return what this worker has."""
+        unit = self._graph.unit_of(self._graph.changelogs[spec.changelog])
+        limit, spans = question.limit, question.spans
+        if question.of_copies:
+            copies = {number: self._copies(unit, number, spec.name, spans, limit) for number in question.partitions}
+            present = {number: copy for number, copy in copies.items() if copy is not None}
+            found = [entry for entries, _ in present.values() for entry in entries]
+            return QueryResult(
+                in_order(found, spans, limit), frozenset(present), max((age for _, age in present.values()), default=0)
+            )
+        tasks = {number: self._engine.tasks.get((unit, number)) for number in question.partitions}
+        stores = {number: task.stores[spec.name] for number, task in tasks.items() if task and task.is_loaded}
+        asked = ((store, span) for store in stores.values() for span in spans)
+        found = [entry for store, span in asked for entry in store.committed(*span, limit)]
+        return QueryResult(in_order(found, spans, limit), frozenset(stores))
+
+
+# --- others -----------------------------------------------------------------------------------------------------------
+# Asks the other workers of an application for what they have.
+
+PATH = "/internal/stores/"
+ANSWER_LIMIT = aiohttp.ClientTimeout(total=5.0)
+
+
+LoginHeaders = Callable[[], Awaitable[Mapping[str, str]]]
+
+
+async def no_login() -> Mapping[str, str]:
+    """Return no headers: the other workers let everybody in."""
+    return {}
+
+
+class OtherWorkers:
+    """Finds the owners of partitions in the roster, and asks them over HTTP.
+
+    ``login`` returns the headers with which this worker logs in.
+    """
+
+    def __init__(
+        self,
+        roster: WorkerRegistry,
+        session: aiohttp.ClientSession,
+        login: LoginHeaders = no_login,
+        tls: WorkerTls | None = None,
+    ) -> None:
+        self._tls = tls
+        self._login = login
+        self._roster = roster
+        self._session = session
+        self._network = this_network()
+
+    async def ask(self, store: str, unit: str, question: StoreQuery) -> list[QueryResult]:
+        """Return what other workers have. Those that do not answer are left out, because their tasks will move.
+
+        Raises OTTLA-CONNECT-FAILED if a worker cannot be reached from here.
+        """
+        owners = self._copies(unit, question) if question.of_copies else self._owners(store, unit, question)
+        questions = {address: replace(question, partitions=numbers) for address, numbers in owners.items()}
+        parts = await asyncio.gather(*(self._ask(address, store, asked) for address, asked in questions.items()))
+        return [part for part in parts if part is not None]
+
+    def _owners(self, store: str, unit: str, question: StoreQuery) -> Mapping[str, frozenset[int]]:
+        found: defaultdict[str, set[int]] = defaultdict(set)
+        for number in question.partitions:
+            if (owner := self._roster.owner(unit, number)) is not None:
+                found[self._address(owner, f"partition {number} of the store {store}")].add(number)
+        return {address: frozenset(numbers) for address, numbers in found.items()}
+
+    def _copies(self, unit: str, question: StoreQuery) -> Mapping[str, frozenset[int]]:
+        """Return who has a copy of each partition. If several have one, chance decides, as not all may be complete."""
+        holders: defaultdict[int, list[str]] = defaultdict(list)
+        for entry in self._roster.entries.values():
+            for task in entry.tasks:
+                if task.state == STANDBY and task.topic == unit and entry.address is not None and self._reaches(entry):
+                    holders[task.partition].append(entry.address)
+        found: defaultdict[str, set[int]] = defaultdict(set)
+        for number in question.partitions & holders.keys():
+            found[random.choice(holders[number])].add(number)
+        return {address: frozenset(numbers) for address, numbers in found.items()}
+
+    def silent(self, unit: str, partitions: Iterable[int]) -> WorkerEntry | None:
+        """Return a worker that has one of these partitions, as far as is known, and is not loading it."""
+        for number in partitions:
+            owner = self._roster.owner(unit, number)
+            if owner is not None and any(task[:3] == (unit, number, RUNNING) for task in map(astuple, owner.tasks)):
+                return owner
+        return None
+
+    async def copy_file(self, task: tuple[str, int], to: Path) -> bool:
+        """Copy the stores of a task from its worker. Returns whether that was possible."""
+        owner = self._roster.owner(*task)
+        if owner is None or owner.address is None or not self._reaches(owner):
+            return False
+        try:
+            peer = await self._peer(owner.address)
+        except ConnectionError as error:
+            log.info("The stores of %s-%d are not copied from %s: %s", *task, owner.address, error)
+            return False
+        return await fetch_copy(self._session, peer, task, to, await self._login())
+
+    async def _peer(self, address: str) -> Peer:
+        """Return how to reach a worker. Raises ConnectionError if the cluster requires TLS, and there is none."""
+        if self._tls is None:
+            return Peer(f"http://{address}")
+        has_tls = any(entry.has_tls for entry in self._roster.entries.values() if entry.address == address)
+        return await self._tls.peer(address, has_tls=has_tls)
+
+    def _reaches(self, worker: WorkerEntry) -> bool:
+        """Whether this worker can reach the port of another one."""
+        return worker.address is not None and not (is_loopback(worker.address) and worker.network != self._network)
+
+    def _address(self, owner: WorkerEntry, what: str) -> str:
+        if owner.address is None or not self._reaches(owner):
+            raise OttlaError(
+                f"{what} belongs to a worker on {owner.host}, which has no port for other machines.",
+                code="OTTLA-CONNECT-FAILED",
+                hint="Start all workers with --http HOST:PORT.",
+            )
+        return owner.address
+
+    async def _ask(self, address: str, store: str, question: StoreQuery) -> QueryResult | None:
+        try:
+            peer = await self._peer(address)
+            async with self._session.post(
+                f"{peer.url}{PATH}{store}",
+                ssl=peer.tls,
+                data=msgspec.msgpack.encode(question),
+                headers=await self._login(),
+                timeout=ANSWER_LIMIT,
+            ) as response:
+                body = await response.read()
+                return msgspec.msgpack.decode(body, type=QueryResult) if response.status == 200 else None
+        except (aiohttp.ClientError, ConnectionError, TimeoutError, msgspec.MsgspecError) as error:
+            log.debug("The worker at %s did not answer a query: %s", address, error)
+            return None

@@ -1,0 +1,1 @@
+"""The worker registry: a compacted topic in which the workers of an application describe themselves."""

@@ -1,0 +1,157 @@
+"""Keeps a worker's entry in the roster up to date."""
+
+import asyncio
+import contextlib
+import logging
+import socket
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+
+import msgspec
+
+from ottla.client import Client, GroupConsumer, OttlaError, Producer, TopicExists
+
+from ..dsl.graph import Graph
+from ..runtime.engine import Engine
+from ..runtime.transactional_engine import TransactionalEngine
+from ..runtime.watermarks import MaxEventTime
+from .entries import (
+    FORMAT,
+    LOADING,
+    NEWEST,
+    PROGRAM,
+    RUNNING,
+    STANDBY,
+    STORE,
+    SUFFIX,
+    TaskEntry,
+    WorkerEntry,
+    reachable,
+    this_network,
+)
+from .topologies import program_of
+
+log = logging.getLogger("ottla.streams")
+
+LAG_S = 5.0
+"""How often an entry is written if only the lag of its tasks changes."""
+LOADING_S = 0.2
+"""How often the worker looks whether a task has ended loading."""
+LEAVE_S = 2.0
+
+
+class Announcer:
+    """Writes the entry that ``describe`` returns whenever it changes.
+
+    Set ``changed`` if the tasks may have changed. The program, and what each of the ``stores`` means, is written once.
+    ``news`` returns what the other workers must learn of the input topics.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        describe: Callable[[], WorkerEntry],
+        stores: Mapping[str, str],
+        news: Callable[[], Mapping[str, MaxEventTime]] = dict,
+    ) -> None:
+        self._news = news
+        self._client = client
+        self._stores = stores
+        self._describe = describe
+        self._written: WorkerEntry | None = None
+        self._written_s = 0.0
+        self.changed = asyncio.Event()
+
+    async def run(self) -> None:
+        """Work until cancelled, and remove the entry then. Errors are only logged, since the tasks do not need it."""
+        topic = self._describe().app + SUFFIX
+        try:
+            with contextlib.suppress(TopicExists):
+                await self._client.admin.create_topic(topic, partitions=1, config={"cleanup.policy": "compact"})
+            async with self._client.producer(linger_ms=0) as producer:
+                for name, meaning in self._stores.items():
+                    await producer.send(topic, msgspec.json.encode(meaning), key=STORE + name.encode())
+                await producer.send(topic, msgspec.json.encode(self._describe().program), key=PROGRAM)
+                try:
+                    await self._write_forever(topic, producer)
+                finally:
+                    async with asyncio.timeout(LEAVE_S):
+                        await producer.send(topic, None, key=self._describe().worker.encode())
+        except (OttlaError, TimeoutError) as error:
+            log.warning("The roster %s does not show this worker any more: %s", topic, error)
+
+    async def _write_forever(self, topic: str, producer: Producer[bytes, bytes]) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            entry = self._describe()
+            try:
+                if self._is_due(entry, loop.time()):
+                    await producer.send(topic, msgspec.json.encode(entry), key=entry.worker.encode())
+                    self._written, self._written_s = entry, loop.time()
+                for name, newest in self._news().items():
+                    await producer.send(topic, msgspec.json.encode(newest), key=NEWEST + name.encode())
+            except OttlaError as error:
+                if not error.retriable:
+                    raise
+                log.info("The roster %s is not up to date: %s", topic, error)
+            is_loading = any(task.state == LOADING for task in entry.tasks)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LOADING_S if is_loading else LAG_S):
+                    await self.changed.wait()
+            self.changed.clear()
+
+    def _is_due(self, entry: WorkerEntry, now_s: float) -> bool:
+        if self._written is None or _without_lag(entry) != _without_lag(self._written):
+            return True
+        return entry != self._written and now_s - self._written_s >= LAG_S
+
+
+def _without_lag(entry: WorkerEntry) -> WorkerEntry:
+    tasks = tuple(msgspec.structs.replace(task, lag=0) for task in entry.tasks)
+    return msgspec.structs.replace(entry, tasks=tasks)
+
+
+# --- describing -------------------------------------------------------------------------------------------------------
+# Makes the entry of a worker for the roster.
+
+
+class Description:
+    """A worker's description of itself."""
+
+    def __init__(self, graph: Graph, worker: str, consumer: GroupConsumer[bytes, bytes], address: str | None) -> None:
+        self._graph = graph
+        self._worker = worker
+        self._consumer = consumer
+        self._address = None if address is None else reachable(address)
+        self._host, self._network = socket.gethostname(), this_network()
+        self._program = program_of(graph)
+
+    def entry(
+        self, engine: Engine | TransactionalEngine, standbys: Iterable[tuple[str, int]] = (), *, has_tls: bool = False
+    ) -> WorkerEntry:
+        """Return the present entry. ``standbys`` are the tasks of which this worker has a copy."""
+        lags: Counter[tuple[str, int]] = Counter()
+        known = self._consumer.lag()
+        for place in self._consumer.assignment:
+            lags[self._graph.unit_of(place.topic), place.partition] += known.get(place) or 0
+        tasks = [TaskEntry(*task, _state(engine, task), lag) for task, lag in sorted(lags.items())]
+        tasks += [TaskEntry(*task, STANDBY, 0) for task in sorted(standbys)]
+        return WorkerEntry(
+            self._graph.app,
+            self._worker,
+            self._consumer.member_id,
+            self._host,
+            self._network,
+            self._address,
+            tuple(tasks),
+            self._program,
+            has_tls,
+            FORMAT,
+        )
+
+
+def _state(engine: Engine | TransactionalEngine, place: tuple[str, int]) -> str:
+    if not isinstance(engine, TransactionalEngine):
+        return RUNNING
+    task = engine.tasks.get(place)
+    return RUNNING if task is not None and task.is_loaded else LOADING

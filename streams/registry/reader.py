@@ -1,0 +1,133 @@
+"""Reads the roster: once, or all the time."""
+
+import asyncio
+import logging
+from typing import NamedTuple
+
+import msgspec
+
+from ottla.client import Client, ConsumerRecord, OttlaError
+from ottla.client.administration.group_descriptions import GroupDescription
+from ottla.client.administration.permissions import check_permission
+
+from ..runtime.watermarks import InputProgress, MaxEventTime
+from .entries import NEWEST, PROGRAM, STANDBY, STORE, SUFFIX, UnitProgram, WorkerEntry
+
+log = logging.getLogger("ottla.streams")
+
+PAUSE_S = 1.0
+
+
+class WorkerRegistry:
+    """The entries of all workers of an application, the newest last, what each store means, and the newest program."""
+
+    def __init__(self) -> None:
+        self.entries: dict[bytes, WorkerEntry] = {}
+        self.stores: dict[str, str] = {}
+        self.program: tuple[UnitProgram, ...] = ()
+        self.newest: dict[str, MaxEventTime] = {}  # as it was written last
+        self.progress = InputProgress()  # also with what this worker has seen
+
+    def take(self, record: ConsumerRecord[bytes, bytes]) -> None:
+        """Apply a record of the roster. Other records are ignored."""
+        if record.key is None:
+            return
+        self.entries.pop(record.key, None)
+        try:
+            if record.key.startswith(STORE):
+                self.stores[record.key.removeprefix(STORE).decode()] = msgspec.json.decode(
+                    record.value or b"", type=str
+                )
+            elif record.key.startswith(NEWEST):
+                topic = record.key.removeprefix(NEWEST).decode()
+                self.newest[topic] = msgspec.json.decode(record.value or b"", type=MaxEventTime)
+                self.progress.note(topic, self.newest[topic])
+            elif record.key == PROGRAM:
+                self.program = msgspec.json.decode(record.value or b"", type=tuple[UnitProgram, ...])
+            else:
+                self.entries[record.key] = msgspec.json.decode(record.value or b"", type=WorkerEntry)
+        except msgspec.MsgspecError:  # removed, or not of a worker
+            return
+
+    def owner(self, topic: str, partition: int) -> WorkerEntry | None:
+        """Return the worker that has a task. If a dead one has left an entry, the newer entry counts."""
+        for entry in reversed(self.entries.values()):
+            for task in entry.tasks:
+                if (task.topic, task.partition) == (topic, partition) and task.state != STANDBY:
+                    return entry
+        return None
+
+    @property
+    def copied(self) -> set[tuple[str, int]]:
+        """The tasks of which some worker has a copy."""
+        tasks = (task for entry in self.entries.values() for task in entry.tasks)
+        return {(task.topic, task.partition) for task in tasks if task.state == STANDBY}
+
+    def news(self, *, with_times: bool) -> dict[str, MaxEventTime]:
+        """Return the input topics of which the roster does not say yet whether they are live, or their newest time."""
+        known = {topic: self.newest.get(topic) for topic in self.progress.newest}
+        return {
+            topic: newest
+            for topic, newest in self.progress.newest.items()
+            if (old := known[topic]) is None or old.is_live != newest.is_live or (with_times and old != newest)
+        }
+
+    async def follow(self, client: Client, app: str) -> None:
+        """Read the roster until cancelled."""
+        while True:
+            try:
+                async with client.consumer(app + SUFFIX) as consumer:
+                    async for record in consumer:
+                        self.take(record)
+            except OttlaError as error:  # for example because no worker has made the topic yet
+                log.debug("The roster of %s cannot be read: %s", app, error)
+            await asyncio.sleep(PAUSE_S)
+
+
+async def read_roster(client: Client, app: str) -> list[WorkerEntry]:
+    """Return the present entries, or none if the application has no roster. Raises OttlaError."""
+    return list((await read_whole(client, app)).entries.values())
+
+
+async def read_whole(client: Client, app: str) -> WorkerRegistry:
+    """Return the present roster, which is empty before the first worker has run. Raises OttlaError."""
+    roster = WorkerRegistry()
+    if app + SUFFIX in {topic.name for topic in await client.admin.list_topics(current=True)}:
+        async with client.consumer(app + SUFFIX) as consumer:
+            async for record in consumer.read_to_end():
+                roster.take(record)
+    return roster
+
+
+# --- overview ---------------------------------------------------------------------------------------------------------
+# Shows the applications of a cluster with their workers.
+
+
+class Application(NamedTuple):
+    """An application, its running workers, and how many records it has still to read."""
+
+    name: str
+    workers: tuple[WorkerEntry, ...]
+    lag: int
+
+
+async def applications(client: Client) -> list[Application]:
+    """Return all applications that have run on a cluster, by name. Raises OttlaError."""
+    topics = {topic.name for topic in await client.admin.list_topics()}
+    groups = [group.group_id for group in (await client.admin.list_groups()).groups]
+    return [await _application(client, name) for name in sorted(groups) if name + SUFFIX in topics]
+
+
+async def application(client: Client, name: str) -> Application:
+    """Return one application. Raises OTTLA-NOT-FOUND, and other OttlaErrors."""
+    if name + SUFFIX not in {topic.name for topic in await client.admin.list_topics()}:
+        await check_permission(client.cluster, "describe", "topic", name + SUFFIX)  # or it may exist
+        raise OttlaError(f"no application {name} has run here.", code="OTTLA-NOT-FOUND")
+    return await _application(client, name)
+
+
+async def _application(client: Client, name: str) -> Application:
+    entries = await read_roster(client, name)
+    group: GroupDescription = await client.admin.describe_group(name)
+    members = {member.member_id for member in group.members}  # a killed worker has left its entry
+    return Application(name, tuple(entry for entry in entries if entry.member in members), group.lag)

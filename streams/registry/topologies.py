@@ -1,0 +1,105 @@
+"""Compares the programs of an application's workers, so that two releases, or two applications, can be told apart."""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+
+from ottla.client import Client, OttlaError
+
+from ..dsl.graph import Graph
+from .entries import FORMAT, UnitProgram, WorkerEntry
+from .reader import WorkerRegistry, read_whole
+
+log = logging.getLogger("ottla.streams")
+
+OLDER_POLL_S = 1.0
+
+Program = tuple[UnitProgram, ...]
+
+
+def program_of(graph: Graph) -> Program:
+    """Return what a program does, by unit. Functions are left out, since any release may change them."""
+    stores: defaultdict[str, list[str]] = defaultdict(list)
+    for spec in graph.stores.values():
+        if (topic := graph.changelogs.get(spec.changelog)) is not None:
+            stores[graph.unit_of(topic)].append(f"{spec.name} ({spec.meaning})" if spec.meaning else spec.name)
+    return tuple(
+        UnitProgram(tuple(sorted(topics)), tuple(sorted(stores[unit])), tuple(sorted(graph.outputs_of(unit))))
+        for unit, topics in sorted(graph.units.items())
+    )
+
+
+def _parts(program: Program) -> frozenset[str]:
+    return frozenset(part for unit in program for part in unit.parts)
+
+
+def _listed(parts: Iterable[str]) -> str:
+    *others, last = sorted(parts)
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+def difference(own: Program, other: Program) -> str:
+    """Say how another release differs from this one."""
+    mine, theirs = _parts(own), _parts(other)
+    sentences = (("Only this release", mine - theirs), ("Only the other one", theirs - mine))
+    return " ".join(f"{which} {_listed(parts)}." for which, parts in sentences if parts)
+
+
+def check_name(app: str, own: Program, other: Program) -> None:
+    """Refuse a program that has nothing in common with another one of its name. Raises OTTLA-NAME-IN-USE."""
+    mine, theirs = _parts(own), _parts(other)
+    if mine.isdisjoint(theirs):
+        raise OttlaError(
+            f"another application with the name {app} is running. It {_listed(theirs)}; this one {_listed(mine)}.",
+            code="OTTLA-NAME-IN-USE",
+            hint='Give one of them another name: App("name").',
+        )
+
+
+async def _running(client: Client, app: str, entries: Collection[WorkerEntry]) -> list[WorkerEntry]:
+    """Return those of the entries whose workers are members of the group. Raises OttlaError."""
+    if not entries:
+        return []
+    try:
+        members = {member.member_id for member in (await client.admin.describe_group(app)).members}
+    except OttlaError as error:
+        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
+            raise
+        return []
+    return [entry for entry in entries if entry.member in members]
+
+
+async def running_programs(client: Client, app: str, roster: WorkerRegistry) -> Mapping[Program, str]:
+    """Return the programs of the running workers, each with the host of one of them. Raises OttlaError."""
+    entries = [entry for entry in roster.entries.values() if entry.program]
+    return {entry.program: entry.host for entry in await _running(client, app, entries)}
+
+
+async def until_no_older_format(client: Client, graph: Graph) -> None:
+    """Wait while workers run that could not read this one's repartition topics. Raises OttlaError."""
+    has_logged = False
+    while graph.passages:
+        entries = (await read_whole(client, graph.app)).entries.values()
+        older = await _running(client, graph.app, [entry for entry in entries if entry.format < FORMAT])
+        if not older:
+            return
+        if not has_logged:
+            has_logged = True
+            log.warning(
+                "%s: workers on %s run an older release of Ottla, which cannot read this one's repartition topics. "
+                "They do all the work until the last of them has stopped; this worker waits.",
+                graph.app,
+                _listed({entry.host for entry in older}),
+            )
+        await asyncio.sleep(OLDER_POLL_S)
+
+
+async def check_program(client: Client, graph: Graph, roster: WorkerRegistry) -> list[str]:
+    """Compare a program with those of the running workers, and return how they differ. Raises OTTLA-NAME-IN-USE."""
+    own, differences = program_of(graph), []
+    for other, host in (await running_programs(client, graph.app, roster)).items():
+        if other != own:
+            check_name(graph.app, own, other)
+            differences.append(f"a worker on {host} runs another release. {difference(own, other)}")
+    return differences

@@ -1,0 +1,1 @@
+"""The runtime of a worker: engines, tasks, their assignment, and watermarks."""

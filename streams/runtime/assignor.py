@@ -1,0 +1,237 @@
+"""Shares the tasks of an application among its workers: a task's partitions stay together, and tasks rarely move."""
+
+import operator
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cache
+from typing import Protocol
+
+import msgspec
+
+from ottla.client.group.assignors import TopicPartition
+
+from ..registry.entries import UnitProgram
+
+TaskKey = tuple[str, int]
+"""A unit of topics and a partition number."""
+EligibleWorkers = Callable[[TaskKey], frozenset[str]]
+
+
+class AssignorMember(Protocol):
+    """The known facts about a worker."""
+
+    @property
+    def topics(self) -> Collection[str]:
+        """The topics that it reads."""
+
+    @property
+    def owned(self) -> Iterable[TopicPartition]:
+        """Its partitions."""
+
+    @property
+    def generation(self) -> int | None:
+        """The generation in which it got them, or None for a new worker."""
+
+    @property
+    def user_data(self) -> bytes:
+        """The message of its assignor to this one."""
+
+
+class WorkerSubscription(msgspec.Struct, frozen=True):
+    """The message of a worker to the assignor.
+
+    * ``program``: what it does.
+    * ``copies``: the tasks whose stores it has in files, with the time of the last change.
+    * ``heavy``: those of its own tasks that another worker should copy first.
+    * ``ready``: the tasks of others that it has copied.
+    """
+
+    program: tuple[UnitProgram, ...]
+    copies: tuple[tuple[str, int, float], ...] = ()
+    heavy: tuple[TaskKey, ...] = ()
+    ready: tuple[TaskKey, ...] = ()
+
+
+class TaskAssignor:
+    """Assigns whole tasks. ``tell`` returns what the assignor must know of this worker.
+
+    Each worker gets as many tasks as the others, give or take one. Of the present tasks, as few as possible move. A
+    worker first gives a task up, and the next rebalance assigns it to the other. A task that moves goes to the newest
+    copy of its stores, if possible. If these are large, it stays where it is until the other worker has copied them.
+    That one then asks for a rebalance: ``wants_rebalance`` returns True once. ``leaves`` says whether others should get
+    the tasks of this worker at once when it ends, or only if it does not start again.
+
+    During an upgrade, a task moves only to workers whose program does all that its present worker does with it. If it
+    has none, no worker with a richer program may be passed over.
+    """
+
+    name = "ottla-streams"
+    cooperative = True
+
+    def __init__(
+        self,
+        tell: Callable[[], WorkerSubscription],
+        wants_rebalance: Callable[[], bool] = lambda: False,
+        leaves: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._tell = tell
+        self.wants_rebalance = wants_rebalance
+        self.leaves = leaves
+
+    def user_data(self) -> bytes:
+        """Return what the assignor of another worker must know of this one."""
+        return msgspec.msgpack.encode(self._tell())
+
+    def assign(
+        self, members: Mapping[str, AssignorMember], partitions: Mapping[str, int]
+    ) -> dict[str, frozenset[TopicPartition]]:
+        """Return the partitions of each member. ``partitions`` has the number of partitions of each topic."""
+        told = {name: self._read(members[name]) for name in sorted(members)}
+        unit_of = _units(unit for one in told.values() for unit in one.program)
+        tasks: defaultdict[TaskKey, list[TopicPartition]] = defaultdict(list)
+        for topic, count in partitions.items():
+            for number in range(count):
+                tasks[unit_of.get(topic, topic), number].append(TopicPartition(topic, number))
+        owners = _owners(members)
+        holders = _holders(owners, tasks)
+        target = _balanced(told, tasks, holders, _takers(told, unit_of, holders))
+        given: dict[str, set[TopicPartition]] = {name: set() for name in members}
+        for task, name in target.items():
+            topics = members[name].topics
+            given[name].update(
+                place for place in tasks[task] if place.topic in topics and owners.get(place, name) == name
+            )
+        return {name: frozenset(places) for name, places in given.items()}
+
+    def _read(self, member: AssignorMember) -> WorkerSubscription:
+        try:
+            return msgspec.msgpack.decode(member.user_data, type=WorkerSubscription)
+        except msgspec.MsgspecError:  # nothing
+            return WorkerSubscription(self._tell().program)
+
+
+def _units(units: Iterable[UnitProgram]) -> dict[str, str]:
+    """Return the unit of each topic: the first of the topics that meet, be it only in one of several releases."""
+    found: dict[str, str] = {}
+    for unit in frozenset(units):
+        together = {found.get(topic, topic) for topic in unit.topics}
+        found.update(dict.fromkeys(unit.topics, min(together)))
+        found.update({topic: min(together) for topic, first in found.items() if first in together})
+    return found
+
+
+def _takers(
+    told: Mapping[str, WorkerSubscription], unit_of: Mapping[str, str], holders: Mapping[TaskKey, str]
+) -> EligibleWorkers:
+    """Return the function that tells which workers may get a task."""
+    parts: defaultdict[str, defaultdict[str, frozenset[str]]] = defaultdict(lambda: defaultdict(frozenset))
+    for name, one in told.items():
+        for unit in one.program:
+            parts[unit_of[unit.topics[0]]][name] |= unit.parts | {*unit.topics}
+
+    @cache
+    def of(unit: str, least: frozenset[str] | None) -> frozenset[str]:
+        known = parts[unit]
+        if least is not None:
+            return frozenset(name for name, some in known.items() if some >= least)
+        return frozenset(name for name, some in known.items() if not any(some < other for other in known.values()))
+
+    ready: defaultdict[TaskKey, set[str]] = defaultdict(set)
+    for name, one in told.items():
+        for task in one.ready:
+            ready[task].add(name)
+    heavy = {task for one in told.values() for task in one.heavy}
+
+    def takers(task: TaskKey) -> frozenset[str]:
+        if task in holders:
+            able = of(task[0], parts[task[0]][holders[task]])
+            return able & ready[task] if task in heavy else able
+        able = of(task[0], None)
+        return able & ready[task] or able
+
+    return takers
+
+
+def _owners(members: Mapping[str, AssignorMember]) -> dict[TopicPartition, str]:
+    """Return the owner of each partition. If two members claim one, the later generation is right."""
+    found: dict[TopicPartition, tuple[int, str]] = {}
+    for name in sorted(members):
+        generation = members[name].generation
+        for place in members[name].owned:
+            claim = (-1 if generation is None else generation), name
+            if place not in found or claim[0] > found[place][0]:
+                found[place] = claim
+    return {place: name for place, (_, name) in found.items()}
+
+
+def _holders(owners: Mapping[TopicPartition, str], tasks: Mapping[TaskKey, list[TopicPartition]]) -> dict[TaskKey, str]:
+    """Return the member that has most of each task."""
+    found = {}
+    for task, places in tasks.items():
+        held = Counter(owners[place] for place in places if place in owners)
+        if held:
+            found[task] = min(held, key=lambda name: (-held[name], name))
+    return found
+
+
+def _spread(task: TaskKey) -> tuple[int, str]:
+    """Sort tasks by partition number, so that each worker gets some of each unit."""
+    return task[1], task[0]
+
+
+def _copies(told: Mapping[str, WorkerSubscription]) -> dict[TaskKey, list[str]]:
+    """Return which members have files of each task, the newest first."""
+    found: defaultdict[TaskKey, list[tuple[float, str]]] = defaultdict(list)
+    for name, one in told.items():
+        for unit, number, time_s in one.copies:
+            found[unit, number].append((time_s, name))
+    newest = operator.itemgetter(0)
+    return {task: [name for _, name in sorted(some, key=newest, reverse=True)] for task, some in found.items()}
+
+
+def evened(told: Mapping[str, WorkerSubscription], holders: Mapping[TaskKey, str]) -> dict[TaskKey, str]:
+    """Return an even assignment of tasks that all have a holder."""
+    unit_of = _units(unit for one in told.values() for unit in one.program)
+    return _balanced(told, holders, holders, _takers(told, unit_of, holders))
+
+
+def _balanced(
+    told: Mapping[str, WorkerSubscription],
+    all_tasks: Iterable[TaskKey],
+    holders: Mapping[TaskKey, str],
+    takers: EligibleWorkers,
+) -> dict[TaskKey, str]:
+    """Assign tasks evenly. A holder keeps what it has, unless another worker has fewer tasks and may take one."""
+    names, tasks, copies = list(told), sorted(all_tasks, key=_spread), _copies(told)
+    given: dict[str, list[TaskKey]] = {name: [] for name in names}
+    for task in tasks:
+        if task in holders:
+            given[holders[task]].append(task)
+    fair = len(tasks) // len(names)
+    for task in sorted((task for task in tasks if task not in holders), key=lambda task: task not in copies):
+        able = [name for name in names if name in takers(task)] or names
+        near = [name for name in copies.get(task, ()) if name in able and len(given[name]) <= fair]
+        poor = [name for name in able if len(given[name]) < fair]
+        name = next(iter(near + poor), None) or min(able, key=lambda name: len(given[name]))
+        given[name].append(task)
+    while _move_one(given, copies, takers):
+        pass
+    return {task: name for name, some in given.items() for task in some}
+
+
+def _move_one(
+    given: Mapping[str, list[TaskKey]], copies: Mapping[TaskKey, Sequence[str]], takers: EligibleWorkers
+) -> bool:
+    """Move a task from a worker with many to one with few. Returns False if that makes nothing more even."""
+    order = sorted(given, key=lambda name: len(given[name]))
+    for rich in reversed(order):
+        for poor in order:
+            if len(given[rich]) - len(given[poor]) < 2:
+                break
+            movable = [task for task in given[rich] if poor in takers(task)]
+            if movable:
+                task = ([task for task in movable if poor in copies.get(task, ())] or movable)[-1]
+                given[rich].remove(task)
+                given[poor].append(task)
+                return True
+    return False

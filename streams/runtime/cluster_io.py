@@ -1,0 +1,152 @@
+"""Connects a worker to a cluster: reads, writes and commits go through the SDK."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+
+from ottla.client import BufferFull, Client, ConsumerRecord, GroupConsumer, Producer, Transaction
+from ottla.client.group.positions import is_at_end
+from ottla.client.records import TopicPartitionKey
+
+from ..dsl.topic_codecs import TopicCodec, learn
+from ..rows import InputBatch, Rows, batches_of
+from ..state.changelog import ClusterChangelogs
+
+RECORDS_AT_ONCE = 2_000
+TRANSACTION_S = 15.0
+"""After this time the cluster aborts the transaction of a dead worker, and others can go on with its partitions."""
+
+
+class GroupInputs:
+    """Records from the partitions that the group assigns to this worker."""
+
+    def __init__(self, consumer: GroupConsumer[bytes, bytes], codecs: Sequence[TopicCodec] = ()) -> None:
+        self._consumer = consumer
+        self._codecs = codecs
+        self._read: InputBatch | None = None  # its schemas are not known yet
+        self._columns = consumer.columns(RECORDS_AT_ONCE)
+
+    async def read(self) -> Sequence[InputBatch]:
+        """See Inputs.read."""
+        if self._read is None:
+            self._read = InputBatch._make(await anext(self._columns))
+        await learn(self._codecs, (self._read,))
+        batch, self._read = self._read, None
+        return (batch,)
+
+    def is_at_end(self, place: TopicPartitionKey) -> bool:
+        """See Ledger.is_at_end."""
+        return is_at_end(self._consumer, *place)
+
+    def pause(self, place: TopicPartitionKey) -> None:
+        """See Inputs.pause."""
+        if place in self._consumer.assignment:
+            self._consumer.pause(place)
+
+    def resume(self, place: TopicPartitionKey) -> None:
+        """See Inputs.resume."""
+        if place in self._consumer.assignment:
+            self._consumer.resume(place)
+
+    async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
+        """See Inputs.commit."""
+        await self._consumer.commit(offsets)
+
+
+class ProducerOutputs:
+    """Sends records with a producer, or in a transaction. Records that the buffer cannot take wait here, in order."""
+
+    def __init__(self, producer: Producer[bytes, bytes] | Transaction[bytes, bytes]) -> None:
+        self._producer = producer
+        self._waiting: deque[Callable[[], asyncio.Future[None]]] = deque()
+        self._sent: list[asyncio.Future[None]] = []  # not known to be acknowledged
+
+    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
+        """See Outputs.send."""
+        keys, values, times, headers = encoded[:4]
+        self._waiting.append(
+            partial(self._producer.send_columns_nowait, topic, values, keys, headers, partition, times)
+        )
+        self._push()
+
+    def _push(self) -> None:
+        while self._waiting:
+            try:
+                self._sent.append(self._waiting[0]())
+            except BufferFull:
+                return
+            self._waiting.popleft()
+
+    async def room(self) -> None:
+        """See AcknowledgedOutputs.room."""
+        self._push()
+        while self._waiting:
+            await self._producer.flush()
+            self._push()
+
+    async def stored(self) -> None:
+        """See AcknowledgedOutputs.stored."""
+        await self.room()
+        sent = list(self._sent)
+        await self._producer.flush()
+        for future in sent:
+            future.result()  # a failed one stays, so that no later commit passes its records
+        del self._sent[: len(sent)]
+
+
+class ClusterTransactionOutputs(ProducerOutputs):
+    """Sends records in a transaction, which also commits how far a worker has read."""
+
+    def __init__(self, transaction: Transaction[bytes, bytes]) -> None:
+        super().__init__(transaction)
+        self.consumed_up_to = transaction.consumed_up_to
+
+
+class ClusterTransactionalIO(GroupInputs):
+    """Reads with a member of the group, whose positions are committed in transactions."""
+
+    def __init__(
+        self,
+        client: Client,
+        consumer: GroupConsumer[bytes, bytes],
+        transactional_id: str,
+        partitions: Callable[[], Awaitable[Mapping[str, int]]],
+        codecs: Sequence[TopicCodec] = (),
+    ) -> None:
+        super().__init__(consumer, codecs)
+        self._partitions = partitions
+        self._client = client
+        self._transactional_id = transactional_id
+        self.changelogs = ClusterChangelogs(client)
+
+    @asynccontextmanager
+    async def begin(self) -> AsyncIterator[ClusterTransactionOutputs]:
+        """See Ledger.begin."""
+        transaction = self._client.transaction(self._transactional_id, consumer=self._consumer, timeout_s=TRANSACTION_S)
+        async with transaction as opened:
+            yield ClusterTransactionOutputs(opened)
+
+    async def partitions(self) -> Mapping[str, int]:
+        """See Ledger.partitions."""
+        return await self._partitions()
+
+    async def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
+        """See Ledger.follow."""
+        async with self._client.consumer(topic) as consumer:
+            present: list[ConsumerRecord[bytes, bytes]] = []
+            async for record in consumer.read_to_end():
+                present.append(record)
+                if len(present) == RECORDS_AT_ONCE:
+                    yield await self._learnt(present)
+                    present.clear()
+            yield await self._learnt(present)
+            yield ()
+            async for records in consumer.batches(RECORDS_AT_ONCE, max_wait=0):
+                yield await self._learnt(records)
+
+    async def _learnt(self, records: Sequence[ConsumerRecord[bytes, bytes]]) -> Sequence[InputBatch]:
+        batches = batches_of(records)
+        await learn(self._codecs, batches)
+        return batches

@@ -1,0 +1,223 @@
+"""The engine of a worker: it reads records, feeds them to tasks, and commits what these have handled."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from typing import Protocol
+
+from ottla.client import OttlaError
+from ottla.client.records import TopicPartitionKey
+
+from ..app import App
+from ..outputs import Outputs
+from ..rows import InputBatch
+from ..steps.failures import Counts, FailureHandler
+from ..steps.step import TaskContext
+from .task import Task
+
+log = logging.getLogger("ottla.streams")
+
+
+# --- pace -------------------------------------------------------------------------------------------------------------
+# How many records a task handles before others get a turn.
+
+TURN_S = 0.02
+"""How long a turn should take. Heartbeats, commits and other tasks wait for its end."""
+RECORDS_MAX = 5_000
+
+
+class BatchSizer:
+    """Measures a task, and finds the number of records for its next turn. ``clock`` returns seconds."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self.records = 1
+        self._clock = clock
+        self._began_s = 0.0
+
+    def begin(self) -> None:
+        """Begin a turn."""
+        self._began_s = self._clock()
+
+    def end(self, records: int) -> None:
+        """End a turn in which so many records were handled."""
+        seconds = self._clock() - self._began_s
+        wanted = RECORDS_MAX if seconds == 0 else int(records * TURN_S / seconds)
+        self.records = max(1, min(wanted, 4 * self.records, RECORDS_MAX))
+
+
+# --- engine -----------------------------------------------------------------------------------------------------------
+
+COMMIT_S = 1.0
+LAST_CALLS_S = 10.0
+"""A worker that stops waits this long for asynchronous calls. Another worker repeats the unfinished ones."""
+
+
+def wall_clock_ms() -> int:
+    """Return the time in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000
+
+
+class Inputs(Protocol):
+    """The source of a worker's records."""
+
+    async def read(self) -> Sequence[InputBatch]:
+        """Return the next records, with one batch for each partition. Waits for at least one."""
+
+    def pause(self, place: TopicPartitionKey) -> None:
+        """Return no more records of a partition until ``resume``."""
+
+    def resume(self, place: TopicPartitionKey) -> None:
+        """Undo ``pause``."""
+
+    async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
+        """Store where the application goes on reading. Raises OttlaError."""
+
+
+class AcknowledgedOutputs(Outputs, Protocol):
+    """Outputs that tell when records are stored."""
+
+    async def room(self) -> None:
+        """Wait until there is room for more records. Raises OttlaError if some cannot be sent."""
+
+    async def stored(self) -> None:
+        """Wait until all records sent so far are acknowledged. Raises OttlaError if one is not."""
+
+
+class Engine:
+    """Runs the tasks of one worker, with at least one delivery of each record."""
+
+    def __init__(self, app: App, inputs: Inputs, outputs: AcknowledgedOutputs, *, is_test: bool = False) -> None:
+        self._app = app
+        self._inputs = inputs
+        self._outputs = outputs
+        self._is_test = is_test
+        self.tasks: dict[TopicPartitionKey, Task] = {}
+        self.counts: dict[str, Counts] = {}
+        self._paused: set[TopicPartitionKey] = set()
+        self._pace = BatchSizer(asyncio.get_running_loop().time)
+        self._committing = asyncio.Lock()
+        self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._is_ending = False
+        self.moved = asyncio.Event()  # set whenever records have left a step that waits
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the worker stops, for example because a step has failed."""
+        return self._is_ending or any(task.failures.stopped is not None for task in self.tasks.values())
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no record is in a step that waits."""
+        return not any(task.is_busy for task in self.tasks.values())
+
+    async def run(self) -> None:
+        """Work until cancelled. Raises StepFailed, and errors of the client. Everything handled is committed then."""
+        work = [asyncio.create_task(self._read_forever()), asyncio.create_task(self._commit_forever())]
+        try:
+            done, _ = await asyncio.wait([*work, self._failed], return_when=asyncio.FIRST_COMPLETED)
+            for ended in done:
+                ended.result()
+        finally:
+            self._is_ending = True
+            for task in work:
+                task.cancel()
+            await asyncio.gather(*work, return_exceptions=True)
+            self._failed.cancel()
+            try:
+                await self.give_up(list(self.tasks))
+            except OttlaError as error:  # the first error says more
+                log.warning("The last records are not committed, and will be handled again: %s", error)
+
+    async def _read_forever(self) -> None:
+        while True:
+            for batch in await self._inputs.read():
+                await self._feed(batch)
+
+    async def _feed(self, batch: InputBatch) -> None:
+        place = batch.place
+        task = self.tasks.get(place)
+        if task is None:
+            task = self.tasks[place] = self._begin(place)
+        while batch.offsets and self.tasks.get(place) is task:
+            some, batch = batch.split(self._pace.records)
+            self._pace.begin()
+            task.feed(some)
+            self._pace.end(len(some.offsets))
+            if task.failures.stopped is not None:
+                raise task.failures.stopped
+            if task.is_full and place not in self._paused:
+                self._paused.add(place)
+                self._inputs.pause(place)
+            await self._outputs.room()
+            await asyncio.sleep(0)  # let asynchronous functions, commits and heartbeats run
+
+    def _begin(self, place: TopicPartitionKey) -> Task:
+        app = self._app
+        failures = FailureHandler(self._outputs, app.dead_letters, self.counts, app.limits)
+        parts = TaskContext(self._outputs, failures, app.on_error, partial(self._moved, place), self.counts)
+        parts.is_test, parts.now_ms, parts.limits = self._is_test, app.limits.now_ms, app.limits
+        return Task(app.graph, place[0], parts)
+
+    def _moved(self, place: TopicPartitionKey) -> None:
+        self.moved.set()
+        task = self.tasks.get(place)
+        if task is None:
+            return
+        if task.failures.stopped is not None and not self._failed.done():
+            self._failed.set_exception(task.failures.stopped)
+        elif place in self._paused and not task.is_full:
+            self._paused.discard(place)
+            self._inputs.resume(place)
+
+    async def _commit_forever(self) -> None:
+        while True:
+            await asyncio.sleep(COMMIT_S)
+            await self.commit(list(self.tasks))
+
+    async def commit(self, places: Collection[TopicPartitionKey]) -> None:
+        """Store the positions of these tasks, once everything sent before is acknowledged. Raises OttlaError."""
+        async with self._committing:
+            positions = {place: task.position for place in places if (task := self.tasks.get(place)) is not None}
+            changed = {
+                place: position
+                for place, position in positions.items()
+                if position is not None and position != self.tasks[place].committed
+            }
+            if not changed:
+                return
+            await self._outputs.stored()
+            changed = {place: position for place, position in changed.items() if place in self.tasks}  # not lost since
+            try:
+                await self._inputs.commit(changed)
+            except OttlaError as error:
+                if not error.retriable and error.code not in ("OTTLA-COMMIT-FAILED", "OTTLA-NOT-ASSIGNED"):
+                    raise
+                log.warning("A commit failed; the next one includes it: %s", error)
+                return
+            for place, position in changed.items():
+                if (task := self.tasks.get(place)) is not None:
+                    task.committed = position
+
+    async def give_up(self, places: Collection[TopicPartitionKey]) -> None:
+        """Finish and commit the tasks of these partitions, because others get them or the worker stops."""
+        tasks = [self.tasks[place] for place in places if place in self.tasks]
+        try:
+            async with asyncio.timeout(LAST_CALLS_S):
+                while any(task.is_busy and task.failures.stopped is None for task in tasks):
+                    self.moved.clear()
+                    await self.moved.wait()
+        except TimeoutError:
+            log.warning("Some calls did not end within %g s. Another worker makes them again.", LAST_CALLS_S)
+        try:
+            await self.commit(places)
+        finally:
+            self.lose(places)
+
+    def lose(self, places: Collection[TopicPartitionKey]) -> None:
+        """Drop the tasks of these partitions, because others may already have them."""
+        for place in places:
+            self._paused.discard(place)
+            if (task := self.tasks.pop(place, None)) is not None:
+                task.drop()

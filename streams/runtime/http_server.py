@@ -1,0 +1,140 @@
+"""A worker's HTTP port, with its metrics, its health, and its stores."""
+
+import errno
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Protocol
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from ottla.client import ConfigError, OttlaError
+from ottla.client.cluster.worker_port import WorkerTls, serving, while_authorized
+
+from ..queries.problems import problems
+from ..steps.failures import Counts
+
+log = logging.getLogger("ottla.streams")
+
+
+# --- figures ----------------------------------------------------------------------------------------------------------
+# A worker's figures for Prometheus.
+
+
+class MetricSources(Protocol):
+    """The objects from which the figures are read."""
+
+    @property
+    def counts(self) -> Mapping[str, Counts]:
+        """The counts of each step by its name."""
+
+
+class StreamsMetrics:
+    """Renders the page /metrics of one worker. ``lag`` returns the number of records that it has still to read."""
+
+    def __init__(self, app: str, measured: MetricSources, lag: Callable[[], int]) -> None:
+        self._app = app
+        self._measured = measured
+        self._lag = lag
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+
+    def collect(self) -> Iterable[Metric]:
+        """Yield all metrics. The registry calls this at every scrape."""
+        labels = ["app", "step"]
+        records = CounterMetricFamily("ottla_streams_records", "Records that a step has got", labels=labels)
+        errors = CounterMetricFamily("ottla_streams_errors", "Records that a step could not handle", labels=labels)
+        seconds = CounterMetricFamily("ottla_streams_seconds", "Time spent in a step's function", labels=labels)
+        dropped = CounterMetricFamily(
+            "ottla_streams_dropped", "Records that a step has dropped", labels=[*labels, "reason"]
+        )
+        for step, counts in self._measured.counts.items():
+            for reason, count in counts.dropped.items():
+                dropped.add_metric([self._app, step, reason], count)
+            records.add_metric([self._app, step], counts.records)
+            errors.add_metric([self._app, step], counts.errors)
+            seconds.add_metric([self._app, step], counts.seconds)
+        yield from (records, errors, seconds, dropped)
+        restamped = CounterMetricFamily(
+            "ottla_streams_restamped", "Records written with the wall clock as their timestamp", labels=labels
+        )
+        for step, counts in self._measured.counts.items():
+            if counts.restamped:
+                restamped.add_metric([self._app, step], counts.restamped)
+        yield restamped
+        lag = GaugeMetricFamily("ottla_streams_lag", "Records that this worker has still to read", labels=["app"])
+        lag.add_metric([self._app], self._lag())
+        yield lag
+
+    def page(self) -> bytes:
+        """Return the page as text in Prometheus' format."""
+        return generate_latest(self._registry)
+
+
+# --- http port --------------------------------------------------------------------------------------------------------
+
+AccessCheck = Callable[..., Awaitable[object]]
+"""Takes the header ``authorization`` of a request, the IP address of its sender, and the keyword ``has_tls``."""
+CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+LAST_REQUESTS_S = 1.0
+"""A worker that stops waits this long for requests that are not answered yet."""
+
+
+def parse_address(text: str) -> tuple[str, int]:
+    """Return the host and port of ``HOST:PORT``. Raises ConfigError."""
+    host, _, port = text.rpartition(":")
+    if not host or not port.isascii() or not port.isdigit() or int(port[:6]) > 65_535:
+        raise ConfigError(f"http is {text!r:.100}.", hint="Give HOST:PORT, such as 127.0.0.1:8088.")
+    return host.strip("[]"), int(port)
+
+
+@asynccontextmanager
+async def http_port(
+    address: str,
+    figures: StreamsMetrics,
+    routes: Sequence[web.RouteDef] = (),
+    *,
+    or_any: bool = False,
+    check: AccessCheck | None = None,
+    tls: WorkerTls | None = None,
+) -> AsyncIterator[str]:
+    """Serve /metrics, /health/live and other routes, and return the port's address.
+
+    With ``or_any``, another port is used if this one is taken. ``check`` raises an error for a caller who may not use
+    the port, also while a request waits or streams. Raises ConfigError, and OTTLA-CANNOT-LISTEN.
+    """
+
+    async def metrics(request: web.Request) -> web.Response:
+        return web.Response(body=figures.page(), headers={"content-type": CONTENT_TYPE})
+
+    async def live(request: web.Request) -> web.Response:
+        return web.json_response({"status": "live"})
+
+    @web.middleware
+    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if check is None or request.path == "/health/live":
+            return await handler(request)
+        authorize = partial(check, request.headers.get("authorization"), request.remote or "", has_tls=request.secure)
+        await authorize()
+        return await while_authorized(request, handler, authorize)
+
+    served = web.Application(middlewares=[problems, guard])
+    served.add_routes([web.get("/metrics", metrics), web.get("/health/live", live), *routes])
+    runner = web.AppRunner(served, access_log=None, shutdown_timeout=LAST_REQUESTS_S, handler_cancellation=True)
+    host, number = parse_address(address)
+    async with serving(runner, tls) as port:
+        try:
+            await port.open(host, number)
+        except OSError as error:
+            if not or_any or error.errno != errno.EADDRINUSE:
+                raise OttlaError(
+                    f"cannot listen on {address}: {error.strerror or error}.",
+                    code="OTTLA-CANNOT-LISTEN",
+                    hint="Use another address with --http.",
+                ) from error
+            await port.open(host, 0)
+        yield "{}:{}".format(*port.address)

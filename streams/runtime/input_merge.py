@@ -1,0 +1,596 @@
+"""Merges the inputs of a task in the order of event time, so that history is handled as it would have been live.
+
+An input is a partition of one of the task's topics, or a channel of a repartition topic. The next record is the
+earliest among the first ones of all inputs; ties go to tables, and then by the names of topics and channels. The order
+within an input always stays. An input without a record here may still have an earlier one, so the others wait for it:
+
+* for a partition, until it is read to its end;
+* for a channel, until its watermark has passed them, or a mark says that it has sent the results of all input that was
+  written before them, by the wall clock. They still wait for the earlier results of its open windows and timers.
+
+So the order depends only on the records, unless one is written after later ones of other inputs have been handled.
+
+A table topic has no times but its timestamps, which say when its records were written. So it is compared with the time
+at which a stream's record was written, and not with its event time. History thus finds a table that was loaded before
+it.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections import Counter, deque
+from collections.abc import Callable, Mapping, Sequence
+from itertools import accumulate, islice
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ottla.client.records import TopicPartitionKey
+
+from ..rows import InputBatch, TimedBatch
+from ..state.store import Store
+from ..steps.topic_limits import with_event_times
+from .repartition import MARK, NONE_PENDING, ORDER, ORDER_TIMES, WatermarkRecord, channel_of, known_watermark, read_mark
+from .task import Task
+from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead
+
+# --- channels ---------------------------------------------------------------------------------------------------------
+# One partition of a repartition topic, divided into its channels: the records and marks of each task before it.
+#
+# The tasks write at their own pace, so the order of the partition says nothing. Records wait here, by channel, until
+# ``merge`` knows that no earlier one can come. Those that still wait at a commit go into a store, and their offsets
+# count as consumed. So a channel may be any distance ahead of another one, and only its first chunk needs to be in
+# memory.
+#
+# The store has chunks of consecutive records of a channel, each in parts that fit into a record of the changelog:
+#
+#     [channel, first offset, part]   a part of the chunk's rows, as MessagePack
+#     [channel, -1, 0]                the offset of the channel's next record, if its first chunk is partly handled
+
+PART_BYTES = 256 * 1024
+
+ChannelRow = tuple[Any, ...]
+"""A record: its key for the merge, its channel's rank, the five columns of a InputBatch, and the three of a TimedBatch."""
+KEY, RANK, OFFSET, TIME, WATERMARK, WRITTEN = 0, 1, 2, 3, 7, 9
+by_key, by_offset = itemgetter(KEY), itemgetter(OFFSET)
+
+
+class Chunk:
+    """Consecutive records of a channel, of which those from ``at`` on are left. ``rows`` is empty until it is loaded.
+
+    They were sent by ``sent_ms``, by the wall clock. ``parts`` is the number of entries that the store has of them.
+    """
+
+    __slots__ = ("at", "first_offset", "parts", "rows", "sent_ms")
+
+    def __init__(self, rows: list[ChannelRow], first_offset: int, sent_ms: int) -> None:
+        self.rows = rows
+        self.first_offset = first_offset
+        self.sent_ms = sent_ms
+        self.parts = 0
+        self.at = 0
+
+
+class Channel:
+    """The records of one task before the topic that wait, and its progress behind them. See ``WatermarkRecord``."""
+
+    __slots__ = ("chunks", "complete_ms", "name", "pending_ms", "rank", "time_ms")
+
+    def __init__(self, name: str, rank: int, time_ms: int) -> None:
+        self.name = name
+        self.rank = rank
+        self.time_ms = time_ms
+        self.complete_ms, self.pending_ms = NEVER, NONE_PENDING
+        self.chunks: deque[Chunk] = deque()
+
+    @property
+    def head(self) -> ChannelRow:
+        """The first record that waits."""
+        chunk = self.chunks[0]
+        return chunk.rows[chunk.at]
+
+    @property
+    def watermark_ms(self) -> int:
+        """The watermark of the records that have not been handled."""
+        return int(self.head[WATERMARK]) if self.chunks else self.time_ms
+
+
+class Channels:
+    """The channels of one partition. ``saved`` keeps their watermarks, and ``store`` the records that wait.
+
+    ``senders`` has the number of tasks of each unit before the topic. Without a store, the order does not matter.
+    """
+
+    def __init__(
+        self,
+        topic: str,
+        senders: Mapping[str, int],
+        saved: dict[str, int],
+        store: Store[bytes, bytes] | None,
+        now_ms: int,
+    ) -> None:
+        self.topic = topic
+        self._counts = senders
+        self.has_one_unit = len(senders) == 1
+        self._saved = saved
+        self._store = store
+        self._by_name: dict[str, Channel] = {}
+        self.all: list[Channel] = []  # by rank
+        for unit, count in senders.items():
+            for number in range(count):
+                self._channel(channel_of(unit, number))
+        for key in list(saved):
+            if key.startswith(f"{topic} ") and key.split()[1] in self._counts:
+                self._channel(key.removeprefix(f"{topic} "))
+        if store is not None:
+            self._load(store, now_ms)
+
+    def _channel(self, name: str) -> Channel:
+        channel = self._by_name.get(name)
+        if channel is None:
+            unit, _, number = name.rpartition(" ")
+            # Ranks must not depend on the order in which channels become known.
+            rank = sorted(self._counts).index(unit) << 32 | int(number) if unit in self._counts else -len(self.all) - 1
+            time_ms = known_watermark(self._saved.get(f"{self.topic} {name}", NEVER))
+            channel = self._by_name[name] = Channel(name, rank, time_ms)
+            self.all = sorted(self._by_name.values(), key=lambda each: each.rank)
+        return channel
+
+    @property
+    def active(self) -> list[Channel]:
+        """The channels that have records here, or may send more. A unit that the program no longer has will not."""
+        return self.all if self.all[0].rank >= 0 else [each for each in self.all if each.rank >= 0 or each.chunks]
+
+    @property
+    def watermark_ms(self) -> int:
+        """The watermark of the slowest channel."""
+        return min([channel.watermark_ms for channel in self.active])
+
+    # --- reading -----------------------------------------------------------------------------------------------------
+
+    def without_marks(self, batch: InputBatch) -> InputBatch:
+        """Note the marks of a topic whose order does not matter, and return its records."""
+        batch = with_event_times(batch)
+        if not any(batch.headers):
+            return batch
+        kept, headers = [], []
+        for index, some in enumerate(batch.headers):
+            if some and some[0][0] == MARK:
+                self._note_mark(read_mark(some))
+            else:
+                kept.append(index)
+                headers.append(some[1:] if some and some[0][0] == ORDER else some)
+        return InputBatch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:6]), headers))
+
+    def add(self, batch: InputBatch, read_ms: int) -> bool:
+        """Put records into their channels. Returns whether a mark says that its task has sent records."""
+        found: dict[bytes, tuple[Channel, list[ChannelRow]]] = {}  # since the last mark of each channel
+        has_sent, size, unpack, before_ms = False, ORDER_TIMES.size, ORDER_TIMES.unpack_from, self.watermark_ms
+        sane_max_ms = read_ms + AHEAD_MS
+        for offset, time, key, value, headers in zip(*with_event_times(batch)[2:], strict=True):
+            kind, data = headers[0] if headers else ("", b"")
+            if kind == MARK:
+                mark = read_mark(headers)
+                self._note_mark(mark)
+                has_sent |= mark.has_sent
+                if found.pop(mark.channel.encode(), None) is not None:
+                    self._by_name[mark.channel].chunks[-1].sent_ms = min(read_ms, mark.now_ms)
+                continue
+            if kind == ORDER and data is not None:
+                name, (watermark, own, written), headers = data[size:], unpack(data), headers[1:]
+            else:  # an older release of the program or of Ottla has written it
+                name, watermark, own, written = b"", before_ms, before_ms, time
+            if (known := found.get(name)) is None:
+                known = found[name] = self._channel(name.decode()), []
+                known[0].chunks.append(Chunk(known[1], offset, read_ms))
+            channel, rows = known
+            # A sender without stores forgets its watermark at a restart, so that of the channel counts, too.
+            watermark = channel.time_ms = watermark if watermark > channel.time_ms else channel.time_ms
+            sane = time if time <= sane_max_ms else NEVER  # otherwise the records behind it would wait
+            order = sane if not rows or sane > rows[-1][KEY] else rows[-1][KEY]
+            own = own if own > watermark else watermark
+            written = written if sane < written <= sane_max_ms else sane
+            rows.append((order, channel.rank, offset, time, key, value, headers, watermark, own, written))
+        for channel, _ in found.values():
+            self._save_time(channel)
+        return has_sent
+
+    def _note_mark(self, mark: WatermarkRecord) -> None:
+        channel = self._channel(mark.channel)
+        channel.time_ms = max(channel.time_ms, mark.time_ms)
+        channel.complete_ms, channel.pending_ms = mark.complete_ms, mark.pending_ms
+        self._save_time(channel)
+
+    def _save_time(self, channel: Channel) -> None:
+        if channel.rank >= 0:
+            self._saved[f"{self.topic} {channel.name}"] = channel.time_ms
+
+    def remove(self, channel: Channel, count: int) -> None:
+        """Remove the first records of a channel, all of one chunk."""
+        chunk = channel.chunks[0]
+        chunk.at += count
+        if chunk.at < len(chunk.rows):
+            return
+        channel.chunks.popleft()
+        if chunk.parts:
+            assert self._store is not None
+            for part in range(chunk.parts):
+                del self._store[_key(channel, chunk.first_offset, part)]
+            if _key(channel, -1) in self._store:
+                del self._store[_key(channel, -1)]
+        if channel.chunks:
+            self._load_rows(channel, channel.chunks[0])
+
+    # --- the store ---------------------------------------------------------------------------------------------------
+
+    def save(self) -> None:
+        """Put the records that wait into the store, before a commit."""
+        store = self._store
+        if store is None:
+            return
+        for channel in self.all:
+            for chunk in reversed(channel.chunks):
+                if chunk.parts:
+                    break
+                chunk.rows, chunk.at = chunk.rows[chunk.at :], 0
+                chunk.first_offset = chunk.rows[0][OFFSET]
+                data = msgspec.msgpack.encode([(row[KEY], *row[OFFSET:]) for row in chunk.rows])
+                for begin in range(0, len(data), PART_BYTES):
+                    store[_key(channel, chunk.first_offset, chunk.parts)] = data[begin : begin + PART_BYTES]
+                    chunk.parts += 1
+                if chunk is not channel.chunks[0]:
+                    chunk.rows = []
+            if channel.chunks and channel.chunks[0].at:
+                position = b"%d" % channel.head[OFFSET]
+                if store.get(_key(channel, -1)) != position:
+                    store[_key(channel, -1)] = position
+
+    def _load(self, store: Store[bytes, bytes], now_ms: int) -> None:
+        for name, first_offset, part in sorted(tuple(msgspec.msgpack.decode(key)) for key in store):
+            chunks = self._channel(name).chunks
+            if first_offset >= 0 and part == 0:
+                chunks.append(Chunk([], first_offset, now_ms + 1))
+            if first_offset >= 0:
+                chunks[-1].parts += 1
+        for channel in self.all:
+            if channel.chunks:
+                first = channel.chunks[0]
+                self._load_rows(channel, first)
+                first.at = bisect_left(first.rows, int(store.get(_key(channel, -1), b"0")), key=by_offset)
+
+    def _load_rows(self, channel: Channel, chunk: Chunk) -> None:
+        if not chunk.rows:
+            assert self._store is not None
+            data = b"".join([self._store[_key(channel, chunk.first_offset, part)] for part in range(chunk.parts)])
+            chunk.rows = [_row(channel.rank, fields) for fields in msgspec.msgpack.decode(data)]
+
+
+def _key(channel: Channel, first_offset: int, part: int = 0) -> bytes:
+    return msgspec.msgpack.encode((channel.name, first_offset, part))
+
+
+def _row(rank: int, fields: Sequence[Any]) -> ChannelRow:
+    return fields[0], rank, *fields[1:5], tuple(map(tuple, fields[5])), *fields[6:]
+
+
+# --- inbox ------------------------------------------------------------------------------------------------------------
+# The records that a worker has read for a task, and that a commit leaves unconsumed.
+
+
+class Unread:
+    """One batch, of which the records from index ``at`` on are left. It was read before ``read_ms``.
+
+    ``keys`` and ``written`` are for ``merge``, which fills them when it needs them.
+    """
+
+    __slots__ = ("at", "batch", "keys", "read_ms", "written")
+
+    def __init__(self, batch: InputBatch, read_ms: int) -> None:
+        self.batch = batch
+        self.read_ms = read_ms
+        self.at = 0
+        self.keys: Sequence[int] = ()
+        self.written: Sequence[int] = ()
+
+
+class Inbox:
+    """A queue of batches for each topic of a task."""
+
+    def __init__(self, topics: Sequence[str]) -> None:
+        self.queues: dict[str, deque[Unread]] = {topic: deque() for topic in topics}
+        self.counts = dict.fromkeys(topics, 0)
+
+    def add(self, batch: InputBatch, now_ms: int) -> None:
+        """Append records that were read."""
+        self.queues[batch.topic].append(Unread(batch, now_ms + 1))
+        self.counts[batch.topic] += len(batch.offsets)
+
+    def take(self, topic: str, records_max: int) -> InputBatch:
+        """Remove and return the next records of a topic, all of one batch."""
+        first = self.queues[topic][0]
+        size = len(first.batch.offsets)
+        begin, first.at = first.at, min(size, first.at + records_max)
+        if first.at == size:
+            self.queues[topic].popleft()
+        self.counts[topic] -= first.at - begin
+        return first.batch if first.at - begin == size else first.batch.part(begin, first.at)
+
+    def unhandled(self, number: int) -> dict[TopicPartitionKey, int]:
+        """Return the first offset here of each partition. ``number`` is that of the task."""
+        return {(topic, number): queue[0].batch.offsets[queue[0].at] for topic, queue in self.queues.items() if queue}
+
+    def clear(self, topic: str | None = None) -> None:
+        """Forget the records of a topic, or all."""
+        for name, queue in self.queues.items():
+            if topic in (None, name):
+                queue.clear()
+                self.counts[name] = 0
+
+
+# --- merge ------------------------------------------------------------------------------------------------------------
+
+MergePosition = tuple[int, int, int]
+"""A place in the order: a time, the rank of a topic, and that of a channel."""
+LAST: MergePosition = 1 << 63, 0, 0
+
+
+class _Head(NamedTuple):
+    """The first record of an input, which had reached the task's topic by ``arrived_ms``."""
+
+    position: MergePosition
+    written_ms: int
+    topic: str
+    arrived_ms: int
+
+
+class _Turn(NamedTuple):
+    """The records to handle next: those of a topic before ``bound`` that were written before ``written_ms``."""
+
+    topic: str
+    bound: MergePosition = LAST
+    written_ms: int = LAST[0]
+    reads: bool = False  # the repartition topic is only divided into its channels
+
+
+class InputMerger:
+    """Feeds a task from its inbox. ``channels`` has the repartition topics among its topics.
+
+    ``may_have_more`` tells whether a topic has records that are not in the inbox. Nothing waits for channels that
+    depend on this task's own results.
+    """
+
+    def __init__(
+        self,
+        task: Task,
+        number: int,
+        inbox: Inbox,
+        channels: Mapping[str, Channels],
+        may_have_more: Callable[[str], bool],
+        progress: InputProgress,
+    ) -> None:
+        self._task = task
+        self._number = number
+        self._inbox = inbox
+        self._channels = channels
+        self._may_have_more = may_have_more
+        self._progress = progress
+        self._ranks = {topic: rank for rank, topic in enumerate(inbox.queues)}
+        self._plain = [topic for topic in inbox.queues if topic not in channels]
+        self._is_single = len(self._ranks) == 1 and not self._ranks.keys() & task.graph.ordered
+        self._cyclic = task.graph.cyclic.intersection(channels)
+        self._tables = {topic for topic in self._plain if topic in task.graph.tables and not task.has_own_times(topic)}
+        # Records wait for the open windows of other tasks only among equals. A stream would otherwise wait for a grace.
+        only = next(iter(channels.values())) if channels and len(self._ranks) == 1 and not self._is_single else None
+        self._sorted = only if only is not None and only.has_one_unit else None
+        self._last_topic = ""
+        self._complete_ms = NEVER
+
+    # --- for the engine ----------------------------------------------------------------------------------------------
+
+    @property
+    def has_next(self) -> bool:
+        """Whether ``handle`` would do something."""
+        return isinstance(self._next(), _Turn)
+
+    @property
+    def waits_for_marks(self) -> bool:
+        """Whether records wait for a task before a repartition topic to say how far it has come."""
+        return bool(self._channels) and isinstance(self._next(), str) and not self._waits_for_results()
+
+    def _waits_for_results(self) -> bool:
+        """Whether the tasks before this one have handled their input, but have earlier results to come."""
+        if self._sorted is None or not (heads := self._heads()):
+            return False
+        arrived_ms = max(head.arrived_ms for head in heads)
+        return all(each.chunks or each.complete_ms >= arrived_ms for each in self._sorted.active)
+
+    def progress(self, now_ms: int) -> tuple[int, int]:
+        """Return ``complete_ms`` and ``pending_ms`` for the task's marks, as far as they follow from its input."""
+        is_held = isinstance(self._next(), str) and self._waits_for_results()
+        times, pending = [now_ms], [NONE_PENDING]
+        for topic in self._plain:
+            times.append(NEVER if self._inbox.queues[topic] or self._may_have_more(topic) else now_ms)
+        for topic in self._channels.keys() - self._cyclic:
+            for each in self._channels[topic].active:
+                times.append((now_ms if is_held else NEVER) if each.chunks else each.complete_ms)
+                if self._sorted is not None:
+                    pending.append(min(each.head[KEY], each.pending_ms) if each.chunks else each.pending_ms)
+        if min(times) != NEVER:
+            self._complete_ms = min(times)
+        return self._complete_ms, min(pending)
+
+    def handle(self, records_max: int) -> int:
+        """Feed the task up to so many records. Returns how many it has read or got."""
+        task, count = self._task, 0
+        while count < records_max and task.failures.stopped is None and isinstance(turn := self._next(), _Turn):
+            if not turn.reads:
+                if turn.topic != self._last_topic and task.is_busy:
+                    break  # the records would overtake those that are in an asynchronous step
+                self._last_topic = turn.topic
+                if len(self._ranks) > 1:
+                    turn = self._before_due(turn)
+            count += self._take_turn(turn, records_max - count)
+            if task.is_full:
+                break
+        if count:
+            self._advance_all()
+        return count
+
+    def save(self) -> None:
+        """Put the records that wait into their stores, before a commit."""
+        for channels in self._channels.values():
+            channels.save()
+
+    # --- whose turn it is --------------------------------------------------------------------------------------------
+
+    def _next(self) -> _Turn | str | None:
+        """Return the next turn, or else the repartition topic whose marks the records here wait for."""
+        queues = self._inbox.queues
+        if self._is_single:
+            return next((_Turn(topic) for topic, queue in queues.items() if queue), None)
+        if any(not queues[topic] and self._may_have_more(topic) for topic in self._plain):
+            return None
+        heads = self._heads()
+        limit, awaited = self._limit(heads)
+        turn = self._turn_among(heads, limit)
+        if turn is not None:
+            return turn
+        wanted = [awaited] if heads else self._channels
+        return next((_Turn(topic, reads=True) for topic in wanted if queues[topic]), awaited if heads else None)
+
+    def _heads(self) -> list[_Head]:
+        """Return the first records of all inputs, in order."""
+        heads = []
+        for topic in self._plain:
+            if queue := self._inbox.queues[topic]:
+                first = self._with_keys(queue[0])
+                position = first.keys[first.at], self._ranks[topic], 0
+                heads.append(_Head(position, first.written[first.at], topic, first.read_ms))
+        for topic, channels in self._channels.items():
+            for channel in channels.all:
+                if channel.chunks:
+                    row, chunk = channel.head, channel.chunks[0]
+                    position = row[KEY], self._ranks[topic], channel.rank
+                    heads.append(_Head(position, row[WRITTEN], topic, chunk.sent_ms))
+        return sorted(heads)
+
+    def _with_keys(self, unread: Unread) -> Unread:
+        if not unread.keys:
+            stamps = not_ahead(unread.batch.times, unread.read_ms)
+            unread.keys = unread.written = list(accumulate(stamps, max))
+            if self._task.has_own_times(unread.batch.topic):
+                unread.keys = list(accumulate(not_ahead(self._task.event_times(unread.batch), unread.read_ms), max))
+                unread.written = list(map(max, unread.keys, unread.written))
+        return unread
+
+    def _limit(self, heads: Sequence[_Head]) -> tuple[MergePosition, str]:
+        """Return the first position at which a channel without records may still send one, and its topic."""
+        found, arrived_ms = (LAST, ""), max([head.arrived_ms for head in heads], default=NEVER)
+        for topic, channels in self._channels.items():
+            if topic in self._cyclic:
+                if self._inbox.queues[topic] and not any(head.topic == topic for head in heads):
+                    return (-LAST[0], 0, 0), topic  # what it has is read first
+                continue
+            for channel in channels.active:
+                if channel.chunks:
+                    continue
+                if channel.complete_ms < arrived_ms:
+                    found = min(found, ((channel.time_ms, self._ranks[topic], channel.rank), topic))
+                elif channels is self._sorted:
+                    found = min(found, ((max(channel.time_ms, channel.pending_ms), 0, channel.rank), topic))
+        return found
+
+    def _turn_among(self, heads: Sequence[_Head], limit: MergePosition) -> _Turn | None:
+        tables = [head for head in heads if head.topic in self._tables]
+        streams = [head for head in heads if head.topic not in self._tables]
+        first = streams[0] if streams and streams[0].position < limit else None
+        if tables:
+            until_ms = limit[0] if first is None else first.written_ms
+            if tables[0].position[0] <= until_ms:
+                return _Turn(tables[0].topic, min([(until_ms + 1, -1, 0), *(head.position for head in tables[1:])]))
+        if first is None:
+            return None
+        bound = min([limit, *(head.position for head in streams if head.topic != first.topic)])
+        return _Turn(first.topic, bound, tables[0].position[0] if tables else LAST[0])
+
+    # --- a turn ------------------------------------------------------------------------------------------------------
+
+    def _take_turn(self, turn: _Turn, records_max: int) -> int:
+        topic, inbox, channels = turn.topic, self._inbox, self._channels.get(turn.topic)
+        if channels is None:
+            batch = inbox.take(topic, records_max if self._is_single else min(records_max, self._plain_count(turn)))
+            self._task.feed(batch)
+            return len(batch.offsets)
+        if turn.reads:
+            read_ms = inbox.queues[topic][0].read_ms
+            batch = inbox.take(topic, LAST[0])
+            if channels.add(batch, read_ms):
+                self._progress.request_marks()  # tasks of other workers may wait for ours
+        elif self._is_single:
+            batch = inbox.take(topic, records_max)
+            self._task.feed(channels.without_marks(batch))
+        else:
+            batch = self._merged(channels, turn, records_max)
+            self._task.feed(batch)
+        others = [head.position[0] for head in self._heads() if head.topic != topic] if len(self._ranks) > 1 else []
+        self._task.advance(topic, min([channels.watermark_ms, *others]))
+        return len(batch.offsets)
+
+    def _before_due(self, turn: _Turn) -> _Turn:
+        """Do what the other topics make due before the first record of a turn, and end it before the next such time.
+
+        Their next records tell how far their watermarks will come. So the result of a window finds a table as it was
+        at the window's end, even if the record that closes the window is much later.
+        """
+        task = self._task
+        if task.due_time_ms is None:
+            return turn
+        heads = self._heads()
+        time_ms = next(head.position[0] for head in heads if head.topic == turn.topic)
+        for head in heads:
+            if head.topic != turn.topic and head.topic not in self._channels:
+                task.advance_before(head.topic, head.position[0], time_ms)
+        for topic, channels in self._channels.items():
+            if topic != turn.topic:
+                task.advance(topic, min(channels.watermark_ms, time_ms))
+        due_ms = task.due_time_ms
+        return turn if due_ms is None or due_ms <= time_ms else turn._replace(bound=min(turn.bound, (due_ms, -1, 0)))
+
+    def _advance_all(self) -> None:
+        """Pass on the watermarks that have waited for records of other topics."""
+        if len(self._ranks) > 1 and self._channels and not self._heads():
+            for topic, channels in self._channels.items():
+                self._task.advance(topic, channels.watermark_ms)
+
+    def _plain_count(self, turn: _Turn) -> int:
+        """Return how many records of a partition's first batch have their turn."""
+        first = self._inbox.queues[turn.topic][0]
+        search = bisect_right if (self._ranks[turn.topic], 0) < turn.bound[1:] else bisect_left
+        end = search(first.keys, turn.bound[0], first.at)
+        return bisect_left(first.written, turn.written_ms, first.at, end) - first.at
+
+    def _merged(self, channels: Channels, turn: _Turn, records_max: int) -> InputBatch:
+        """Remove and return the records of a repartition topic that have their turn, in order."""
+        rank = self._ranks[turn.topic]
+        waiting = [channel for channel in channels.all if channel.chunks]
+        # The next chunk of a channel is not compared, so no record may pass the end of its first one.
+        bound = min([turn.bound, *((each.chunks[0].rows[-1][KEY], rank, each.rank + 1) for each in waiting)])
+        if turn.written_ms != LAST[0]:
+            records_max = min(records_max, 100)  # a table's turn may come soon
+        rows: list[ChannelRow] = []
+        for channel in waiting:
+            chunk = channel.chunks[0]
+            search = bisect_right if (rank, channel.rank) < bound[1:] else bisect_left
+            end = search(chunk.rows, bound[0], chunk.at, min(len(chunk.rows), chunk.at + records_max), key=by_key)
+            rows += chunk.rows[chunk.at : end]
+        rows.sort(key=by_key)  # stable, so ties stay in the order of ranks and offsets
+        written = (index for index, row in enumerate(islice(rows, records_max)) if row[WRITTEN] >= turn.written_ms)
+        del rows[next(written, records_max) if turn.written_ms != LAST[0] else records_max :]
+        columns = list(zip(*rows, strict=True))
+        counts = Counter(columns[RANK])
+        for channel in waiting:
+            if counts[channel.rank]:
+                channels.remove(channel, counts[channel.rank])
+        # The watermark at a record is the smallest among those of the records from there on, here and in the channels.
+        watermarks = list(accumulate(reversed(columns[WATERMARK]), min, initial=channels.watermark_ms))[:0:-1]
+        batch = InputBatch._make((turn.topic, self._number, *columns[OFFSET:WATERMARK]))
+        return TimedBatch.of(batch, watermarks, *columns[WATERMARK + 1 :])

@@ -1,0 +1,179 @@
+"""The topics that an application makes for itself: repartition topics for new keys, and the changelogs of its stores.
+
+A store has one part for each partition of the topics whose records it gets, and a key must stay in its part. So a
+repartition topic or changelog never changes its number of partitions. An input before a repartition topic may grow. An
+input that feeds a store directly may not: its keys would move to partitions whose part of the store lacks them.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Any, NamedTuple
+
+from ottla.client import Client, ConfigError, OttlaError, TopicExists
+from ottla.client.records import TopicPartitionKey
+
+from ..dsl.graph import Graph
+from ..steps.topic_limits import NO_LIMIT_MS
+
+log = logging.getLogger("ottla.streams")
+
+TRIM_S = 30.0
+ANY_TIME = {
+    "message.timestamp.type": "CreateTime",
+    "message.timestamp.after.max.ms": NO_LIMIT_MS,
+    "message.timestamp.before.max.ms": NO_LIMIT_MS,
+}
+PASSAGE = {"cleanup.policy": "delete", "retention.ms": -1, "retention.bytes": -1, **ANY_TIME}
+CHANGELOG = {"cleanup.policy": "compact", **ANY_TIME}
+"""The settings of new repartition topics and changelogs, whatever the cluster's defaults are."""
+WATCH_S = 5.0
+"""How often a worker asks for the numbers of partitions."""
+
+
+class InternalTopicLayout(NamedTuple):
+    """The number of partitions that each topic has or gets, and by topic why the application cannot run with them."""
+
+    counts: dict[str, int]
+    conflicts: dict[str, ConfigError]
+
+    def checked(self) -> dict[str, int]:
+        """Return the numbers of partitions. Raises the first conflict."""
+        for conflict in self.conflicts.values():
+            raise conflict
+        return self.counts
+
+
+def internal_configs(graph: Graph) -> dict[str, Mapping[str, object]]:
+    """Return the settings of each internal topic."""
+    return {**dict.fromkeys(graph.passages, PASSAGE), **dict.fromkeys(graph.changelogs, CHANGELOG)}
+
+
+def layout_of(graph: Graph, present: Mapping[str, int]) -> InternalTopicLayout:
+    """Return the layout of an application. ``present`` has the topics that exist, with their numbers of partitions.
+
+    A new internal topic gets as many partitions as the other topics of its unit, or else as the largest input.
+    """
+    layout = InternalTopicLayout({}, {})
+    most = max((present.get(topic, 1) for topic in graph.topics if topic not in graph.passages), default=1)
+    for unit, topics in graph.units.items():
+        changelogs = [changelog for changelog, topic in graph.changelogs.items() if graph.unit_of(topic) == unit]
+        known = {topic: present[topic] for topic in (*topics, *changelogs) if topic in present}
+        layout.counts.update(dict.fromkeys((*topics, *changelogs), next(iter(known.values()), most)))
+        if len(set(known.values())) > 1:
+            topic, conflict = _conflict(graph, known)
+            layout.conflicts[topic] = conflict
+    return layout
+
+
+def _conflict(graph: Graph, known: Mapping[str, int]) -> tuple[str, ConfigError]:
+    """Return the topic at fault and the error for a unit whose topics have these numbers of partitions."""
+    inputs = {topic: count for topic, count in known.items() if topic not in internal_configs(graph)}
+    stores = {spec.name: known[spec.changelog] for spec in graph.stores.values() if spec.changelog in known}
+    each = ", ".join(f"{topic} {count}" for topic, count in known.items())
+    if len(set(stores.values())) == 1:
+        store, parts = next(iter(stores.items()))
+        for topic, count in inputs.items():
+            if count != parts:
+                return topic, ConfigError(
+                    f"{topic} has {count} partitions, but the store {store} was built with {parts}. Its keys are in "
+                    "other partitions now, so the results would be wrong.",
+                    hint=f"To keep the store, put .repartition() behind app.stream({topic!r}, ...); for a table, "
+                    f"write app.stream({topic!r}, ...).repartition().table({topic!r}). Or begin anew with: "
+                    "ottla streams reset",
+                )
+    if len(set(inputs.values())) > 1:
+        return next(iter(inputs)), ConfigError(
+            f"the records of some topics meet in a store, but their numbers of partitions differ: {each}.",
+            hint="Give these topics equally many partitions, or add .repartition() to bring them together.",
+        )
+    return next(topic for topic in known if topic not in inputs), ConfigError(
+        f"the topics of one task have different numbers of partitions: {each}.",
+        hint="Give a store or join a new name, so that it is built anew. Or begin anew with: ottla streams reset",
+    )
+
+
+async def create_internal_topics(client: Client, graph: Graph) -> Mapping[str, int]:
+    """Create the topics that are missing. Returns the number of partitions of each topic that the application reads.
+
+    Raises ConfigError, and errors of the client.
+    """
+    present = {topic.name: len(topic.partitions) for topic in await client.admin.list_topics(current=True)}
+    for topic, config in internal_configs(graph).items():
+        if topic not in present:
+            count = layout_of(graph, present).checked()[topic]
+            try:
+                await client.admin.create_topic(topic, partitions=count, config=config)
+            except TopicExists:  # another worker was faster
+                count = len((await client.admin.describe_topic(topic)).partitions)
+            present[topic] = count
+    return layout_of(graph, present).checked()
+
+
+class PartitionWatch:
+    """Follows the numbers of partitions while a worker runs. ``counts`` has them by topic."""
+
+    def __init__(self, client: Client, graph: Graph, counts: Mapping[str, int]) -> None:
+        self._cluster = client.cluster
+        self._graph = graph
+        self.counts = counts
+        self._stateful = frozenset(
+            topic for unit in graph.changelogs.values() for topic in graph.units[graph.unit_of(unit)]
+        )
+        self._keyed_inputs = self._stateful.difference(graph.passages)
+        self._is_due = asyncio.Event()
+
+    async def run(self) -> None:
+        """Ask regularly until cancelled. Raises ConfigError if the stores no longer fit their topics."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(WATCH_S):
+                    await self._is_due.wait()
+            self._is_due.clear()
+            await self._refresh(self._graph.topics)
+
+    async def before_commit(self) -> Mapping[str, int]:
+        """Return the numbers of partitions. Raises ConfigError if the stores no longer fit their topics.
+
+        Those of inputs that feed a store are fetched anew, because any record that was read may be one of a moved key.
+        """
+        if self._keyed_inputs:
+            await self._refresh(self._keyed_inputs)
+        return self.counts
+
+    def usable(self, places: Collection[TopicPartitionKey]) -> list[TopicPartitionKey]:
+        """Return those of the assigned partitions that a task can handle. For the others ``run`` soon raises."""
+        if any(number >= self.counts[topic] for topic, number in places):
+            self._is_due.set()
+        return [place for place in places if place[0] not in self._stateful or place[1] < self.counts[place[0]]]
+
+    async def _refresh(self, topics: Collection[str]) -> None:
+        try:
+            await self._cluster.refresh(topics)
+        except OttlaError as error:
+            if not error.retriable:
+                raise
+            log.debug("The partitions of %s are not known: %s", self._graph.app, error)
+        known = (self._cluster.known_topic(topic) for topic in topics)
+        counts = {**self.counts, **{each.name: len(each.partitions) for each in known if each and each.partitions}}
+        if counts != self.counts:
+            self.counts = layout_of(self._graph, counts).checked()
+
+
+ReadCommittedOffsets = Callable[[], Awaitable[Mapping[Any, int | None]]]
+"""Returns the group's committed offsets of this worker's partitions."""
+
+
+async def trim_forever(client: Client, graph: Graph, committed: ReadCommittedOffsets) -> None:
+    """Delete the records of passages that are handled, as nothing else limits these topics. Runs until cancelled."""
+    done: dict[tuple[str, int], int] = {}
+    while graph.passages:
+        await asyncio.sleep(TRIM_S)
+        try:
+            for (topic, partition), offset in (await committed()).items():
+                if topic in graph.passages and offset is not None and done.get((topic, partition)) != offset:
+                    await client.admin.delete_records(topic, {partition: offset})
+                    done[topic, partition] = offset
+        except OttlaError as error:  # the next round tries again
+            log.info("Handled records of %s are not deleted yet: %s", graph.app, error)

@@ -1,0 +1,65 @@
+"""What a repartition topic has beside the records: marks, and a header that orders each record.
+
+Each task before the topic is a channel, named by its unit and partition number. At a commit it writes a mark to every
+partition, behind its records:
+
+    ottla.streams.time   "CHANNEL WATERMARK", as text
+    ottla.streams.state  | complete: i64 | pending: i64 | wall clock: i64 | has sent records since its last mark: u8 |
+
+If the order of records matters behind the topic, each has a first header, which no step sees:
+
+    ottla.streams.order  | watermark: i64 | watermark of its input partition: i64 | written: i64 | channel |
+
+``TimedBatch`` explains the three times, and ``state.merge`` how they are used.
+"""
+
+import struct
+from typing import NamedTuple
+
+from ..rows import Headers
+from .watermarks import NEVER
+
+MARK, STATE, ORDER = "ottla.streams.time", "ottla.streams.state", "ottla.streams.order"
+MARK_STATE = struct.Struct(">qqq?")
+ORDER_TIMES = struct.Struct(">qqq")
+NONE_PENDING = 1 << 62
+IDLE = 1 << 62
+"""The watermark with which older releases let the next task follow its own clock. It tells nothing of the input."""
+
+
+class WatermarkRecord(NamedTuple):
+    """The progress of one channel at ``now_ms`` by the wall clock.
+
+    It has sent the results of all input that was written to the cluster before ``complete_ms``, also by that clock.
+    The exception are those of open windows, timers and expiries, which have no time before ``pending_ms``.
+    """
+
+    channel: str
+    time_ms: int
+    complete_ms: int
+    pending_ms: int
+    now_ms: int
+    has_sent: bool
+
+    @property
+    def headers(self) -> Headers:
+        """The headers of the mark's record."""
+        return ((MARK, f"{self.channel} {self.time_ms}".encode()), (STATE, MARK_STATE.pack(*self[2:])))
+
+
+def read_mark(headers: Headers) -> WatermarkRecord:
+    """Return the mark in headers that begin with MARK. Those of older releases have no state."""
+    channel, _, time = (headers[0][1] or b"").decode().rpartition(" ")
+    state = dict(headers).get(STATE)
+    fields = MARK_STATE.unpack_from(state) if state else (NEVER, NONE_PENDING, 0, False)
+    return WatermarkRecord(channel, known_watermark(int(time)), *fields)
+
+
+def known_watermark(time_ms: int) -> int:
+    """Return a watermark that any release has written."""
+    return NEVER if time_ms == IDLE else time_ms
+
+
+def channel_of(unit: str, number: int) -> str:
+    """Return the name of a task's channel."""
+    return f"{unit} {number}"

@@ -1,0 +1,228 @@
+"""A task with state: its steps, its stores, and how it loads and commits them."""
+
+import asyncio
+import json
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from ottla.client import OttlaError
+
+from ..dsl.graph import Graph
+from ..outputs import Outputs
+from ..rows import made_rows
+from ..state.changelog import FEW_RECORDS, TIMES, Changelogs, StoreRestorer
+from ..state.storage import TaskStorage
+from ..state.store import Store
+from ..steps.step import TaskContext
+from .engine import BatchSizer
+from .input_merge import Channels, Inbox, InputMerger
+from .repartition import WatermarkRecord, channel_of
+from .task import Task
+from .watermarks import InputProgress
+
+
+class TaskInputs(NamedTuple):
+    """Where the records of a task come from.
+
+    ``may_have_more`` tells whether a topic has records that are not in the inbox. ``senders`` returns the number of
+    tasks of each unit that writes to a repartition topic.
+    """
+
+    inbox: Inbox
+    may_have_more: Callable[[str], bool]
+    senders: Callable[[str], dict[str, int]]
+    progress: InputProgress
+
+
+class StatefulTask:
+    """The task of one unit and partition number. ``make_parts`` gets its stores and its event times.
+
+    After an aborted transaction, ``roll_back`` returns to the state of the last commit.
+    """
+
+    def __init__(
+        self,
+        graph: Graph,
+        unit: str,
+        number: int,
+        make_parts: Callable[[dict[str, Store[Any, Any]], dict[str, int]], TaskContext],
+        storage: TaskStorage,
+        inputs: TaskInputs,
+    ) -> None:
+        self._inputs = inputs
+        self.unit, self.number = unit, number
+        self._graph = graph
+        self._make_parts = make_parts
+        self.storage = storage
+        self._loadings: list[StoreRestorer] = []
+        self._times: dict[str, int] = {}  # as they were committed
+        self._marks: dict[str, int] = {}  # the watermarks in the last marks
+        self._positions: dict[str, int] = {}  # up to where each changelog is applied, or a little before that
+        self._sent: dict[str, int] = {}  # the number of records for each changelog in the open transaction
+        self.loading: asyncio.Task[None] | None = None
+        self.pace = BatchSizer(asyncio.get_running_loop().time)
+        self._begin({})
+
+    def _begin(self, stores: dict[str, Store[Any, Any]]) -> None:
+        graph, inputs = self._graph, self._inputs
+        self._parts = parts = self._make_parts(stores, dict(self._times))
+        parts.channel = channel_of(self.unit, self.number)
+        self.steps = Task(graph, self.unit, parts)
+        channels = {}
+        for topic in inputs.inbox.queues.keys() & graph.passages:
+            store = parts.store(graph.ordered[topic]) if topic in graph.ordered else None
+            channels[topic] = Channels(topic, inputs.senders(topic), parts.times, store, parts.now_ms())
+        channels = dict(sorted(channels.items()))
+        self.merge = InputMerger(self.steps, self.number, inputs.inbox, channels, inputs.may_have_more, inputs.progress)
+
+    @property
+    def stores(self) -> dict[str, Store[Any, Any]]:
+        """The task's part of each store, by name."""
+        return self._parts.stores
+
+    # --- loading -----------------------------------------------------------------------------------------------------
+
+    def start(self, changelogs: Changelogs, on_end: Callable[[], None]) -> None:
+        """Begin to load the stores. The task has no records until ``is_loaded``."""
+        self._begin({})
+        self._sent.clear()
+        self.loading = asyncio.create_task(self._load(changelogs))
+        self.loading.add_done_callback(lambda _: on_end())
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the task may handle records. Raises the error for which it cannot load."""
+        if self.loading is None or not self.loading.done():
+            return False
+        self.loading.result()
+        return True
+
+    @property
+    def must_start_again(self) -> bool:
+        """Whether the stores must be loaded again, because their file has failed."""
+        return self.is_loaded and self.storage.failure is not None
+
+    @property
+    def is_heavy(self) -> bool:
+        """Whether another worker should copy the stores before it gets the task.
+
+        While they are loading, they may move as long as less than half is done.
+        """
+        size = done = 0
+        for loading in self._loadings:
+            if loading.bounds is not None and loading.position is not None:
+                size += loading.bounds.end - loading.bounds.start
+                done += self._positions.get(loading.topic, loading.position) - loading.bounds.start
+        return done > max(FEW_RECORDS, size / 2)
+
+    async def _load(self, changelogs: Changelogs) -> None:
+        specs = [store.spec for store in self.stores.values()]
+        if not specs:
+            return
+        for is_last in (False, True):
+            self._loadings.clear()
+            self.storage.open()
+            try:
+                stores = {spec.name: Store[Any, Any](spec, self.storage.layer(spec)) for spec in specs}
+                for store in stores.values():
+                    await self._load_store(store, changelogs)
+                self._begin(stores)
+                if self.storage.failure is not None:
+                    raise self.storage.failure
+                return
+            except OttlaError:
+                if is_last or self.storage.failure is None:  # otherwise the file is replaced
+                    raise
+
+    async def _load_store(self, store: Store[Any, Any], changelogs: Changelogs) -> None:
+        loading = StoreRestorer(store.spec, self.number, self.storage, store.load)
+        self._loadings.append(loading)
+        await loading.go_on(changelogs, await changelogs.bounds(loading.topic, self.number))
+        assert loading.position is not None
+        self._positions[loading.topic] = loading.position
+        if store.spec.keeps_times:
+            self._times |= json.loads(loading.times or b"{}")
+
+    # --- transactions ------------------------------------------------------------------------------------------------
+
+    def write_changes(self, outputs: Outputs) -> None:
+        """Send what has changed in the stores since the last commit."""
+        times = self._parts.times
+        self.merge.save()
+        for store in self.stores.values():
+            changes = list(store.changes())
+            if store.spec.keeps_times and times != self._times:
+                changes.append((TIMES, json.dumps(times).encode()))
+            if changes:
+                keys, values = zip(*changes, strict=True)
+                nows = [self._parts.now_ms()] * len(keys)
+                rows = made_rows(store.spec.changelog, keys, values, nows, [()] * len(keys))
+                outputs.send(store.spec.changelog, rows, rows, self.number)
+                self._sent[store.spec.changelog] = len(changes)
+
+    def write_marks(self, outputs: Outputs, partitions: Mapping[str, int], now_ms: int, *, are_wanted: bool) -> None:
+        """Tell the next tasks how far this one has come. ``partitions`` has the number of partitions by topic.
+
+        With ``are_wanted``, ordered topics get marks even if the watermark has not moved.
+        """
+        parts = self._parts
+        for topic, time_ms in parts.marks.items():
+            if self._marks.get(topic) != time_ms or (are_wanted and topic in parts.ordered):
+                complete_ms, pending_ms = self.merge.progress(now_ms)
+                if topic in parts.ordered and (own_ms := self.steps.pending_ms(topic)) is not None:
+                    pending_ms = min(pending_ms, own_ms)
+                mark = WatermarkRecord(parts.channel, time_ms, complete_ms, pending_ms, now_ms, topic in parts.sent)
+                rows = made_rows(topic, [None], [None], [now_ms], [mark.headers])
+                for number in range(partitions[topic]):
+                    outputs.send(topic, rows, rows, number)
+
+    @property
+    def has_sent(self) -> bool:
+        """Whether the open transaction has records of this task for an ordered topic."""
+        return bool(self._parts.sent)
+
+    @property
+    def feeds_ordered(self) -> bool:
+        """Whether other tasks may wait for the marks of this one."""
+        return any(topic in self._parts.ordered for topic in self._parts.marks)
+
+    @property
+    def has_news(self) -> bool:
+        """Whether a commit would write something, although no record came."""
+        parts, stores = self._parts, self.stores.values()
+        return parts.marks != self._marks or parts.times != self._times or any(store.is_changed for store in stores)
+
+    @property
+    def changed_bytes(self) -> float:
+        """About how much memory the changes since the last commit take."""
+        return sum(store.changed_bytes for store in self.stores.values())
+
+    def commit(self) -> None:
+        """Note that the present state is durable in the cluster."""
+        self._times, self._marks = dict(self._parts.times), dict(self._parts.marks)
+        self._parts.sent.clear()
+        for store in self.stores.values():
+            store.commit()
+        times = json.dumps(self._times).encode()
+        for topic, count in self._sent.items():
+            # The marker of the transaction's end has an offset, too. Those of aborted ones are not counted, which only
+            # means that a restart reads some records twice.
+            self._positions[topic] += count + 1
+            self.storage.note(topic, self._positions[topic], times)
+        self._sent.clear()
+        self.storage.save()
+
+    def roll_back(self) -> None:
+        """Return to the state of the last commit."""
+        self.steps.drop()
+        self._sent.clear()
+        for store in self.stores.values():
+            store.roll_back()
+        self._begin(self.stores)
+
+    def drop(self) -> None:
+        """End the task."""
+        if self.loading is not None:
+            self.loading.cancel()
+        self.steps.drop()
+        self.storage.close()

@@ -1,0 +1,169 @@
+"""The steps of one partition number, for the topics whose records meet."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+
+from ..dsl.graph import Graph
+from ..rows import InputBatch, rows_of
+from ..steps.calls import CallStep
+from ..steps.send import SendStep
+from ..steps.step import Step, TaskContext
+
+
+class Task:
+    """Feeds the records of a unit's topics through its own copy of the steps, or of those on the way to ``only``.
+
+    A step handles a whole batch before the next one gets it. Where two branches of a topic meet again, that would make
+    the order depend on the size of the batch, so such a topic is fed one record at a time.
+    """
+
+    def __init__(self, graph: Graph, unit: str, parts: TaskContext, only: str | None = None) -> None:
+        self.graph = graph
+        self._entries, self._steps = graph.steps_for(unit, parts, only)
+        self.failures = parts.failures
+        self._calls = [step for step in self._steps if isinstance(step, CallStep)]
+        self._serial = {topic for topic, sources in self._entries.items() if _meet_again(sources)}
+        for step in self._steps:
+            step.is_serial = len(step.outputs) > 1 and _meet_again(step.outputs)
+        for sources in self._entries.values():
+            for source in sources:
+                source.timed = list(dict.fromkeys(_timed_steps(source, is_direct=True)))
+        self._timed = [step for step in self._steps if step.follows_watermark]
+        self._next: int | None = None
+        self.committed: int | None = None
+
+    def insert_before(self, name: str, new: Step) -> None:
+        """Let the records for the step of this name pass another step first."""
+        new.outputs = tuple(step for step in self._steps if step.name == name)
+        for step in self._steps:
+            step.outputs = tuple(new if output.name == name else output for output in step.outputs)
+
+    def feed(self, batch: InputBatch) -> None:
+        """Handle records of one partition, in order."""
+        if not batch.offsets:
+            return
+        self._next = batch.offsets[-1] + 1
+        count = len(batch.offsets)
+        for some in (batch.part(at, at + 1) for at in range(count)) if batch.topic in self._serial else (batch,):
+            rows = rows_of(some)
+            for step in self._entries[batch.topic]:
+                step.feed(rows)
+            if self.failures.stopped is not None:
+                return
+
+    # --- event time --------------------------------------------------------------------------------------------------
+
+    def has_own_times(self, topic: str) -> bool:
+        """Return whether the event times of a topic come from its values."""
+        return any(step.given.time is not None for step in self._entries[topic])
+
+    def event_times(self, batch: InputBatch) -> Sequence[int]:
+        """Return the event times of records that are not fed yet."""
+        timed = (step for step in self._entries[batch.topic] if step.given.time is not None)
+        return next((step.event_times(batch) for step in timed), batch.times)
+
+    def advance(self, topic: str, time_ms: int) -> None:
+        """Note the watermark of a repartition topic."""
+        for step in self._entries[topic]:
+            step.advance(step, time_ms)
+
+    def advance_before(self, topic: str, next_ms: int, until_ms: int) -> None:
+        """Move the watermark of an input towards that of its next record, which has the time ``next_ms``."""
+        if len(sources := self._entries[topic]) == 1:  # others might have other times
+            sources[0].advance(sources[0], min(until_ms, next_ms - sources[0].given.disorder_ms))
+
+    @property
+    def due_time_ms(self) -> int | None:
+        """The first watermark at which a step will pass on rows, or None."""
+        return min((due_ms for step in self._timed if (due_ms := step.due_time_ms) is not None), default=None)
+
+    def pending_ms(self, topic: str) -> int | None:
+        """Return the earliest time of a row that a window, timer or expiry will send to a topic without new input."""
+        times = (step.next_result_ms(output) for step, output in _edges_before(self._steps, topic))
+        return min((time_ms for time_ms in times if time_ms is not None), default=None)
+
+    def notice_idle(self, now_ms: int, is_at_end: Callable[[str], bool]) -> None:
+        """Move the watermarks of the inputs that are idle."""
+        for topic, steps in self._entries.items():
+            if is_at_end(topic):
+                for step in steps:
+                    step.seen_at_end(now_ms)
+
+    def tick(self) -> None:
+        """Let steps do what is due by the wall clock."""
+        for step in self._steps:
+            step.tick()
+
+    @property
+    def due_ms(self) -> int | None:
+        """When ``tick`` has something to do if no record comes, or None."""
+        return min((due_ms for step in self._steps if (due_ms := step.due_ms) is not None), default=None)
+
+    @property
+    def position(self) -> int | None:
+        """The offset before which everything is handled, so that it may be committed. None before the first record.
+
+        It is only defined for a task with one topic.
+        """
+        stopped = self.failures.stopped
+        waiting = [step.oldest for step in self._steps] + [None if stopped is None else stopped.offset, self._next]
+        return min((offset for offset in waiting if offset is not None), default=None)
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether a step has an asynchronous function."""
+        return bool(self._calls)
+
+    @property
+    def busy_steps(self) -> list[str]:
+        """The names of the steps that wait for calls."""
+        return [step.name for step in self._calls if step.oldest is not None]
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether records are still in a step that waits for them."""
+        return any(step.oldest is not None for step in self._calls)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the task should get no more records until it has handled some."""
+        return any(step.is_full for step in self._calls)
+
+    def drop(self) -> None:
+        """End the task, and forget what it has not handled."""
+        for step in self._steps:
+            step.drop()
+
+
+def _timed_steps(step: Step, *, is_direct: bool) -> Iterator[Step]:
+    """Yield the steps from this one on that follow the watermark, and note which have that of their source."""
+    step.is_direct = is_direct and step.ways == 1
+    if step.follows_watermark:
+        yield step
+    for output in step.outputs:
+        yield from _timed_steps(output, is_direct=step.is_direct and not step.follows_watermark)
+
+
+def _edges_before(steps: Sequence[Step], topic: str) -> Iterator[tuple[Step, Step]]:
+    """Yield each step with each of its outputs that leads to a topic."""
+
+    def leads_there(step: Step) -> bool:
+        return step.topic == topic if isinstance(step, SendStep) else any(map(leads_there, step.outputs))
+
+    return ((step, output) for step in steps for output in step.outputs if leads_there(output))
+
+
+def _meet_again(sources: Sequence[Step]) -> bool:
+    """Return whether the rows of one record may reach a step, an output topic or a changing store on two ways."""
+    seen: set[Step | str] = set()
+    accesses: defaultdict[str, list[str]] = defaultdict(list)
+    waiting: list[Step] = list(sources)
+    while waiting:
+        step = waiting.pop()
+        if (target := step.topic if isinstance(step, SendStep) else step) in seen:
+            return True
+        seen.add(target)
+        waiting += step.outputs
+        for store in step.stores if step.store_access != "change" else ():
+            accesses[store].append(step.store_access)
+    return any(len(kinds) > 1 and "write" in kinds for kinds in accesses.values())

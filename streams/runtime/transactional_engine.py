@@ -1,0 +1,560 @@
+"""The engine of workers with state: everything since the last commit is one transaction.
+
+It has the outputs, the changes of all stores, and how far the inputs were read. So a crash repeats and loses nothing.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from math import inf
+from typing import Any, Protocol
+
+from ottla.client import OttlaError, TransactionAborted
+from ottla.client.records import TopicPartitionKey
+
+from ..app import App
+from ..joins.global_table import GlobalTable
+from ..outputs import Outputs
+from ..rows import InputBatch, Rows
+from ..state.changelog import Changelogs
+from ..state.storage import Storages, in_memory
+from ..state.store import Store
+from ..steps.failures import Counts, FailureHandler
+from ..steps.step import TaskContext
+from .input_merge import Inbox
+from .stateful_task import StatefulTask, TaskInputs
+from .watermarks import InputProgress, TimeContext
+
+log = logging.getLogger("ottla.streams")
+
+COMMIT_S = 1.0
+QUIET_COMMIT_S = 0.1
+"""How long a transaction lasts, and how long if there is nothing more to do."""
+TICK_S = 0.5
+"""How often steps that depend on time are asked whether something is due."""
+MARK_MS = 1_000
+"""How often idle inputs move their watermarks, and tasks before an ordered topic write marks without being asked."""
+CALLS_S = 10.0
+"""The log names the steps for whose calls a commit has waited this long, and again after each doubling."""
+END_POLL_S = 0.05
+"""How often a task whose records wait for another partition looks whether that is at its end."""
+INBOX_MAX = 20_000
+"""A task with more unhandled records of a partition reads no further ones."""
+
+
+class TransactionOutputs(Outputs, Protocol):
+    """Outputs of one transaction."""
+
+    async def room(self) -> None:
+        """Wait until there is room for more records."""
+
+    def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
+        """Say which records were read, but belong to a later transaction: those from these offsets on."""
+
+
+class TransactionalIO(Protocol):
+    """The source of a worker's records, and the target of its transactions."""
+
+    async def read(self) -> Sequence[InputBatch]:
+        """Return the next records, with one batch for each partition. Waits for at least one."""
+
+    def is_at_end(self, place: TopicPartitionKey) -> bool:
+        """Whether all records of a partition were read, as far as is known."""
+
+    def pause(self, place: TopicPartitionKey) -> None:
+        """Return no more records of a partition until ``resume``."""
+
+    def resume(self, place: TopicPartitionKey) -> None:
+        """Undo ``pause``."""
+
+    def begin(self) -> AbstractAsyncContextManager[TransactionOutputs]:
+        """Begin a transaction. It also commits how far was read, except for ``consumed_up_to``.
+
+        Leaving it raises TransactionAborted if it was aborted. Then ``read`` returns the same records again.
+        """
+
+    @property
+    def changelogs(self) -> Changelogs:
+        """The changelogs of the application."""
+
+    async def partitions(self) -> Mapping[str, int]:
+        """Return the present number of partitions by topic. Raises ConfigError if the stores no longer fit them."""
+
+    def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
+        """Yield all records of a topic: first those that are there, then nothing once, then new ones for ever."""
+
+
+class _Current:
+    """The outputs of the present transaction. What is sent while none is open belongs to the next one."""
+
+    def __init__(self) -> None:
+        self._outputs: TransactionOutputs | None = None
+        self.waiting: list[tuple[str, Rows, Rows, int | None]] = []
+        self.is_over = asyncio.Event()
+        self.is_over.set()
+
+    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
+        if self._outputs is None:
+            self.waiting.append((topic, encoded, rows, partition))
+        else:
+            self._outputs.send(topic, encoded, rows, partition)
+
+    def open(self, outputs: TransactionOutputs) -> None:
+        self._outputs = outputs
+        for sent in self.waiting:
+            outputs.send(*sent)
+        self.waiting.clear()
+
+    def close(self) -> None:
+        self._outputs = None
+
+
+class TransactionalEngine:
+    """Runs the tasks of one worker, with exactly one effect of each record.
+
+    ``partitions`` has the number of partitions of each topic that the application reads. ``storages`` returns the place
+    for the stores of a task. ``progress`` is what it knows of the inputs of other workers.
+
+    In a test the engine does not look at the clock regularly, so that virtual time can pass at once: see ``refresh``.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        ledger: TransactionalIO,
+        partitions: Mapping[str, int],
+        now_ms: Callable[[], int],
+        storages: Storages = in_memory,
+        *,
+        is_test: bool = False,
+        progress: InputProgress | None = None,
+    ) -> None:
+        self._app = app
+        self._graph = app.graph
+        self._ledger = ledger
+        self._partitions = partitions
+        self._now_ms = now_ms
+        self._storages = storages
+        self._is_test = is_test
+        self._units = self._graph.units
+        self._units_before = {topic: sorted(self._graph.units_before(topic)) for topic in self._graph.passages}
+        self._progress = InputProgress() if progress is None else progress
+        warns = set(self._graph.topics) - self._graph.tables if self._graph.follows_time else set[str]()
+        time = TimeContext(
+            app.idle_policy, self._progress, self._graph.partners, warns, not is_test, self._graph.disorder_ms
+        )
+        self._time = time if self._graph.has_watermarks else None
+        self._are_marks_wanted = False
+        self._marked_ms = 0
+        self._current = _Current()
+        self._reading: asyncio.Task[Sequence[InputBatch]] | None = None
+        self._news = asyncio.Event()
+        self._read: list[InputBatch] = []  # what was read before ``lose``, and is not in an inbox yet
+        self._leaving = 0  # calls of ``give_up`` that wait
+        self._is_hurried = False
+        self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
+        self._has_lost = False  # whether results of a task that is gone wait for the commit
+        self._ticked_s = -inf
+        self._owned: set[TopicPartitionKey] = set()
+        self._paused: set[TopicPartitionKey] = set()
+        self._inboxes: dict[TopicPartitionKey, Inbox] = {}
+        self.tasks: dict[TopicPartitionKey, StatefulTask] = {}  # by unit and partition number
+        self.counts: dict[str, Counts] = {}
+        self._whole = {topic: GlobalTable(spec) for topic, spec in self._graph.whole.items()}
+        self._following: list[asyncio.Task[None]] = []
+        self.is_ending = False
+        self.large: set[TopicPartitionKey] = set()  # the tasks with large stores that this worker had at its end
+
+    async def _follow_partitions(self) -> None:
+        """Abort the transaction if an input has grown, so that the steps are made anew and wait for its new tasks."""
+        partitions = await self._ledger.partitions()
+        if partitions != self._partitions:
+            self._partitions = partitions
+            raise TransactionAborted("the number of partitions of an input has changed.")
+
+    # --- the group ---------------------------------------------------------------------------------------------------
+
+    def assign(self, places: Collection[TopicPartitionKey]) -> None:
+        """Begin the tasks whose partitions all belong to this worker now."""
+        self._owned.update((topic, number) for topic, number in places)
+        for topic, number in places:
+            unit = self._graph.unit_of(topic)
+            is_whole = all((other, number) in self._owned for other in self._units[unit])
+            if is_whole and (unit, number) not in self.tasks:
+                storage = self._storages(unit, number)
+                may_have_more = partial(self._may_have_more, number)
+                inputs = TaskInputs(self._inbox((unit, number)), may_have_more, self._senders, self._progress)
+                task = StatefulTask(self._graph, unit, number, self._make_parts, storage, inputs)
+                self.tasks[unit, number] = task
+                task.start(self._ledger.changelogs, self._news.set)
+
+    async def give_up(self, places: Collection[TopicPartitionKey]) -> None:
+        """End the tasks of these partitions after the open transaction, because other workers get them."""
+        self._leaving += 1  # no transaction begins meanwhile
+        self._is_hurried = True
+        self._news.set()
+        try:
+            await self._current.is_over.wait()
+            self.lose(places)
+        finally:
+            self._leaving -= 1
+
+    def lose(self, places: Collection[TopicPartitionKey]) -> None:
+        """Drop the tasks of these partitions, because other workers may already have them."""
+        self._drop_read(places)
+        for topic, number in places:
+            place = self._graph.unit_of(topic), number
+            self._owned.discard((topic, number))
+            self._paused.discard((topic, number))
+            if (inbox := self._inboxes.get(place)) is not None:
+                inbox.clear(topic)
+            if (task := self.tasks.pop(place, None)) is not None:
+                self._has_lost |= bool(self._current.waiting) or not self._current.is_over.is_set()
+                task.drop()
+                self._news.set()
+
+    def _drop_read(self, places: Collection[TopicPartitionKey]) -> None:
+        """Forget what was just read of these partitions. If they come back, it comes again."""
+        reading = self._reading
+        if reading is not None and reading.done() and not reading.cancelled() and reading.exception() is None:
+            self._read += reading.result()
+            self._reading = None
+            self._news.set()  # so that the rest is taken
+        self._read = [batch for batch in self._read if batch.place not in places]
+
+    def _make_parts(self, stores: dict[str, Store[Any, Any]], times: dict[str, int]) -> TaskContext:
+        app = self._app
+        return TaskContext(
+            self._current,
+            FailureHandler(self._current, app.dead_letters, self.counts, app.limits),
+            app.on_error,
+            self._news.set,
+            self.counts,
+            stores,
+            app.limits,
+            self._is_test,
+            self._time,
+            self._now_ms,
+            times,
+            ordered=self._graph.ordered,
+            whole=self._whole,
+        )
+
+    def _inbox(self, place: TopicPartitionKey) -> Inbox:
+        if place not in self._inboxes:
+            self._inboxes[place] = Inbox(self._units[place[0]])
+        return self._inboxes[place]
+
+    def _senders(self, topic: str) -> dict[str, int]:
+        return {unit: self._partitions[unit] for unit in self._units_before[topic]}
+
+    # --- the loop ----------------------------------------------------------------------------------------------------
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing waits to be handled or committed."""
+        has_read = bool(self._read) or (self._reading is not None and self._reading.done())
+        is_due = self._time is not None and self._ticked_s == -inf
+        is_busy = has_read or is_due or self._has_work() or self._waits_for_marks()
+        return self._current.is_over.is_set() and not is_busy
+
+    def refresh(self) -> None:
+        """Look at the clock soon."""
+        self._ticked_s = -inf
+        self._news.set()
+
+    def _want_marks(self) -> None:
+        if any(task.feeds_ordered for task in self._loaded()):
+            self._are_marks_wanted = True
+            self._news.set()
+
+    def _waits_for_marks(self) -> bool:
+        return bool(self._graph.ordered) and any(task.merge.waits_for_marks for task in self._loaded())
+
+    async def run(self) -> None:
+        """Work until cancelled. Raises StepFailed, and errors of the client. The open transaction is aborted then."""
+        self._progress.listeners.append(self._want_marks)
+        try:
+            await self._load_whole_tables()
+            while True:
+                if self._leaving:
+                    await asyncio.sleep(0)
+                    continue
+                self._check_whole_tables()
+                self._take()
+                self._tick()
+                if self._waits_for_marks():
+                    self._progress.request_marks()
+                if not self._has_work():
+                    await self._wait(END_POLL_S if self._awaits_end() else self._until_due_s())
+                    continue
+                try:
+                    await self._transact()
+                except TransactionAborted as aborted:
+                    if not aborted.retriable:
+                        raise
+                    log.warning("A transaction was aborted, so its records are handled again: %s", aborted)
+                    self._is_slow = True
+                    self._roll_back()
+                except OttlaError as error:
+                    if error.code != "OTTLA-READ-AGAIN":
+                        raise
+                    self._undo()
+                    await self._wait(None)  # the records of the aborted transaction come first
+                finally:
+                    self._current.is_over.set()
+        finally:
+            self.is_ending = True
+            self._progress.listeners.remove(self._want_marks)
+            self.large = {place for place, task in self.tasks.items() if task.is_heavy}
+            for following in self._following:
+                following.cancel()
+            if self._reading is not None:
+                self._reading.cancel()
+                await asyncio.gather(self._reading, return_exceptions=True)
+            self.lose(list(self._owned))
+
+    async def _load_whole_tables(self) -> None:
+        """Read the tables of which this worker has all partitions, and follow their changes from then on."""
+        loaded = {topic: asyncio.Event() for topic in self._whole}
+        self._following = [asyncio.create_task(self._follow(topic, event)) for topic, event in loaded.items()]
+        for following in self._following:
+            following.add_done_callback(lambda _: self._news.set())
+        for event, following in zip(loaded.values(), self._following, strict=True):
+            waiting = asyncio.create_task(event.wait())
+            await asyncio.wait([waiting, following], return_when=asyncio.FIRST_COMPLETED)
+            waiting.cancel()
+        self._check_whole_tables()
+
+    async def _follow(self, topic: str, is_loaded: asyncio.Event) -> None:
+        async for batches in self._ledger.follow(topic):
+            self._whole[topic].put(batches)
+            self._ticked_s = -inf  # steps may look for changes at once
+            self._news.set()
+            if not batches:
+                is_loaded.set()  # the first time
+
+    def _check_whole_tables(self) -> None:
+        for following in self._following:
+            if following.done():
+                following.result()
+
+    def _has_work(self) -> bool:
+        """Whether a transaction would write something."""
+        has_news = self._are_marks_wanted or any(task.has_news or task.steps.is_busy for task in self._loaded())
+        return has_news or bool(self._current.waiting) or self._has_records()
+
+    def _has_records(self) -> bool:
+        """Whether a task could handle a record now."""
+        return any(task.merge.has_next for task in self._loaded())
+
+    def _awaits_end(self) -> bool:
+        """Whether records may wait for another partition to reach its end, which it can without returning a record."""
+        waiting = ((place[1], inbox.counts) for place, inbox in self._inboxes.items() if any(inbox.counts.values()))
+        empty = ((topic, number) for number, counts in waiting for topic, count in counts.items() if not count)
+        return not all(map(self._ledger.is_at_end, empty))
+
+    async def _wait(self, timeout_s: float | None) -> None:
+        """Wait for records, a loaded task, the end of a call, or the timeout."""
+        if self._reading is None:
+            self._reading = asyncio.create_task(self._ledger.read())
+            self._reading.add_done_callback(lambda _: self._news.set())
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._news.wait()
+        except TimeoutError:
+            return
+        self._news.clear()
+
+    def _take(self) -> None:
+        """Put what was read into the inboxes."""
+        read, self._read = self._read, []
+        if self._reading is not None and self._reading.done():
+            done, self._reading = self._reading, None
+            read += done.result()
+        for batch in read:
+            inbox = self._inbox((self._graph.unit_of(batch.topic), batch.partition))
+            inbox.add(batch, self._now_ms())
+            if inbox.counts[batch.topic] > INBOX_MAX and batch.place not in self._paused:
+                self._paused.add(batch.place)
+                self._ledger.pause(batch.place)
+
+    def _may_have_more(self, number: int, topic: str) -> bool:
+        is_taken = self._reading is None or not self._reading.done()
+        return not is_taken or bool(self._read) or not self._ledger.is_at_end((topic, number))
+
+    def _until_due_s(self) -> float | None:
+        """Return how long the engine may wait for records, or None for ever."""
+        if self._time is None:
+            return None
+        if not self._is_test:
+            return TICK_S
+        ready = (task.steps for task in self.tasks.values() if task.loading is not None and task.loading.done())
+        due_ms = min((due_ms for steps in ready if (due_ms := steps.due_ms) is not None), default=None)
+        return None if due_ms is None else max(TICK_S, (due_ms - self._now_ms()) / 1000)
+
+    def _has_handled_all(self, place: TopicPartitionKey, topic: str) -> bool:
+        return not self._inbox(place).counts[topic] and not self._may_have_more(place[1], topic)
+
+    def _tick(self) -> None:
+        """Let steps that depend on time notice that time passes."""
+        now_s, now_ms = asyncio.get_running_loop().time(), self._now_ms()
+        if self._time is None or now_s - self._ticked_s < TICK_S:
+            return
+        # In a test, new marks at each look at the clock would keep the workers busy for ever.
+        looks_at_inputs, self._ticked_s = not self._is_test or self._ticked_s == -inf, now_s
+        if not self._is_test:
+            now_ms -= now_ms % MARK_MS
+            if now_ms != self._marked_ms:
+                self._marked_ms = now_ms
+                self._want_marks()
+        for task in self._loaded():
+            if looks_at_inputs:
+                task.steps.notice_idle(now_ms, partial(self._has_handled_all, (task.unit, task.number)))
+            task.steps.tick()
+            if task.steps.failures.stopped is not None:
+                raise task.steps.failures.stopped
+
+    # --- transactions ------------------------------------------------------------------------------------------------
+
+    async def _transact(self) -> None:
+        """Handle records for a while, and commit the results.
+
+        The cluster aborts a transaction that lasts long. So if functions may be slow, it begins only after them.
+        """
+        self._current.is_over.clear()
+        is_early = self._is_slow or any(task.steps.has_calls for task in self.tasks.values())
+        is_early |= any(counts.is_slow for counts in self.counts.values())
+        try:
+            if is_early:
+                await self._work(None)
+            async with self._ledger.begin() as outputs:
+                self._current.open(outputs)
+                try:
+                    if not is_early:
+                        await self._work(outputs)
+                    await self._finish(outputs)
+                finally:
+                    self._current.close()
+        finally:
+            self._is_hurried = False
+        self._is_slow = self._has_lost = False
+        for task in self._loaded():
+            task.commit()
+
+    async def _work(self, outputs: TransactionOutputs | None) -> None:
+        """Handle the records of one transaction."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        while True:
+            await self._handle(outputs, began_s + COMMIT_S)
+            until_s = began_s + (COMMIT_S if self._has_records() else QUIET_COMMIT_S)
+            if self._is_hurried or until_s - loop.time() < 1e-6:  # a shorter timeout ends before the clock moves
+                break
+            await self._wait(until_s - loop.time())
+            self._take()
+            self._tick()
+        await self._until_calls_end()
+
+    async def _finish(self, outputs: TransactionOutputs) -> None:
+        """Add the changes of the stores, the marks and the positions to the transaction."""
+        if self._has_lost:
+            raise TransactionAborted("this worker has lost a task whose results were not committed.")
+        if self._waits_for_marks():
+            self._progress.request_marks()
+        are_wanted = self._are_marks_wanted or any(task.has_sent for task in self.tasks.values())
+        self._are_marks_wanted, now_ms = False, self._now_ms()
+        for task in self._loaded():
+            self._check(task)
+            task.write_changes(outputs)
+            task.write_marks(outputs, self._partitions, now_ms, are_wanted=are_wanted)
+        await outputs.room()
+        await self._follow_partitions()
+        # Records read since then belong to the next transaction. From here to the commit no other task runs.
+        self._take()
+        left = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]
+        outputs.consumed_up_to({place: offset for some in left for place, offset in some.items()})
+
+    async def _handle(self, outputs: TransactionOutputs | None, until_s: float) -> None:
+        """Let all tasks handle what they can handle now, in turns, until this time of the loop."""
+        loop, idle = asyncio.get_running_loop(), 0
+        while idle < len(self.tasks) and loop.time() < until_s:
+            place = next(iter(self.tasks))
+            task = self.tasks[place] = self.tasks.pop(place)  # the others come first next time
+            idle += 1
+            if self._handle_some(place, task):
+                idle = 0
+                if outputs is not None:
+                    await outputs.room()
+                if sum(each.changed_bytes for each in self.tasks.values()) > self._app.memory_bytes / 4:
+                    self._is_hurried = True
+                    return
+                await asyncio.sleep(0)  # let reading go on
+
+    def _handle_some(self, place: TopicPartitionKey, task: StatefulTask) -> bool:
+        """Let a task handle its next records. Returns False if there are none."""
+        if not task.is_loaded or task.steps.is_full:
+            return False
+        count = 0
+        task.pace.begin()
+        try:
+            count = task.merge.handle(task.pace.records)
+        except OttlaError:
+            if not task.must_start_again:
+                raise
+        self._check(task)
+        if not count:
+            return False
+        task.pace.end(count)
+        for topic, unread in self._inbox(place).counts.items():
+            if (topic, task.number) in self._paused and unread < INBOX_MAX // 2:
+                self._paused.discard((topic, task.number))
+                self._ledger.resume((topic, task.number))
+        return True
+
+    def _loaded(self) -> list[StatefulTask]:
+        return [task for task in self.tasks.values() if task.is_loaded]
+
+    def _check(self, task: StatefulTask) -> None:
+        if task.must_start_again:
+            raise TransactionAborted(f"the file of {task.unit}-{task.number} is damaged, so it is restored.")
+        if task.steps.failures.stopped is not None:
+            raise task.steps.failures.stopped
+
+    async def _until_calls_end(self) -> None:
+        """Wait for all asynchronous calls. Only the ``timeout`` of their steps limits that."""
+        loop = asyncio.get_running_loop()
+        began_s, limit_s = loop.time(), CALLS_S
+        while True:
+            for task in self.tasks.values():
+                self._check(task)
+            if not (steps := sorted({name for task in self.tasks.values() for name in task.steps.busy_steps})):
+                return
+            self._news.clear()
+            try:
+                async with asyncio.timeout_at(began_s + limit_s):
+                    await self._news.wait()
+            except TimeoutError:
+                message = "The commit has waited %g s for a call of %s, and so have all other records of this worker."
+                log.warning(f"{message} The step's option timeout limits that.", limit_s, " and ".join(steps))
+                limit_s *= 2
+
+    def _roll_back(self) -> None:
+        """Return to the state of the last commit. The records that were read since then come again."""
+        if self._reading is not None and self._reading.done():
+            self._reading = None
+        self._read.clear()
+        for inbox in self._inboxes.values():
+            inbox.clear()
+        self._undo()
+
+    def _undo(self) -> None:
+        self._current.waiting.clear()
+        self._has_lost = False
+        for task in self.tasks.values():
+            if task.must_start_again:
+                task.start(self._ledger.changelogs, self._news.set)
+            else:
+                task.roll_back()

@@ -1,0 +1,341 @@
+"""One worker of an application on a cluster: a member of its consumer group."""
+
+import asyncio
+import contextlib
+import logging
+import threading
+import time
+import uuid
+from collections.abc import AsyncIterator, Collection, Container, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from aiohttp import ClientSession, web
+
+from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, connect
+from ottla.client.cluster.worker_authentication import HttpAuthenticator
+from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
+from ottla.client.heartbeats import send_heartbeat
+from ottla.client.records import TopicPartitionKey
+
+from ..app import App
+from ..dsl.topic_codecs import opened as opened_codecs
+from ..queries.events import Events
+from ..queries.routes import store_routes
+from ..queries.service import OtherWorkers, QueryService
+from ..registry.announcer import Announcer, Description
+from ..registry.reader import WorkerRegistry
+from ..registry.topologies import program_of, until_no_older_format
+from ..state.directory import DEFAULT_DIRECTORY, copies, store_files, worker_identity
+from ..state.standbys import Standbys, copy_route
+from ..state.storage import Storages, in_memory
+from ..state.task_file import StoreCache, TaskFile
+from ..steps.topic_limits import RecordLimits, TopicLimits, follow_limits, is_refused_record, read_limits
+from ..tools.checks import NO_INPUT, check_start, trimmed_hint
+from .assignor import TaskAssignor, WorkerSubscription
+from .cluster_io import ClusterTransactionalIO, GroupInputs, ProducerOutputs
+from .engine import Engine, wall_clock_ms
+from .http_server import StreamsMetrics, http_port, parse_address
+from .internal_topics import PartitionWatch, create_internal_topics, trim_forever
+from .schedules import run_beside, run_together
+from .transactional_engine import TransactionalEngine
+
+log = logging.getLogger("ottla.streams")
+
+
+# --- heartbeats -------------------------------------------------------------------------------------------------------
+# Keeps a worker in its group while a function of the program blocks the event loop.
+
+BEATS_PER_SESSION = 8
+
+
+class _Pulse(threading.Thread):
+    """Sends heartbeats as long as the event loop does not call ``alive``."""
+
+    def __init__(self, servers: str, consumer: GroupConsumer[Any, Any], session_s: float) -> None:
+        super().__init__(name="ottla-streams-heartbeats", daemon=True)
+        self._servers = servers
+        self._consumer = consumer
+        self.pause_s = session_s / BEATS_PER_SESSION
+        self.ended = threading.Event()
+        self.alive()
+
+    def alive(self) -> None:
+        """Note that the event loop runs."""
+        self._alive_s = time.monotonic()
+
+    def _is_blocked(self) -> bool:
+        return time.monotonic() - self._alive_s > 2 * self.pause_s
+
+    def run(self) -> None:
+        """Watch the event loop until ``ended``."""
+        while not self.ended.wait(self.pause_s):
+            if self._is_blocked():
+                with contextlib.suppress(OttlaError):  # the next round tries again
+                    asyncio.run(self._beat())
+
+    async def _beat(self) -> None:
+        async with connect(self._servers) as client:
+            while self._is_blocked() and not self.ended.is_set():
+                await send_heartbeat(client.cluster, self._consumer)
+                await asyncio.sleep(self.pause_s)
+
+
+@asynccontextmanager
+async def kept_alive(servers: str, consumer: GroupConsumer[Any, Any], session_s: float) -> AsyncIterator[None]:
+    """Keep the consumer in its group, whatever blocks this event loop. A thread sends its heartbeats then."""
+    pulse = _Pulse(servers, consumer, session_s)
+
+    async def beat() -> None:
+        while True:
+            pulse.alive()
+            await asyncio.sleep(pulse.pause_s / 2)
+
+    beating = asyncio.create_task(beat())
+    pulse.start()
+    try:
+        yield
+    finally:
+        pulse.ended.set()
+        beating.cancel()
+
+
+# --- worker -----------------------------------------------------------------------------------------------------------
+
+DEFAULT_HTTP = "127.0.0.1:8088"
+SESSION_S = 10.0
+"""If a worker dies, others go on with its tasks after this time."""
+
+
+class ApplicationWorker:
+    """Runs one worker of an application until it is cancelled or a step fails.
+
+    ``http`` is the address of its port for metrics, or None. By default it is DEFAULT_HTTP, or any port if that is
+    taken. In the directory ``data`` a worker with state keeps its stores and its identity. With an ``identity`` it does
+    without the directory.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        servers: str,
+        http: str | None = "",
+        data: str = DEFAULT_DIRECTORY,
+        identity: str | None = None,
+        tls: TlsOptions | None = None,
+    ) -> None:
+        if not app.graph.sources:
+            raise ConfigError(NO_INPUT, hint='Begin with app.stream("topic").')
+        self._app = app
+        self._servers = servers
+        self._http = http
+        self._tls = tls
+        self._data = Path(data)
+        self._identity = identity
+        self._name = identity or f"{app.name}-{uuid.uuid4().hex}"
+        self._stores: Path | None = None  # the directory of their files, if there are any
+        self._roster = WorkerRegistry()
+        self._program = program_of(app.graph)
+        self._others: OtherWorkers | None = None
+        self._announcer: Announcer | None = None
+        self._standbys: Standbys | None = None
+        self._watch: PartitionWatch | None = None
+        self._first_limits: Mapping[str, RecordLimits] = {}  # as they were when the engine started
+        self.engine: Engine | TransactionalEngine | None = None
+        self.address: str | None = None  # of the open port
+
+    async def run(self) -> None:
+        """Join the group and work. Raises StepFailed, and errors of the client."""
+        app = self._app
+        async with AsyncExitStack() as opened:
+            for resource in app.resources:
+                resource.opened.append(await opened.enter_async_context(resource.make()))
+                opened.callback(resource.opened.pop)
+            client = await opened.enter_async_context(connect(self._servers))
+            while True:
+                try:
+                    await self._run(client)
+                except OttlaError as error:
+                    if (
+                        not is_refused_record(error)
+                        or await read_limits(client, app.written_topics) == self._first_limits
+                    ):
+                        raise
+                    log.warning("%s starts again, because the settings of a topic have changed: %s", app.name, error)
+
+    async def _run(self, client: Client) -> None:
+        app = self._app
+        async with AsyncExitStack() as opened:
+            if app.is_transactional and self._identity is None:
+                self._name, directory = opened.enter_context(worker_identity(self._data, app.name))
+                self._stores = directory if app.has_files and app.graph.stores else None
+            await check_start(client, app, self._name)
+            partitions = await create_internal_topics(client, app.graph) if app.is_transactional else {}
+            self._watch = watch = PartitionWatch(client, app.graph, partitions)
+            consumer = client.consumer(
+                app.graph.topics,
+                group=app.name,
+                start="earliest",
+                auto_commit=False,
+                protocol="classic",  # sessions of the other one last 45 s
+                session_timeout_s=SESSION_S,
+                instance_id=self._name if self._stores else None,  # so that a restart soon gets its tasks back
+                assignors=(TaskAssignor(self._tell, self._wants_rebalance, self._leaves),),
+                on_assigned=self._assign,
+                on_revoked=self._give_up,
+                on_lost=self._lose,
+            )
+            self._first_limits = await read_limits(client, app.written_topics)
+            app.limits = TopicLimits(self._first_limits, wall_clock_ms)
+            run_beside(follow_limits(client, app.limits), opened)
+            if app.graph.stores:
+                run_beside(self._roster.follow(client, app.name), opened)
+            visitors = HttpAuthenticator(client.cluster)
+            session = await opened.enter_async_context(ClientSession())
+            tls = WorkerTls(visitors, app.name, parse_address(self._http or DEFAULT_HTTP)[0], self._tls)
+            self._others = OtherWorkers(self._roster, session, visitors.headers, tls)
+            self.engine = engine = await self._make_engine(client, consumer, partitions, opened)
+            await self._open_port(client, consumer, partitions, visitors, tls, opened)
+            for topic in sorted({*app.graph.topics} & {*app.graph.outputs}):
+                log.warning(
+                    "%s writes into %s, which it also reads. Without a filter this never ends.", app.name, topic
+                )
+            description = Description(app.graph, self._name, consumer, self.address)
+            standbys = self._standbys
+            stores = {store.name: store.meaning for store in app.graph.stores.values()}
+            self._announcer = Announcer(
+                client,
+                lambda: description.entry(engine, standbys.ready if standbys else (), has_tls=tls.context is not None),
+                stores,
+                partial(self._roster.news, with_times=not app.idle_policy.wall_clock),
+            )
+            run_beside(self._announcer.run(), opened)
+            await until_no_older_format(client, app.graph)
+            first = app.graph.topics[0], 0
+            regular = [schedule.run(wall_clock_ms, lambda: first in consumer.assignment) for schedule in app.schedules]
+            async with kept_alive(self._servers, consumer, SESSION_S), consumer:
+                try:
+                    await run_together(engine.run(), [*regular, watch.run()] if app.is_transactional else regular)
+                except OttlaError as error:
+                    if error.code == "OTTLA-OFFSET-OUT-OF-RANGE":
+                        error.hint = trimmed_hint(app)
+                    raise
+
+    async def _open_port(
+        self,
+        client: Client,
+        consumer: GroupConsumer[bytes, bytes],
+        partitions: Mapping[str, int],
+        visitors: HttpAuthenticator,
+        tls: WorkerTls,
+        opened: AsyncExitStack,
+    ) -> None:
+        """Serve metrics and queries."""
+        app, engine = self._app, self.engine
+        assert engine is not None
+        routes: Sequence[web.RouteDef] = ()
+        if isinstance(engine, TransactionalEngine) and app.graph.stores:
+            answers = self._make_answers(engine, partitions, opened)
+            routes = [*store_routes(answers, Events(client)), copy_route(self._file)]
+        if self._http is not None:
+            figures = StreamsMetrics(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
+            check = partial(visitors.check, operation="read", resource=f"group:{app.name}", is_strict=False)
+            port = http_port(self._http or DEFAULT_HTTP, figures, routes, or_any=not self._http, check=check, tls=tls)
+            self.address = await opened.enter_async_context(port)
+            log.info("%s: metrics at http://%s/metrics", app.name, self.address)
+        else:
+            log.info("%s runs.", app.name)
+
+    async def _make_engine(
+        self,
+        client: Client,
+        consumer: GroupConsumer[bytes, bytes],
+        partitions: Mapping[str, int],
+        opened: AsyncExitStack,
+    ) -> Engine | TransactionalEngine:
+        app = self._app
+        codecs = opened_codecs(app.graph.codecs, client)
+        if not app.is_transactional:
+            producer = await opened.enter_async_context(client.producer())
+            return Engine(app, GroupInputs(consumer, codecs), ProducerOutputs(producer))
+        run_beside(trim_forever(client, app.graph, consumer.committed), opened)
+        storages: Storages = in_memory
+        if self._stores is not None:
+            files = opened.enter_context(store_files(self._stores, StoreCache(app.memory_bytes), wall_clock_ms))
+            assert self._others is not None
+            self._standbys = standbys = Standbys(
+                client,
+                app.graph,
+                self._roster,
+                self._name,
+                app.standbys,
+                files,
+                self._own_tasks,
+                self._others.copy_file,
+                wall_clock_ms,
+            )
+            run_beside(standbys.run(), opened)
+            storages = standbys.storage
+        assert self._watch is not None
+        ledger = ClusterTransactionalIO(client, consumer, self._name, self._watch.before_commit, codecs)
+        return TransactionalEngine(app, ledger, partitions, wall_clock_ms, storages, progress=self._roster.progress)
+
+    def _make_answers(
+        self, engine: TransactionalEngine, partitions: Mapping[str, int], opened: AsyncExitStack
+    ) -> QueryService:
+        app, standbys = self._app, self._standbys
+        assert self._others is not None
+        read = standbys.read if standbys is not None else lambda *_: None
+        answers = QueryService(app.graph, engine, partitions, self._others, wall_clock_ms, read)
+        app.answers.append(answers)
+        opened.callback(app.answers.remove, answers)
+        return answers
+
+    def _tell(self) -> WorkerSubscription:
+        """Return what the assignor must know of this worker."""
+        engine, standbys = self.engine, self._standbys
+        if self._stores is None or standbys is None or not isinstance(engine, TransactionalEngine):
+            return WorkerSubscription(self._program)
+        files = tuple((*task, time_s) for task, time_s in copies(self._stores).items())
+        heavy = tuple(place for place, task in engine.tasks.items() if task.is_heavy)
+        return WorkerSubscription(self._program, files, heavy, tuple(standbys.ready))
+
+    def _wants_rebalance(self) -> bool:
+        return self._standbys is not None and self._standbys.wants_rebalance()
+
+    def _leaves(self) -> bool:
+        """Whether others can go on with all tasks at once. Otherwise these wait a session for this worker's return."""
+        large = self.engine.large if isinstance(self.engine, TransactionalEngine) else set[TopicPartitionKey]()
+        return large <= self._roster.copied
+
+    def _file(self, unit: str, number: int) -> TaskFile | None:
+        """Return the file of a task, for workers that copy it."""
+        task = self.engine.tasks.get((unit, number)) if isinstance(self.engine, TransactionalEngine) else None
+        if task is None or not task.is_loaded or not isinstance(task.storage, TaskFile):
+            return None
+        return task.storage
+
+    def _own_tasks(self) -> Container[TopicPartitionKey]:
+        return self.engine.tasks if self.engine is not None else ()
+
+    def _announce(self) -> None:
+        if self._announcer is not None:
+            self._announcer.changed.set()
+
+    def _assign(self, places: Collection[TopicPartitionKey]) -> None:
+        self._announce()
+        if isinstance(self.engine, TransactionalEngine):
+            assert self._watch is not None
+            self.engine.assign(self._watch.usable(places))
+
+    async def _give_up(self, places: Collection[TopicPartitionKey]) -> None:
+        if self.engine is not None:
+            await self.engine.give_up(places)
+        self._announce()
+
+    def _lose(self, places: Collection[TopicPartitionKey]) -> None:
+        self._announce()
+        if self.engine is not None:
+            self.engine.lose(places)

@@ -1,0 +1,379 @@
+"""The checks before a worker starts. `ottla streams plan` runs the same ones, so it foresees each refusal.
+
+They change nothing. A worker raises the first refusal, and a plan shows all.
+"""
+
+import asyncio
+import logging
+import uuid
+from collections.abc import Iterator
+from typing import Any, Literal, NamedTuple
+
+from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
+from ottla.client.administration.permissions import check_permission
+
+from ..app import App
+from ..dsl.graph import PASSAGE, Graph
+from ..registry.reader import WorkerRegistry, read_whole
+from ..registry.topologies import Program, check_program
+from ..runtime.internal_topics import internal_configs, layout_of
+from ..state.changelog import TIMES
+from ..state.store import StoreSpec
+from ..steps.topic_limits import broker_settings
+from .formats import changed_format, record_formats
+
+log = logging.getLogger("ottla.streams")
+
+CHANGED, MISSING, REFUSED = "changed", "missing", "refused"
+NO_INPUT = "the application reads no topic."
+START_VALUES_MAX = 1_000
+"""A worker decodes so many of the newest records of each changelog at its start, and the others when it needs them."""
+START_READ_S = 5.0
+"""How long a worker's start waits for offsets and records, whose partitions may have no leader."""
+
+
+class StartRefusal(NamedTuple):
+    """A reason for which a worker does not start. ``what`` and ``name`` identify the store or topic at fault."""
+
+    what: str
+    name: str
+    change: str
+    error: OttlaError
+
+
+def trimmed_hint(app: App) -> str:
+    """Return the remedy for a position whose records were deleted."""
+    return (
+        "Records were deleted before they were handled. Go on with the next ones: "
+        f"ottla group seek {app.name} --to start. Or begin anew: ottla streams reset."
+    )
+
+
+async def check_start(client: Client, app: App, transactional_id: str) -> None:
+    """Raise the first reason for which a worker cannot start, or log what else was found and record its formats."""
+    checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
+    await checks.run()
+    for refusal in checks.refusals:
+        raise refusal.error
+    for _, _, text in checks.warnings:
+        log.warning("%s: %s", app.name, text)
+    await record_formats(client, app.graph, checks.roster)
+
+
+class StartChecks:
+    """The checks of one application against a cluster, and their results.
+
+    ``values_max`` limits the records that are decoded of each changelog, or is None for all. ``decoded`` has the number
+    of decoded values by store, and ``present`` the number of partitions of each topic that exists.
+    """
+
+    def __init__(self, client: Client, app: App, transactional_id: str, values_max: int | None) -> None:
+        self._client = client
+        self._app = app
+        self._graph = app.graph
+        self._transactional_id = transactional_id
+        self._values_max = values_max
+        self._internal = internal_configs(app.graph) if app.is_transactional else {}
+        self._inputs = sorted({*app.graph.topics, *app.graph.whole} - {*app.graph.passages})
+        self._configs: dict[str, dict[str, str]] = {}
+        self.roster = WorkerRegistry()
+        self.present: dict[str, int] = {}
+        self.decoded: dict[str, int] = {}
+        self.refusals: list[StartRefusal] = []
+        self.warnings: list[tuple[str, str, str]] = []  # what, its name, and the text
+
+    async def run(self) -> None:
+        """Run all checks. Raises OttlaError if that is not possible."""
+        if not self._graph.sources:
+            self._refuse("application", self._app.name, ConfigError(NO_INPUT))
+            return
+        await self._find_topics()
+        self.roster = await read_whole(self._client, self._app.name)
+        await self._check_permissions()
+        await self._check_name()
+        self._check_meanings()
+        self._check_formats()
+        if self._app.is_transactional:
+            await self._check_internal_topics()
+        await self._check_outputs()
+        if self._values_max is None:
+            await self._check_records()
+            return
+        try:
+            async with asyncio.timeout(START_READ_S):
+                await self._check_records()
+        except (TimeoutError, OttlaError) as error:  # tasks whose partitions are available can work meanwhile
+            log.info("%s starts before all its positions and stores are checked: %r", self._app.name, error)
+
+    def _refuse(self, what: str, name: str, error: OttlaError, change: str = REFUSED) -> None:
+        self.refusals.append(StartRefusal(what, name, change, error))
+
+    def _is_refused(self, *subjects: tuple[str, str]) -> bool:
+        return any(refusal[:2] in subjects for refusal in self.refusals)
+
+    def _subject(self, topic: str) -> tuple[str, str]:
+        return "input" if topic in self._inputs else "topic" if topic in self._internal else "output", topic
+
+    # --- topics and permissions --------------------------------------------------------------------------------------
+
+    async def _find_topics(self) -> None:
+        topics = {topic.name: topic for topic in await self._client.admin.list_topics(current=True)}
+        for name in sorted({*self._inputs, *self._internal} - topics.keys()):
+            await check_permission(self._client.cluster, "describe", "topic", name)  # or it may exist
+        for name in self._inputs:
+            if name not in topics:
+                try:
+                    topics[name] = await self._client.cluster.topic(name)
+                except TopicNotFound as error:
+                    self._refuse("input", name, error, MISSING)
+        self.present = {name: len(topic.partitions) for name, topic in topics.items()}
+        self._configs = {name: topic.configs for name, topic in topics.items()}
+
+    def _needs(self) -> Iterator[tuple[tuple[str, str], Literal["read", "write"], Any, str]]:
+        """Yield the subject, operation, type of resource and name of each permission that a worker needs."""
+        application = "application", self._app.name
+        yield application, "read", "group", self._app.name
+        if self._app.is_transactional:
+            yield application, "write", "transactional-id", self._transactional_id
+        for topic in (*self._inputs, *self._internal):
+            yield self._subject(topic), "read", "topic", topic
+        for topic in (*self._graph.outputs, *self._internal):
+            yield self._subject(topic), "write", "topic", topic
+
+    async def _denial(self, operation: Any, resource: Any, name: str) -> NotAuthorized | None:
+        try:
+            await check_permission(self._client.cluster, operation, resource, name)
+        except NotAuthorized as error:
+            return error
+        return None
+
+    async def _check_permissions(self) -> None:
+        for subject, operation, resource, name in self._needs():
+            if error := await self._denial(operation, resource, name):
+                self._refuse(*subject, error)
+        dead_letters = self._app.dead_letters
+        if self._app.on_error == "dead_letter" and await self._denial("write", "topic", dead_letters):
+            text = f"the first dead letter will end the worker, which may not write to {dead_letters}."
+            self.warnings.append(("topic", dead_letters, text))
+
+    async def _check_name(self) -> None:
+        if self._is_refused(("application", self._app.name)):
+            return
+        try:
+            differences = await check_program(self._client, self._graph, self.roster)
+        except OttlaError as error:
+            if error.code != "OTTLA-NAME-IN-USE":
+                raise
+            self._refuse("application", self._app.name, error, CHANGED)
+        else:
+            self.warnings += [("application", self._app.name, text) for text in differences]
+
+    async def _check_outputs(self) -> None:
+        """Refuse outputs that do not exist, and that their first record cannot create."""
+        absent = [topic for topic in self._graph.outputs if topic not in self.present]
+        absent = [topic for topic in absent if not self._is_refused(self._subject(topic))]
+        is_created = not absent or (await broker_settings(self._client)).get("auto.create.topics.enable") != "false"
+        for topic in absent:
+            if is_created and not (
+                await self._denial("create", "topic", topic) and await self._denial("create", "cluster", "")
+            ):
+                continue
+            why = "this user may not create it" if is_created else "auto.create.topics.enable is false"
+            error = TopicNotFound(f"there is no topic {topic}, and {why}.", hint=f"Run: ottla topic create {topic}")
+            self._refuse("output", topic, error, MISSING)
+
+    async def _check_internal_topics(self) -> None:
+        layout = layout_of(self._graph, self.present)
+        for topic, conflict in layout.conflicts.items():
+            self._refuse(*self._subject(topic), conflict)
+        for topic, config in self._internal.items():
+            if topic in self.present:
+                await self._check_settings(topic)
+                continue
+            try:
+                await self._client.admin.validate_topic(topic, layout.counts[topic], config=config)
+            except TopicExists:  # another worker has just created it
+                continue
+            except OttlaError as error:
+                if error.retriable:
+                    raise
+                self._refuse("topic", topic, error)
+
+    async def _check_settings(self, topic: str) -> None:
+        """Refuse an internal topic that loses records in silence, and warn of one that deletes some by its settings."""
+        try:
+            config = {entry.name: entry.value for entry in await self._client.admin.topic_config(topic)}
+        except NotAuthorized:
+            config = self._configs[topic]
+        policy = config.get("cleanup.policy", "delete")
+        is_deleting = "delete" in policy and (config.get("retention.ms"), config.get("retention.bytes", "-1")) != (
+            "-1",
+            "-1",
+        )
+        if topic in self._graph.changelogs:
+            remedy, is_wrong = "cleanup.policy=compact", is_deleting and "compact" not in policy
+            loss = "the values of keys that have not changed for a while"
+        else:
+            remedy, is_wrong = "cleanup.policy=delete retention.ms=-1 retention.bytes=-1", "compact" in policy
+            loss = "records before they are handled"
+        text, hint = f"with its settings, {topic} may delete {loss}.", f"Run: ottla topic set {topic} {remedy}"
+        if is_wrong:
+            self._refuse("topic", topic, ConfigError(text, hint=hint))
+        elif is_deleting:
+            self.warnings.append(("topic", topic, f"{text} {hint}"))
+
+    # --- positions and stores ----------------------------------------------------------------------------------------
+
+    def _check_meanings(self) -> None:
+        for name, spec in self._graph.stores.items():
+            known = self.roster.stores.get(name, spec.meaning)
+            if known != spec.meaning and spec.changelog in self.present:
+                error = ConfigError(
+                    f"the store {name} has {known}, but this release needs {spec.meaning}.",
+                    hint="Give the new store another name, or begin anew with: ottla streams reset",
+                )
+                self._refuse("store", name, error, CHANGED)
+
+    def _check_formats(self) -> None:
+        subjects = {spec.changelog: ("store", name) for name, spec in self._graph.stores.items()}
+        for topic, (what, name) in (subjects | {topic: ("topic", topic) for topic in self._graph.passages}).items():
+            change = changed_format(self._graph, self.roster, topic)
+            if change and topic in self.present and not self._is_refused((what, name)):
+                hint = "Keep the type, give its store or step another name, or begin anew with: ottla streams reset"
+                self._refuse(what, name, ConfigError(f"the {what} {name} {change}", hint=hint), CHANGED)
+
+    async def _check_records(self) -> None:
+        if not self._is_refused(("application", self._app.name)):
+            await self._check_positions()
+        for name, spec in self._graph.stores.items():
+            is_used = spec.changelog in self.present and spec.changelog in self._internal
+            if is_used and not self._is_refused(("store", name), ("topic", spec.changelog)):
+                await self._check_values(spec)
+
+    async def _check_positions(self) -> None:
+        """Refuse positions before the start of their partition. The starts are read first, since both only rise."""
+        admin, starts = self._client.admin, {}
+        for topic in self._graph.topics:
+            if topic in self.present:
+                for number, partition in enumerate((await admin.describe_topic(topic)).partitions):
+                    starts[topic, number] = partition.start_offset or 0
+        if not any(starts.values()):
+            return
+        try:
+            group = await admin.describe_group(self._app.name)
+        except OttlaError as error:
+            if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
+                raise
+            return
+        for each in group.partitions:
+            start, subject = starts.get((each.topic, each.partition), 0), self._subject(each.topic)
+            if each.member is not None:  # a running worker may have read further than it has committed
+                continue
+            if each.committed is not None and each.committed < start and not self._is_refused(subject):
+                text = f"{each.topic}-{each.partition} begins at offset {start}, but the group is at {each.committed}."
+                self._refuse(*subject, OttlaError(text, code="OTTLA-OFFSET-OUT-OF-RANGE", hint=trimmed_hint(self._app)))
+
+    async def _check_values(self, spec: StoreSpec) -> None:
+        """Refuse a store with a key or value that its codecs cannot decode, unless a later record replaces it."""
+        count, failures = 0, dict[tuple[int, bytes], tuple[int, str]]()
+        async with self._client.consumer(spec.changelog, start="latest") as consumer:
+            starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
+        for number, end in ends.items():
+            begin = starts[number]
+            if self._values_max is not None:
+                begin = max(begin, end - max(10, self._values_max // len(ends)))
+            if begin >= end:
+                continue
+            async with self._client.consumer(spec.changelog, partitions=[number], start=begin) as consumer:
+                async for record in consumer.read_to_end({number: end}):
+                    if record.key is None or (spec.keeps_times and record.key == TIMES):
+                        continue
+                    failures.pop((number, record.key), None)
+                    if record.value is not None:
+                        count += 1
+                        if why := _why_undecodable(spec, record.key, record.value):
+                            failures[number, record.key] = record.offset, why
+        self.decoded[spec.name] = count
+        if failures:
+            (number, key), (offset, why) = next(iter(failures.items()))
+            error = ConfigError(
+                f"the store {spec.name} has entries that this release cannot decode: {len(failures)} of {count} "
+                f"checked. One has the key {key!r:.100}, in {spec.changelog}-{number} at offset {offset}: {why}.",
+                hint="Keep the types of its keys and fields, and give new fields a default. Or give the store another "
+                "name, so that it is built anew.",
+            )
+            self._refuse("store", spec.name, error, CHANGED)
+
+
+def _why_undecodable(spec: StoreSpec, key: bytes, value: bytes) -> str | None:
+    for what, codec, data in zip(("key", "value"), spec.codecs, (key, value), strict=True):
+        try:
+            codec.decode(data)
+        except Exception as error:  # a codec of the program may raise anything
+            return f"its {what} fails with {type(error).__name__}: {error!s:.200}"
+    return None
+
+
+# --- plan -------------------------------------------------------------------------------------------------------------
+# Says what a release of an application changes before it runs.
+
+STAYS, NEW, UNUSED = "stays", "new", "unused"
+REFUSALS = (CHANGED, MISSING, REFUSED)
+"""The changes with which a worker does not start."""
+
+__all__ = ["CHANGED", "MISSING", "NEW", "REFUSALS", "REFUSED", "STAYS", "UNUSED", "PlannedChange", "plan"]
+
+
+class PlannedChange(NamedTuple):
+    """The effect of a release on a store or a topic, and the remedy."""
+
+    what: str
+    name: str
+    change: str
+    advice: str = ""
+
+
+async def plan(client: Client, app: App) -> list[PlannedChange]:
+    """Compare an application with its last release, and run the checks of a worker's start. Raises OttlaError.
+
+    The refusals come first.
+    """
+    checks = StartChecks(client, app, f"{app.name}-{uuid.uuid4().hex}", values_max=None)
+    await checks.run()
+    refused = [PlannedChange(each.what, each.name, each.change, str(each.error)) for each in checks.refusals]
+    others = _topics(app.graph, checks.roster.program) + _stores(app.graph, checks)
+    others += [PlannedChange(what, name, STAYS, text) for what, name, text in checks.warnings if what == "topic"]
+    at_fault = {change[:2] for change in refused}
+    return refused + [change for change in others if change[:2] not in at_fault]
+
+
+def _stores(graph: Graph, checks: StartChecks) -> list[PlannedChange]:
+    changes = []
+    for name, spec in sorted(graph.stores.items()):
+        if spec.changelog not in checks.present:
+            changes.append(PlannedChange("store", name, NEW, "It is built from the records that come from now on."))
+        else:
+            count = checks.decoded.get(name)
+            changes.append(
+                PlannedChange("store", name, STAYS, "" if count is None else f"Stored values checked: {count}.")
+            )
+    for name in sorted(checks.roster.stores.keys() - graph.stores.keys()):
+        topic = f"{graph.app}-{name}-changelog"
+        if topic in checks.present:
+            changes.append(PlannedChange("store", name, UNUSED, f"Once no old worker runs: ottla topic rm {topic}"))
+    return changes
+
+
+def _topics(graph: Graph, last: Program) -> list[PlannedChange]:
+    """Compare the inputs and outputs with those of the last release."""
+    inner = frozenset(graph.passages)
+    read = {topic for unit in last for topic in unit.topics if not topic.endswith(PASSAGE)}
+    written = {topic for unit in last for topic in unit.outputs}
+    changes = []
+    for what, now, before in (("input", set(graph.topics) - inner, read), ("output", set(graph.outputs), written)):
+        for topic in sorted(now | before):
+            if topic not in now:
+                changes.append(PlannedChange(what, topic, UNUSED))
+            else:
+                changes.append(PlannedChange(what, topic, STAYS if topic in before else NEW))
+    return changes

@@ -1,0 +1,214 @@
+"""Dead letters: records that a step could not handle. They can be sent through that step again."""
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from typing import Any, NamedTuple
+
+from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound
+
+from ..app import App
+from ..rows import InputBatch, InputRecordOrigin, Rows, batches_of
+from ..runtime.cluster_io import ProducerOutputs
+from ..runtime.repartition import ORDER
+from ..runtime.task import Task
+from ..steps.failures import INCOMPLETE, Counts, FailureHandler
+from ..steps.step import Step, TaskContext
+from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
+
+log = logging.getLogger("ottla.streams")
+
+PREFIXES = ("__streams.errors.", "ottla.streams.")
+
+
+class StepDeadLetter(NamedTuple):
+    """A record that a step could not handle. ``record`` is the input record, and ``offset`` that of the letter.
+
+    Without ``is_whole``, the letter only says where the record is.
+    """
+
+    partition: int
+    offset: int
+    step: str
+    error: str
+    attempts: int
+    record: InputRecordOrigin
+    is_whole: bool = True
+
+
+class StepRetryResult(NamedTuple):
+    """The result of a retry: the dead letters that were handled now, and those that failed again."""
+
+    handled: int
+    failed: int
+
+
+def group_of(app: App) -> str:
+    """Return the group whose offsets say which dead letters were retried."""
+    return f"{app.name}-retried"
+
+
+async def waiting_letters(client: Client, app: App) -> list[StepDeadLetter]:
+    """Return the dead letters that were not retried yet. Raises OttlaError."""
+    try:
+        group = await client.admin.describe_group(group_of(app))
+        done = {(found.topic, found.partition): found.committed or 0 for found in group.partitions}
+    except OttlaError as error:
+        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
+            raise
+        done = {}
+    try:
+        async with client.consumer(app.dead_letters) as consumer:
+            found = [record async for record in consumer.read_to_end()]
+    except TopicNotFound:
+        return []
+    return [_letter(record) for record in found if record.offset >= done.get((record.topic, record.partition), 0)]
+
+
+def _letter(record: InputRecordOrigin) -> StepDeadLetter:
+    about: dict[str, str] = {}
+    for name, content in record.headers:
+        for prefix in PREFIXES:
+            if name.startswith(prefix):
+                about[name.removeprefix(prefix)] = (content or b"").decode("utf-8", "replace")
+    headers = tuple(header for header in record.headers if not header[0].startswith(PREFIXES))
+    place = about.get("topic", ""), int(about.get("partition", -1)), int(about.get("offset", -1))
+    time_ms = int(about["timestamp"]) if about.get("timestamp", "").lstrip("-").isdecimal() else record.timestamp_ms
+    origin: InputRecordOrigin = ConsumerRecord(*place, time_ms, record.key, record.value, headers)
+    error = f"{about.get('exception', '?')}: {about.get('message', '')}".rstrip(": ")
+    step, attempts = about.get("step", ""), int(about.get("attempts", 1))
+    return StepDeadLetter(record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about)
+
+
+async def _completed(client: Client, letter: StepDeadLetter) -> StepDeadLetter:
+    """Return a letter with its whole record, if its topic still has that. Raises OttlaError."""
+    topic, partition, offset = letter.record[:3]
+    if letter.is_whole or offset < 0:
+        return letter
+    try:
+        async with client.consumer(topic, partitions=[partition], start=offset) as consumer:
+            found = [record async for record in consumer.read_to_end({partition: offset + 1})]
+    except OttlaError as error:
+        if error.code not in (TopicNotFound.code, "OTTLA-OFFSET-OUT-OF-RANGE"):
+            raise
+        return letter
+    if not found or found[0].offset != offset:
+        return letter
+    record = with_event_times(batches_of(found)[0]).record(0)
+    headers = tuple(header for header in record.headers if header[0] != ORDER)
+    return letter._replace(record=record._replace(headers=headers), is_whole=True)
+
+
+async def retry(client: Client, app: App, step: str | None = None) -> StepRetryResult:
+    """Send the waiting dead letters, or those of one step, through their step again.
+
+    Their results and the note that they were retried are one transaction. Letters that fail again are new dead letters.
+    Raises StepFailed, ConfigError if a step uses a store or gets a record in several parts, and other OttlaErrors;
+    nothing has changed then.
+    """
+    letters = [await _completed(client, letter) for letter in await waiting_letters(client, app)]
+    chosen = [letter for letter in letters if step in (None, letter.step) and letter.is_whole]
+    gone = sum(step in (None, letter.step) and not letter.is_whole for letter in letters)
+    if gone:
+        log.warning("%d dead letters only refer to records that no topic has any more. They stay.", gone)
+    if not chosen:
+        return StepRetryResult(0, gone)
+    app.limits = TopicLimits(await read_limits(client, app.written_topics))
+    async with client.transaction(group_of(app)) as transaction:
+        outputs = ProducerOutputs(transaction)
+        failed = await _Retry(app, outputs).feed(chosen)
+        for letter in letters:
+            if letter not in chosen:  # the offset below covers it, too
+                _send_again(app, outputs, letter)
+        await outputs.stored()
+        done: defaultdict[tuple[str, int], int] = defaultdict(int)
+        for letter in letters:
+            place = app.dead_letters, letter.partition
+            done[place] = max(done[place], letter.offset + 1)
+        await transaction.commit_offsets(done, group_of(app))
+    return StepRetryResult(len(chosen) - failed, failed + gone)
+
+
+def _send_again(app: App, outputs: ProducerOutputs, letter: StepDeadLetter) -> None:
+    kind, _, message = letter.error.partition(": ")
+    record = letter.record if letter.is_whole else letter.record._replace(headers=((INCOMPLETE, b"true"),))
+    FailureHandler(outputs, app.dead_letters, None, app.limits).bury(
+        letter.step, record, kind, message, letter.attempts
+    )
+
+
+class _StatelessParts(TaskContext):
+    """The parts of steps that run outside of the application's workers, and so without its stores."""
+
+    def store(self, spec: Any) -> Any:
+        raise ConfigError(
+            f"the store {spec.name} belongs to the running workers.",
+            hint="Only letters of steps without a store before or behind them can be retried: choose these with "
+            "--step. The other records have changed no store of their step, so they can be written to the input "
+            "again. Other branches, and stores before a key_by, table, window, join or asynchronous step, then get "
+            "them twice.",
+        )
+
+
+class _OncePerLetter(Step):
+    """Stands before the step of some letters, and notices a record that reaches it in several parts.
+
+    A letter has the input record, and does not say which of its parts has failed. The others must not be repeated.
+    """
+
+    def __init__(self, step: str, parts: TaskContext, batch: InputBatch) -> None:
+        super().__init__(f"letters for {step}", parts)
+        self._step = step
+        self._letters = Counter(batch.offsets)
+        self.refusal: ConfigError | None = None
+
+    def feed(self, rows: Rows) -> None:
+        """See Step.feed."""
+        for record in map(rows.origin, range(len(rows.values))):
+            self._letters[record.offset] -= 1
+            if self._letters[record.offset] < 0 and self.refusal is None:
+                self.refusal = ConfigError(
+                    f"the record {record.topic}-{record.partition} at offset {record.offset} reaches the step "
+                    f"{self._step} in several parts, so a retry would repeat those that have succeeded.",
+                    hint="A flat_map, process or merge before the step is the cause. Choose the letters of other steps "
+                    "with --step, and write a record with only the failed part to the input.",
+                )
+        if self.refusal is None:
+            self.pass_on(rows)
+
+
+class _Retry:
+    """Runs single steps for dead letters."""
+
+    def __init__(self, app: App, outputs: ProducerOutputs) -> None:
+        self._app = app
+        self._outputs = outputs
+        self._moved = asyncio.Event()
+
+    async def feed(self, letters: list[StepDeadLetter]) -> int:
+        """Handle the letters, and return how many failed again."""
+        app = self._app
+        counts: dict[str, Counts] = {}
+        by_step: defaultdict[str, list[InputRecordOrigin]] = defaultdict(list)
+        for letter in letters:
+            by_step[letter.step].append(letter.record)
+        for step, records in by_step.items():
+            for batch in batches_of(records):
+                failures = FailureHandler(self._outputs, app.dead_letters, None, app.limits)
+                parts = _StatelessParts(
+                    self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits
+                )
+                task = Task(app.graph, app.graph.unit_of(batch.topic), parts, step)
+                task.insert_before(step, guard := _OncePerLetter(step, parts, batch))
+                await self._handle(task, batch)
+                if guard.refusal is not None:
+                    raise guard.refusal
+        return sum(count.errors for count in counts.values())
+
+    async def _handle(self, task: Task, batch: InputBatch) -> None:
+        task.feed(batch)
+        while task.is_busy and task.failures.stopped is None:
+            self._moved.clear()
+            await self._moved.wait()
+        if task.failures.stopped is not None:
+            raise task.failures.stopped

@@ -1,0 +1,34 @@
+"""Lets an application begin anew: its stores are emptied, and its inputs are read again."""
+
+from contextlib import suppress
+
+from ottla.client import Client, TopicNotFound
+
+from ..app import App
+from ..registry.entries import SUFFIX
+
+
+async def reset(client: Client, app: App, to: str, *, validate_only: bool = False) -> list[str]:
+    """Delete the application's own topics, and set where it goes on reading its inputs: see ``Admin.set_offsets``.
+
+    Returns the deleted topics, or with ``validate_only`` those that would be. Outputs stay. Raises OttlaError if
+    workers still run. If it fails in between, repeat it.
+    """
+    graph = app.graph
+    inputs = [topic for topic in graph.topics if topic not in graph.passages]
+    await client.admin.set_offsets(app.name, to, topics=inputs, validate_only=True)
+    present = {topic.name for topic in await client.admin.list_topics(current=True)}
+    names = (*graph.passages, *graph.changelogs, app.name + SUFFIX)
+    own = [topic for topic in names if topic in present]
+    for topic in names:  # also those that the list hides, and before the first one is deleted
+        with suppress(TopicNotFound):
+            await client.admin.delete_topic(topic, validate_only=True)
+    if validate_only:
+        return own
+    for topic in own:
+        try:
+            await client.admin.delete_topic(topic)
+        except TopicNotFound:
+            continue
+    await client.admin.set_offsets(app.name, to, topics=inputs)
+    return own

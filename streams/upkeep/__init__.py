@@ -1,1 +1,0 @@
-"""The work of an operator on an application between its runs."""

@@ -1,0 +1,88 @@
+"""A node counts as settled when the next one may be restarted."""
+
+import json
+import time
+import urllib.error
+import urllib.request
+
+import pytest
+
+import ottla.client.sync as ottla
+from ottla.broker.server.components import IsrCatchUp
+from ottla.client.testing import cluster
+from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId
+from ottla.raft.metadata.image import Partition, Topic
+
+ME, OTHER = BrokerId(1), BrokerId(2)
+WAITING_S = 60.0
+
+
+def topic(name: str, *in_sync: tuple[BrokerId, ...], replicas: tuple[BrokerId, ...] = (ME, OTHER)) -> Topic:
+    """Return a topic with a partition for each of these in-sync sets."""
+    partitions = (
+        Partition(replicas, isr, (), None, isr[0], LeaderEpoch(1), PartitionEpoch(number))
+        for number, isr in enumerate(in_sync)
+    )
+    return Topic(name, TopicId(f"id-of-{name}"), tuple(partitions), {})
+
+
+def settling(*topics: Topic) -> tuple[IsrCatchUp, dict[str, Topic]]:
+    made = IsrCatchUp(ME)
+    made.begin(topics)
+    return made, {each.name: each for each in topics}
+
+
+def test_all_replicas_must_have_been_in_sync_but_not_at_the_same_time() -> None:
+    node, before = settling(topic("a", (OTHER,), (ME,)), topic("b", (OTHER,)))
+    assert node.missing == "2 replicas were not in sync since this node started, such as a-0"
+    node.follow(before, now := before | {"a": topic("a", (OTHER, ME), (ME,))})
+    assert node.missing == "the replica of b-0 was not in sync since this node started"
+    node.follow(now, last := before | {"b": topic("b", (OTHER, ME))})
+    assert node.missing is None
+    node.follow(last, {"b": topic("b", (OTHER,)), "new": topic("new", (OTHER,))})
+    assert node.missing is None
+
+
+@pytest.mark.parametrize(
+    "now",
+    [
+        {},
+        {"a": topic("a", (OTHER,), replicas=(OTHER,))},
+        {"a": Topic("a", TopicId("id of another"), topic("a", (OTHER,)).partitions, {})},
+    ],
+    ids=["deleted", "moved away", "made anew"],
+)
+def test_replicas_that_the_node_has_no_more_are_not_waited_for(now: dict[str, Topic]) -> None:
+    node, before = settling(topic("a", (OTHER,)))
+    node.follow(before, now)
+    assert node.missing is None
+
+
+def get(server: str, path: str) -> tuple[int, dict[str, object]]:
+    try:
+        with urllib.request.urlopen(f"http://{server}{path}", timeout=10) as answer:
+            return answer.status, json.loads(answer.read())
+    except urllib.error.HTTPError as refusal:
+        return refusal.code, json.loads(refusal.read())
+
+
+def test_a_node_that_misses_records_is_ready_but_not_settled() -> None:
+    with cluster(nodes=3) as servers, ottla.connect(servers.servers) as client:
+        made = client.admin.create_topic("orders", 1, 2, config={"min.insync.replicas": 1})
+        leader, follower = (int(replica) for replica in made.partitions[0].replicas)
+        address = servers.servers[follower - 1]
+        assert get(address, "/health/settled")[0] == 200
+        servers.kill(follower)
+        with client.producer() as producer:
+            producer.send("orders", b"which only the leader has")
+        servers.kill(leader)
+        servers.start(follower)
+        assert get(address, "/health/ready")[0] == 200
+        status, problem = get(address, "/health/settled")
+        assert (status, problem["code"]) == (503, "OTTLA-NOT-SETTLED")
+        assert "orders-0" in str(problem["detail"])
+        servers.start(leader)
+        deadline = time.monotonic() + WAITING_S
+        while get(address, "/health/settled")[0] != 200:
+            assert time.monotonic() < deadline, get(address, "/health/settled")
+            time.sleep(0.05)

@@ -1,0 +1,65 @@
+"""The stored state of a share group's progress when it begins anew or is removed."""
+
+from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
+from ottla.broker.peers.share_messages import (
+    DeleteState,
+    InitializeState,
+    ReadState,
+    SharePartitionKey,
+    StateOperation,
+    StateResult,
+    WriteState,
+)
+from ottla.log.model import LeaderEpoch, Offset, TopicId
+from ottla.protocol.error_codes import ErrorCode
+
+KEY = SharePartitionKey("workers", TopicId("J" * 21 + "A"), 0)
+
+
+class Keeper:
+    def __init__(self) -> None:
+        self.shard = ShareCoordinatorShard()
+
+    def ask(self, operation: StateOperation) -> StateResult:
+        outcome = self.shard.decide((operation,), "waiter", 1_000)
+        for record in outcome.records:
+            self.shard.replay(record, 1_000)
+        [(_, (result,))] = outcome.replies
+        return result
+
+
+def test_progress_that_begins_anew_names_the_leader_that_has_the_old_one() -> None:
+    keeper = Keeper()
+    assert keeper.ask(InitializeState(KEY, 5, Offset(0))).leader_epoch == -1
+    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).state_epoch == 5
+    for _ in range(2):  # the first answer may be lost
+        assert keeper.ask(InitializeState(KEY, 6, Offset(7))).leader_epoch == 3
+    assert keeper.ask(ReadState(KEY, LeaderEpoch(2))).error is ErrorCode.FENCED_LEADER_EPOCH
+    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).start == 7
+
+
+def test_a_late_write_does_not_touch_what_began_anew() -> None:
+    keeper = Keeper()
+    keeper.ask(InitializeState(KEY, 5, Offset(0)))
+    keeper.ask(ReadState(KEY, LeaderEpoch(3)))
+    keeper.ask(InitializeState(KEY, 6, Offset(0)))
+    late = WriteState(KEY, 5, LeaderEpoch(3), 1, Offset(9), (), 0)
+    assert keeper.ask(late).error is ErrorCode.FENCED_STATE_EPOCH
+    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).start == 0
+
+
+def test_a_topic_that_was_made_again_has_progress_of_its_own() -> None:
+    keeper = Keeper()
+    again = KEY._replace(topic_id=TopicId("K" * 21 + "A"))
+    keeper.ask(InitializeState(KEY, 1, Offset(5)))
+    keeper.ask(InitializeState(again, 1, Offset(0)))
+    assert [keeper.ask(ReadState(key, LeaderEpoch(0))).start for key in (KEY, again)] == [5, 0]
+
+
+def test_a_late_removal_does_not_touch_what_began_anew() -> None:
+    keeper = Keeper()
+    keeper.ask(InitializeState(KEY, 6, Offset(0)))
+    keeper.ask(DeleteState(KEY, 5))
+    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).error is ErrorCode.NONE
+    assert keeper.ask(DeleteState(KEY, 6)).leader_epoch == 3
+    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).error is ErrorCode.GROUP_ID_NOT_FOUND

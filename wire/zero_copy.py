@@ -1,0 +1,169 @@
+"""Sends parts of a message to a connection. Pieces of files go from the page cache into the socket without a copy.
+
+A piece cannot wait in the buffer of an event loop's transport. If the socket is full, the piece and all later parts
+wait in a backlog. A few of their bytes are given to the transport, whose flow control then reports when the socket has
+room again. So a slow reader costs almost no memory. A TlsTransport keeps pieces itself.
+"""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeAlias
+
+from ottla.log.environment.file_piece import FileRegion
+
+from .tls import TlsTransport
+
+MessagePart: TypeAlias = bytes | bytearray | memoryview | FileRegion
+
+log = logging.getLogger(__name__)
+
+PROBE_BYTES = 4 << 10
+"""So many bytes of a backlog are given to the transport."""
+_ANY_STREAM = (int(socket.AF_INET), int(socket.SOCK_STREAM), 0)
+"""Family, type and protocol for a socket object that only sends. Sending ignores these values."""
+_MORE = int(getattr(socket, "MSG_MORE", 0))  # Linux only
+
+
+class _BorrowedSocket(socket.SocketType):
+    """A transport's socket, which this object never closes."""
+
+    def __del__(self) -> None:
+        self.detach()
+
+
+def copied_bytes(parts: Iterable[MessagePart]) -> int:
+    """Return the size of the parts that are in memory."""
+    return sum(len(part) for part in parts if not isinstance(part, FileRegion))
+
+
+class PartWriter:
+    """Sends messages in parts through one transport.
+
+    The transport's protocol must call ``pause`` and ``resume`` from its callbacks for flow control. While ``is_full``
+    is true, it must not write to the transport itself. ``on_room`` is called when ``is_full`` becomes false.
+    """
+
+    __slots__ = ("_backlog", "_is_known", "_is_paused", "_limits", "_on_room", "_socket", "_transport", "is_full")
+
+    def __init__(self, transport: asyncio.WriteTransport, on_room: Callable[[], None] = lambda: None) -> None:
+        self._transport = transport
+        self._on_room = on_room
+        self._is_known = False  # ``_socket`` has been looked up
+        self._socket: _BorrowedSocket | None = None  # None: all bytes must pass the transport
+        self._backlog: list[MessagePart] = []
+        self._limits: tuple[int, int] | None = None  # the transport's watermarks, which are 0 during a backlog
+        self._is_paused = False
+        self.is_full = False
+
+    def write(self, parts: Sequence[MessagePart]) -> None:
+        """Send ``parts`` in their order. If a file cannot be read, the connection ends at once."""
+        # From Python 3.12 on, an empty last part never leaves the transport's buffer.
+        left: list[MessagePart] = list(filter(None, parts))
+        if self._backlog:
+            self._backlog += left
+        else:
+            self._write(left)
+
+    def pause(self) -> None:
+        """Note that the transport's buffer is full."""
+        self._is_paused = self.is_full = True
+
+    def resume(self) -> None:
+        """Note that the transport's buffer has room again."""
+        self._is_paused = False
+        if self._limits is not None:
+            asyncio.get_running_loop().call_soon(self._write_backlog)  # not now: the transport is still writing
+        else:
+            self._note_room()
+
+    def close(self) -> None:
+        """Drop the backlog and the callback, because the connection is lost."""
+        self._backlog, self._on_room = [], lambda: None
+
+    def _write_backlog(self) -> None:
+        if self._backlog:
+            left, self._backlog = self._backlog, []
+            self._write(left)
+            if not self._is_paused and not self._backlog:
+                self._note_room()
+
+    def _note_room(self) -> None:
+        if self.is_full:
+            self.is_full = False
+            self._on_room()
+
+    def _write(self, left: list[MessagePart]) -> None:
+        transport = self._transport
+        if transport.is_closing():  # its descriptor may belong to another connection by now
+            return
+        if isinstance(transport, TlsTransport):
+            transport.writelines(left)
+            return
+        try:
+            if FileRegion in map(type, left):
+                left = self._send(left)
+                while self._socket is not None and FileRegion in map(type, left):
+                    if self._await_room(left):
+                        return
+                    left = self._send(left)
+            if self._limits is not None:
+                (low, high), self._limits = self._limits, None
+                transport.set_write_buffer_limits(high, low)
+            if left:
+                transport.writelines([part.read() if isinstance(part, FileRegion) else part for part in left])
+        except OSError as error:
+            if not isinstance(error, ConnectionError):  # that is the peer's doing
+                log.warning("a connection ends because stored records could not be sent: %s", error)
+            transport.abort()
+
+    def _await_room(self, left: list[MessagePart]) -> bool:
+        """Make ``left`` the backlog. Returns False if the socket has room after all. Raises OSError."""
+        transport = self._transport
+        if self._limits is None:
+            self._limits = transport.get_write_buffer_limits()
+            transport.set_write_buffer_limits(0, 0)
+        if not transport.get_write_buffer_size():
+            first = left[0]
+            if isinstance(first, FileRegion):
+                probe = first.peek(PROBE_BYTES)
+                first.skip(len(probe))
+                transport.write(probe)
+            else:
+                transport.write(first)
+            if not isinstance(first, FileRegion) or not first:
+                del left[0]
+        if transport.is_closing():
+            return True
+        if left and transport.get_write_buffer_size():
+            self._backlog = left
+        return bool(self._backlog)
+
+    def _send(self, parts: list[MessagePart]) -> list[MessagePart]:
+        """Send parts past the transport while the socket has room. Returns what is left. Raises OSError."""
+        if not self._is_known:
+            self._socket, self._is_known = _socket_of(self._transport), True
+        sock = self._socket
+        if sock is None or self._transport.get_write_buffer_size():
+            return parts
+        number, last = 0, len(parts) - 1
+        try:
+            for number, part in enumerate(parts):
+                if isinstance(part, FileRegion):
+                    part.send(sock.fileno())
+                    continue
+                sent = sock.send(part, _MORE if number < last else 0)
+                if sent < len(part):
+                    return [memoryview(part)[sent:], *parts[number + 1 :]]
+        except BlockingIOError:
+            return parts[number:]
+        return []
+
+
+def _socket_of(transport: asyncio.WriteTransport) -> _BorrowedSocket | None:
+    """Return the transport's socket, or None if it has none or uses TLS."""
+    known = transport.get_extra_info("socket")
+    if known is None or (descriptor := known.fileno()) < 0 or transport.get_extra_info("sslcontext") is not None:
+        return None
+    return _BorrowedSocket(*_ANY_STREAM, descriptor)
