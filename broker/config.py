@@ -97,13 +97,13 @@ def _check_protection(settings: Settings) -> None:
     """Check that a node without a secret cannot be reached from the network. Raises ConfigError."""
     if settings.secret_file or settings.insecure:
         return
-    doors = {
+    environment = {
         "http": settings.http_address,
         "kafka": settings.kafka_address,
         "kafka_external_listen": settings.kafka_external_address,
         "schemas_http": settings.schemas_address,
     }
-    for door, address in doors.items():
+    for door, address in environment.items():
         if address is not None and not is_loopback(address[0]):
             raise ConfigError(
                 f"{setting_name(door)} {getattr(settings, door)} is reachable from the network, "

@@ -62,11 +62,11 @@ log = structlog.get_logger(__name__)
 class NodeView(Protocol):
     """The facts about a node that its HTTP listener needs.
 
-    ``parts`` and ``report`` are None until the node is in a cluster.
+    ``components`` and ``report`` are None until the node is in a cluster.
     """
 
     state: str
-    parts: Components | None
+    components: Components | None
     report: NodeReporter | None
     version: str
     certificates: Certificates | None
@@ -82,9 +82,9 @@ class NodeView(Protocol):
 
 def _by_the_table(handlers: "UserHandlers") -> Handler:
     """Return the handler of all requests that the table of the REST API describes."""
-    from .http.rest.routes import answer
+    from .http.rest.routes import handle
 
-    return partial(answer, handlers.rest)
+    return partial(handle, handlers.rest)
 
 
 @web.middleware
@@ -110,7 +110,7 @@ class HttpServer:
         settings: Settings,
         metrics: Metrics,
         budgets: Budgets,
-        desk: BootstrapHandler,
+        handler: BootstrapHandler,
         joining: JoinHandler,
         recovery: RecoveryHandler,
         logins: HttpLogins,
@@ -123,9 +123,9 @@ class HttpServer:
         self._registry: HttpListener | None = None
         self._quiet_until_s = 0.0
         self._logins = logins
-        self._entrance = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.advertised_host)
+        self._auth_middleware = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.advertised_host)
         self._streams = SdkAcceptor(settings, metrics, budgets.memory, logins)
-        self._app = self._make_app(desk, joining, recovery)
+        self._app = self._make_app(handler, joining, recovery)
 
     def _listeners(self) -> list[HttpListener]:
         return [self._listener, *([self._registry] if self._registry is not None else [])]
@@ -138,7 +138,7 @@ class HttpServer:
                 measuring(self._metrics.by_request),
                 note_speech(lambda: listener.guard),
                 problems,
-                self._entrance.handle,
+                self._auth_middleware.handle,
                 _refuse_dry_runs,
             ],
             client_max_size=self._settings.frame_bytes_max,
@@ -149,11 +149,11 @@ class HttpServer:
         for path in SCHEMA_PATHS:
             for method in SCHEMA_METHODS:
                 pattern = path.replace("{rest}", "{rest:(?:/.*)?}")
-                app.router.add_route(method, pattern, self._through_sdk(lambda to: to.schemas.answer))
+                app.router.add_route(method, pattern, self._through_sdk(lambda to: to.schemas.handle))
 
-    def _make_app(self, desk: BootstrapHandler, joining: JoinHandler, recovery: RecoveryHandler) -> web.Application:
+    def _make_app(self, handler: BootstrapHandler, joining: JoinHandler, recovery: RecoveryHandler) -> web.Application:
         app = self._empty_app(self._listener)
-        desk.add_routes(app)
+        handler.add_routes(app)
         app.router.add_post(JOIN_PATH, joining.handle)
         app.router.add_post(RECOVERY_PATH, recovery.handle)
         app.router.add_get(RAFT_PATH, self._raft)
@@ -174,7 +174,7 @@ class HttpServer:
         app.router.add_get("/health/ready", self._ready)
         app.router.add_get("/health/settled", self._settled)
         app.router.add_get("/v1/session", self._session)
-        app.router.add_post("/v1/session", self._entrance.open_session)
+        app.router.add_post("/v1/session", self._auth_middleware.open_session)
         app.router.add_get("/metrics", self._scrape)
         app.router.add_get("/metrics/kafka", self._scrape_kafka)
         app.router.add_get("/metrics/clients", self._scrape_clients)
@@ -218,17 +218,17 @@ class HttpServer:
         self._add_registry(app)
         return await self._registry.open(app, host, port)
 
-    def answer_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
+    def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
         """Answer TLS at the same port from now on. ``context`` returns the newest context."""
         for listener in self._listeners():
-            listener.answer_tls(context)
+            listener.accept_tls(context)
 
     def _over_quota_s(self, host: str) -> float:
         """Return how many seconds a new client of this address must wait. If it need not wait, it is counted."""
-        parts = self._node.parts
-        if parts is None or not parts.api.meter.is_set:
+        components = self._node.components
+        if components is None or not components.api.meter.is_set:
             return 0.0
-        connect, now_s = parts.api.meter.connect, parts.api.now_s()
+        connect, now_s = components.api.meter.connect, components.api.now_s()
         if wait_s := connect(host, now_s, 0):
             return wait_s
         connect(host, now_s)
@@ -252,8 +252,8 @@ class HttpServer:
     def finish(self) -> None:
         """Start no more requests of client streams. Long polls are answered with the data available now."""
         self._streams.finish()
-        if self._node.parts is not None:
-            self._node.parts.api.polls.end()
+        if self._node.components is not None:
+            self._node.components.api.polls.end()
 
     async def answered(self) -> None:
         """Wait until every request has been answered."""
@@ -270,7 +270,7 @@ class HttpServer:
 
     def connections(self) -> list[OpenConnection]:
         """Return the connections of all clients."""
-        return [*self._streams.connections(), *self._entrance.connections()]
+        return [*self._streams.connections(), *self._auth_middleware.connections()]
 
     def plain_clients(self) -> list[PlainClient]:
         """Return the clients of the SDK on other machines that do not use TLS."""
@@ -278,77 +278,79 @@ class HttpServer:
 
     def security_changed(self) -> None:
         """End the requests and streams of clients who must log in again."""
-        self._entrance.security_changed()
+        self._auth_middleware.security_changed()
         self._streams.security_changed()
 
     # --- requests of other nodes -------------------------------------------------------------------------------------
 
     async def _raft(self, request: web.Request) -> web.StreamResponse:
-        parts = self._node.parts
-        return self._not_ready() if parts is None else await parts.quorum.raft_handler(request)
+        components = self._node.components
+        return self._not_ready() if components is None else await components.quorum.raft_handler(request)
 
     async def _snapshot(self, request: web.Request) -> web.StreamResponse:
-        parts = self._node.parts
-        return self._not_ready() if parts is None else await parts.quorum.snapshot_handler(request)
+        components = self._node.components
+        return self._not_ready() if components is None else await components.quorum.snapshot_handler(request)
 
     async def _tail(self, request: web.Request) -> web.StreamResponse:
-        parts = self._node.parts
-        return self._not_ready() if parts is None else await parts.quorum.tail_handler(request)
+        components = self._node.components
+        return self._not_ready() if components is None else await components.quorum.tail_handler(request)
 
     async def _control(self, request: web.Request) -> web.StreamResponse:
-        parts = self._node.parts
-        return self._not_ready() if parts is None else await parts.internal.control(request)
+        components = self._node.components
+        return self._not_ready() if components is None else await components.internal.control(request)
 
     async def _replica(self, request: web.Request) -> web.StreamResponse:
-        parts = self._node.parts
-        return self._not_ready() if parts is None else await parts.internal.replica(request)
+        components = self._node.components
+        return self._not_ready() if components is None else await components.internal.replica(request)
 
     async def _transaction(self, request: web.Request) -> web.StreamResponse:
-        parts = self._node.parts
-        return self._not_ready() if parts is None else await parts.internal.transaction(request)
+        components = self._node.components
+        return self._not_ready() if components is None else await components.internal.transaction(request)
 
     # --- requests of clients -----------------------------------------------------------------------------------------
 
-    def _ready_parts(self) -> Components | None:
-        return self._node.parts if self._node.ready else None
+    def _ready_components(self) -> Components | None:
+        return self._node.components if self._node.ready else None
 
     async def _stream(self, request: web.Request) -> web.StreamResponse:
-        parts = self._ready_parts()
-        return self._not_ready() if parts is None else await self._streams.serve(request, parts)
+        components = self._ready_components()
+        return self._not_ready() if components is None else await self._streams.serve(request, components)
 
     async def _node_stream(self, request: web.Request) -> web.StreamResponse:
-        parts = self._ready_parts()
-        return self._not_ready() if parts is None else await self._streams.serve_node(request, parts)
+        components = self._ready_components()
+        return self._not_ready() if components is None else await self._streams.serve_node(request, components)
 
     async def _log_in(self, request: web.Request) -> web.StreamResponse:
-        return self._not_ready() if self._ready_parts() is None else await self._entrance.log_in(request)
+        return self._not_ready() if self._ready_components() is None else await self._auth_middleware.log_in(request)
 
     async def _console(self, pages: ConsolePages, request: web.Request) -> web.StreamResponse:
         """Return the console's page. While the browser loads it, this node prepares what it will ask for."""
-        if (parts := self._ready_parts()) is not None:
-            parts.sdk_doors.prepare()
+        if (components := self._ready_components()) is not None:
+            components.sdk_handlers.prepare()
         return await pages.index(request)
 
     async def _certify_worker(self, issuer: WorkerCertificates, request: web.Request) -> web.StreamResponse:
-        if (parts := self._ready_parts()) is None:
+        if (components := self._ready_components()) is None:
             return self._not_ready()
         certificates = self._node.certificates
-        return await issuer.issue(request, current_caller(), certificates, parts.manager.image, parts.sdk_doors.ask)
+        return await issuer.issue(
+            request, current_caller(), certificates, components.manager.image, components.sdk_handlers.ask
+        )
 
     async def _session(self, request: web.Request) -> web.StreamResponse:
-        return self._not_ready() if self._ready_parts() is None else show_session(current_caller(), request)
+        return self._not_ready() if self._ready_components() is None else show_session(current_caller(), request)
 
     def _through_sdk(self, choose: "Callable[[UserHandlers], Handler]") -> Handler:
         """Return a handler that passes requests to one that uses the SDK, which is loaded at first use."""
 
         async def handle(request: web.Request) -> web.StreamResponse:
-            parts = self._ready_parts()
-            if parts is None:
+            components = self._ready_components()
+            if components is None:
                 return self._not_ready()
             caller = current_caller()
             try:
-                async with parts.sdk_doors.acting_for(caller) as handlers:
-                    return await within_quota(parts.api, caller, request, lambda: choose(handlers)(request))
+                async with components.sdk_handlers.acting_for(caller) as handlers:
+                    return await within_quota(components.api, caller, request, lambda: choose(handlers)(request))
             except OttlaError as error:
                 caller.note_refusal(error)
                 raise
@@ -373,10 +375,10 @@ class HttpServer:
 
         A ready node has applied all metadata that were committed at its start, so a voter has caught up, too.
         """
-        parts = self._node.parts
-        if self._node.state != "ready" or parts is None:
+        components = self._node.components
+        if self._node.state != "ready" or components is None:
             return self._not_ready()
-        if (missing := parts.settling.missing) is not None:
+        if (missing := components.settling.missing) is not None:
             return problem(503, "OTTLA-NOT-SETTLED", missing, hint="Stop no other node before.", retriable=True)
         return web.json_response({"status": "settled", "state": self._node.state})
 
@@ -389,42 +391,42 @@ class HttpServer:
         return web.Response(body=ca, content_type="application/x-pem-file")
 
     async def _scrape(self, request: web.Request) -> web.Response:
-        if (parts := self._ready_parts()) is not None:
-            await parts.group_metrics.renew()
+        if (components := self._ready_components()) is not None:
+            await components.group_metrics.renew()
         if self._node.report is not None:
             await self._node.report.renew()
         return web.Response(body=self._metrics.exposition(), headers={"Content-Type": CONTENT_TYPE})
 
     async def _scrape_kafka(self, request: web.Request) -> web.Response:
         """Answer with the names of dashboards for Kafka. `?scope=cluster` asks all nodes."""
-        parts, scope = self._ready_parts(), request.query.get("scope", "node")
+        components, scope = self._ready_components(), request.query.get("scope", "node")
         if request.query.keys() - {"scope"} or scope not in ("node", "cluster"):
             return problem(400, "OTTLA-INVALID-REQUEST", "the only parameter is scope=node or scope=cluster")
-        if parts is None:
+        if components is None:
             return self._not_ready()
-        page = await parts.kafka_metrics.page(of_cluster=scope == "cluster")
+        page = await components.kafka_metrics.page(of_cluster=scope == "cluster")
         return web.Response(body=page, headers={"Content-Type": CONTENT_TYPE})
 
     async def _scrape_clients(self, request: web.Request) -> web.Response:
         """Answer with the metrics that Kafka clients have reported to this node."""
-        parts = self._ready_parts()
-        if parts is None:
+        components = self._ready_components()
+        if components is None:
             return self._not_ready()
-        kept = parts.api.client_metrics
+        kept = components.api.client_metrics
         return web.Response(body=b"" if kept is None else kept.page(), headers={"Content-Type": CONTENT_TYPE})
 
     async def _describe(self, request: web.Request) -> web.Response:
         report = self._node.report
         described: dict[str, object] = {"state": self._node.state, "version": self._node.version}
         if report is not None:
-            answer = await report.describe(self._node.state)
-            described = {name: getattr(answer, name) for name in answer.__struct_fields__}
-            if self._node.parts is not None:
-                described["cluster_id"] = self._node.parts.manager.image.cluster_id
+            response = await report.describe(self._node.state)
+            described = {name: getattr(response, name) for name in response.__struct_fields__}
+            if self._node.components is not None:
+                described["cluster_id"] = self._node.components.manager.image.cluster_id
         return web.Response(body=msgspec.json.encode(described), content_type="application/json")
 
     def _not_ready(self) -> web.Response:
         detail = f"this node is {self._node.state}"
-        if self._node.parts is not None and (left := self._node.parts.manager.recovering):
+        if self._node.components is not None and (left := self._node.components.manager.recovering):
             detail += f" ({left} partition logs are not open yet)"
         return problem(503, "OTTLA-NOT-READY", detail, hint="Try again soon, or use another node.", retriable=True)

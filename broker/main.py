@@ -63,10 +63,10 @@ async def _run(
         asked.follow(_reader_of_certificates(node))
         try:
             return await _live(node, asked, announce)
-        except RestartRequired as why:
+        except RestartRequired as reason:
             if asked.first.done():
                 return EXIT_DONE
-            _tell(f"{why.code}: {why}. This node starts again.")
+            _tell(f"{reason.code}: {reason}. This node starts again.")
         finally:
             returning.cancel()
 

@@ -81,7 +81,7 @@ class Node:
         version: str,
         storage: Storage | None = None,
         clock: Clock | None = None,
-        chance: RandomSource | None = None,
+        rng: RandomSource | None = None,
         report: Callable[[str], None] = lambda line: None,
         set_log_level: Callable[[str], None] = lambda level: None,
         can_use_tls: bool = True,
@@ -91,7 +91,7 @@ class Node:
         self.clock = clock or SystemClock()
         self.budgets = Budgets(MemoryBudget(settings.inflight_bytes_max), FileBudget(self.clock, files_max))
         self.storage = storage or self.budgets.files.storage
-        self.chance = chance or SystemRandomSource()
+        self.rng = rng or SystemRandomSource()
         self.path = Path(settings.data)
         self.state = "starting"
         # Each request reads this clock several times, so SystemClock's extra call is avoided.
@@ -100,13 +100,13 @@ class Node:
         self.metrics.registry.register(self.budgets.files)
         self.port = 0
         self.schemas_port: int | None = None  # the second port, which has only the schema registry
-        self.parts: Components | None = None
+        self.components: Components | None = None
         self.report: NodeReporter | None = None
         self.version = version
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
-        self._tell = report
+        self._on_done = report
         self._set_log_level = set_log_level
-        self._incarnation = new_id(self.chance)
+        self._incarnation = new_id(self.rng)
         self._stack = contextlib.ExitStack()
         self._tasks: list[asyncio.Task[None]] = []
         self._workers = Executors()
@@ -142,11 +142,11 @@ class Node:
     async def start(self) -> None:
         """Start the node and wait until it is ready. Raises OttlaError with a code if it cannot start."""
         secret = read_secret(self.settings, self.storage)
-        directory = lock_directory(self._stack, self.path, self.storage, self.chance)
+        directory = lock_directory(self._stack, self.path, self.storage, self.rng)
         make_room(self.settings, self.storage)
-        desk = make_desk(self.settings, directory, secret, self.chance)
+        handler = make_desk(self.settings, directory, secret, self.rng)
         joining = JoinHandler(secret)
-        recovery = RecoveryHandler(secret, self.chance)
+        recovery = RecoveryHandler(secret, self.rng)
         mode = RememberedMode(self.storage, self.path, self._security)
         if mode.is_on and secret is None:
             raise NodeStopped(
@@ -160,14 +160,14 @@ class Node:
             self._peer_tls = TlsBetweenNodes(self.certificates, mode.security, secret)
             await self._certificate.begin(directory.identity, mode.security())
         issued = issued_tokens(self.settings, self.clock, self._security_log.hashing.run)
-        logins = HttpLogins(mode.security, secret, self.clock, self.chance, self._security_log, issued)
-        self._http = HttpServer(self, self.settings, self.metrics, self.budgets, desk, joining, recovery, logins)
+        logins = HttpLogins(mode.security, secret, self.clock, self.rng, self._security_log, issued)
+        self._http = HttpServer(self, self.settings, self.metrics, self.budgets, handler, joining, recovery, logins)
         await self._open_ports(self._http)
         self._session = aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(total=None), connector=aiohttp.TCPConnector(limit=0)
         )
         self.state = "forming"
-        formed = await self._form(desk, self._session)
+        formed = await self._form(handler, self._session)
         structlog.contextvars.bind_contextvars(node=formed.node_id)
         if self._certificate is not None:
             self._certificate.belong(directory.identity)
@@ -180,31 +180,31 @@ class Node:
             host=self.settings.advertised_host,
             port=self.port,
         )
-        seal = DowngradeGuard(directory, self._workers.run_for_raft)
-        parts = await self._start_raft(formed, local, secret, self._session, seal)
-        parts.on_voters.append(desk.learn_voters)
-        parts.find_voters = partial(desk.find_voters, self._session)
-        recovering = UnsafeRecovery(parts, local, desk, self._session, self._workers, self.chance, self._fail)
+        downgrade_guard = DowngradeGuard(directory, self._workers.run_for_raft)
+        components = await self._start_raft(formed, local, secret, self._session, downgrade_guard)
+        components.on_voters.append(handler.learn_voters)
+        components.find_voters = partial(handler.find_voters, self._session)
+        recovering = UnsafeRecovery(components, local, handler, self._session, self._workers, self.rng, self._fail)
         recovery.look, recovery.begin = recovering.look, recovering.begin
-        self._spawn(self._watch_generation(desk, parts, self._session).run(), "generation")
-        self._spawn(parts.controller.run(), "controller")
-        self._spawn(seal.run(), "seal")
-        self._spawn(parts.watch_seat(), "quorum-seat")  # the quorum may have removed this node while it was away
-        await catch_up(parts, self._tell)
-        run = self._run = RunRegistration(parts, local, self.settings, self.storage, self._workers.run_for_logs)
+        self._spawn(self._watch_generation(handler, components, self._session).run(), "generation")
+        self._spawn(components.controller.run(), "controller")
+        self._spawn(downgrade_guard.run(), "seal")
+        self._spawn(components.watch_seat(), "quorum-seat")  # the quorum may have removed this node while it was away
+        await catch_up(components, self._on_done)
+        run = self._run = RunRegistration(components, local, self.settings, self.storage, self._workers.run_for_logs)
         unclean = await run.recover()
         self.state = "registering"
         run.on_directory_failed = lambda: self._spawn(run.note_directory_failed(), "record")
         await run.register(self.port, () if self._kafka is None else self._kafka.listeners, unclean)
-        joining.assign = NodeIds(parts.channel, formed).assign
-        self._serve(parts, run)
-        await self._until_unfenced(parts)
+        joining.assign = NodeIds(components.channel, formed).assign
+        self._serve(components, run)
+        await self._until_unfenced(components)
         await run.elect_returned()
         if self._kafka is not None:
-            self._kafka.serve(parts, self.settings, secret, self.clock, self.chance, issued)
+            self._kafka.serve(components, self.settings, secret, self.clock, self.rng, issued)
         if self._certificate is not None:
-            await self._certificate.begin(directory.identity, parts.manager.image.security)
-        await self._become_ready(parts, self._http, mode)
+            await self._certificate.begin(directory.identity, components.manager.image.security)
+        await self._become_ready(components, self._http, mode)
         log.info("node.ready", seconds=round(self.clock.monotonic() - self._started_s, 3))
 
     async def _open_ports(self, http: HttpServer) -> None:
@@ -214,34 +214,34 @@ class Node:
         self._kafka = await open_kafka(self.settings, self.metrics, self.budgets)
         self.budgets.files.warn_if_low(self.settings.connections_max)
         if self.certificates is not None:
-            self.certificates.when_ready(self._answer_tls)
+            self.certificates.when_ready(self._accept_tls)
 
-    async def _become_ready(self, parts: Components, http: HttpServer, mode: RememberedMode) -> None:
+    async def _become_ready(self, components: Components, http: HttpServer, mode: RememberedMode) -> None:
         """Say that the node is ready, and follow each further change of users, permissions and mode."""
-        parts.on_security.append(http.security_changed)
-        parts.api.clients.ports.append(http.connections)
-        parts.settling.begin(parts.manager.image.topics.values())
+        components.on_security.append(http.security_changed)
+        components.api.clients.ports.append(http.connections)
+        components.settling.begin(components.manager.image.topics.values())
         self.state = "ready"
         await self._workers.run_for_logs(mode.follow)
-        parts.on_security.append(lambda: self._remember(mode))
+        components.on_security.append(lambda: self._remember(mode))
         if self.certificates is not None:
             self._spawn(self.certificates.run(), "certificates")
             self._follow_mode()
-            parts.on_security.append(self._follow_mode)
+            components.on_security.append(self._follow_mode)
 
-    def _answer_tls(self) -> None:
+    def _accept_tls(self) -> None:
         """Answer TLS at all ports."""
         assert self.certificates is not None
         assert self._http is not None
-        self._http.answer_tls(self.certificates.context)
+        self._http.accept_tls(self.certificates.context)
         if self._kafka is not None:
-            self._kafka.door.answer_tls(self.certificates.kafka_context)
+            self._kafka.server.accept_tls(self.certificates.kafka_context)
 
     def _describe_tls(self) -> TlsDescription | None:
-        if self._certificate is None or self.parts is None or self._http is None:
+        if self._certificate is None or self.components is None or self._http is None:
             return None
-        kafka = [] if self._kafka is None else self._kafka.door.plain_clients()
-        return self._certificate.describe(self.parts.manager.image.security, [*self._http.plain_clients(), *kafka])
+        kafka = [] if self._kafka is None else self._kafka.server.plain_clients()
+        return self._certificate.describe(self.components.manager.image.security, [*self._http.plain_clients(), *kafka])
 
     def _certificate_expires_ms(self) -> int | None:
         loaded = None if self.certificates is None else self.certificates.now
@@ -250,13 +250,13 @@ class Node:
     def _follow_mode(self) -> None:
         """Get a certificate as soon as the cluster's mode asks for it."""
         assert self._certificate is not None
-        assert self.parts is not None
-        self._certificate.follow(self.parts.manager.image.security)
+        assert self.components is not None
+        self._certificate.follow(self.components.manager.image.security)
 
     def _security(self) -> Security | None:
         """Return the newest users and permissions. None until this node has applied what was committed."""
-        is_current = self.parts is not None and self.state not in ("starting", "forming", "recovering")
-        return self.parts.manager.image.security if self.parts is not None and is_current else None
+        is_current = self.components is not None and self.state not in ("starting", "forming", "recovering")
+        return self.components.manager.image.security if self.components is not None and is_current else None
 
     def _remember(self, mode: RememberedMode) -> None:
         self._remembering = asyncio.ensure_future(self._workers.run_for_logs(mode.follow))
@@ -274,15 +274,15 @@ class Node:
                 hint=f"Use {option_of(setting)}HOST:PORT, or stop the process that uses the port.",
             ) from error
 
-    async def _form(self, desk: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapResult:
+    async def _form(self, handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapResult:
         try:
             return await form(
-                desk,
+                handler,
                 host=self.settings.advertised_host,
                 port=self.port,
                 session=session,
                 run_blocking=self._workers.run_for_raft,
-                report=lambda line: self._tell(f"OTTLA-FORMING: {line}"),
+                report=lambda line: self._on_done(f"OTTLA-FORMING: {line}"),
             )
         except BootstrapRefused as refused:
             raise NodeStopped(refused.message, code=refused.code) from refused
@@ -293,49 +293,49 @@ class Node:
         local: PeerIdentity,
         secret: bytes | None,
         session: aiohttp.ClientSession,
-        seal: DowngradeGuard,
+        downgrade_guard: DowngradeGuard,
     ) -> Components:
         known = formed.voter
         if known is not None and len(formed.voters) > 1 and known.port != self.port:
-            self._tell(
+            self._on_done(
                 f"OTTLA-ADDRESS-CHANGED: the cluster knows this node as {known.address}, but it listens on port "
                 f"{self.port}. The other nodes must be able to reach that port."
             )
         try:
-            parts = self._assemble(formed, local, secret, session, seal)
-            await parts.quorum.start()
+            components = self._assemble(formed, local, secret, session, downgrade_guard)
+            await components.quorum.start()
         except (WalDamaged, SnapshotDamaged) as damage:
             raise NodeStopped(damage.message, code=damage.code) from damage
         except CorruptCheckpoint as damage:
             raise NodeStopped(f"{damage}.", code="OTTLA-CHECKPOINT-DAMAGED") from damage
         except LogError as error:  # a directory belongs to another node, or none works
             raise NodeStopped(f"{error}.", code="OTTLA-LOG-DIRECTORY") from error
-        return parts
+        return components
 
     def _watch_generation(
-        self, desk: BootstrapHandler, parts: Components, session: aiohttp.ClientSession
+        self, handler: BootstrapHandler, components: Components, session: aiohttp.ClientSession
     ) -> GenerationWatch:
         def follow(generation: Generation) -> None:
             self._fail(RestartRequired(f"this node follows generation {generation} of the quorum now"))
 
         def silent_members() -> list[str]:
-            leads_recovered = parts.generation != FIRST_GENERATION and parts.quorum.is_leader
-            return parts.members(silent=True) if leads_recovered else []
+            leads_recovered = components.generation != FIRST_GENERATION and components.quorum.is_leader
+            return components.members(silent=True) if leads_recovered else []
 
         async def look_around() -> None:
-            parts.quorum.found(await desk.locate(session, parts.quorum.voters, parts.members()))
+            components.quorum.found(await handler.locate(session, components.quorum.voters, components.members()))
 
         watch = GenerationWatch(
-            desk.directory,
-            desk.known,
+            handler.directory,
+            handler.known,
             self._workers.run_for_raft,
             ask_all=look_around,
-            tell=lambda addresses: desk.ask_nodes(session, addresses),
+            on_done=lambda addresses: handler.ask_nodes(session, addresses),
             silent=silent_members,
-            has_leader=lambda: parts.quorum.leader_id is not None,
+            has_leader=lambda: components.quorum.leader_id is not None,
             followed=follow,
         )
-        parts.refused = watch.refused
+        components.refused = watch.refused
         return watch
 
     def _assemble(
@@ -344,12 +344,12 @@ class Node:
         local: PeerIdentity,
         secret: bytes | None,
         session: aiohttp.ClientSession,
-        seal: DowngradeGuard,
+        downgrade_guard: DowngradeGuard,
     ) -> Components:
-        doors = Environment(
+        environment = Environment(
             self.storage,
             self.clock,
-            self.chance,
+            self.rng,
             PeerSession(session, self._peer_tls),
             timing_syncs(self._workers.run_for_raft, self.clock, self.metrics.quorum_syncs),
             self._workers.run_for_logs,
@@ -359,9 +359,9 @@ class Node:
             self.certificates,
             self._peer_tls,
         )
-        self.parts = parts = Components(
+        self.components = components = Components(
             settings=self.settings,
-            doors=doors,
+            environment=environment,
             formed=formed,
             local=local,
             port=self.port,
@@ -369,11 +369,11 @@ class Node:
             metrics=self.metrics,
             describe=lambda: report.describe(self.state),
             on_fatal=self._fail,
-            seal=seal,
+            downgrade_guard=downgrade_guard,
             security_log=self._security_log,
         )
         self.report = report = NodeReporter(
-            parts,
+            components,
             storage=self.storage,
             clock=self.clock,
             path=self.path,
@@ -387,36 +387,36 @@ class Node:
                 self._certificate_expires_ms,
                 report.directories,
                 self.clock,
-                lambda: parts.manager.image.security.tokens,
+                lambda: components.manager.image.security.tokens,
             )
         )
-        return parts
+        return components
 
-    def _serve(self, parts: Components, run: RunRegistration) -> None:
-        self._spawn(parts.channel.beat_forever(lambda: parts.quorum.applied_index), "heartbeats")
-        self._spawn(parts.isr_keeper.run(), "isr")
+    def _serve(self, components: Components, run: RunRegistration) -> None:
+        self._spawn(components.channel.beat_forever(lambda: components.quorum.applied_index), "heartbeats")
+        self._spawn(components.alter_partition_manager.run(), "isr")
         assert run.broker_epoch is not None
-        self._spawn(parts.offline_reporter.run(run.broker_epoch), "offline")
-        self._spawn(parts.damaged_replicas.run(run.broker_epoch), "damaged-replicas")
-        self._spawn(parts.directory_moves.run(), "directory-moves")
-        self._spawn(self._flush(parts), "flush")
-        self._spawn(checkpoint_forever(parts, self._workers.run_for_logs), "checkpoint")
-        self._spawn(parts.housekeeper.run(), "housekeeping")
-        self._spawn(parts.groups.run(), "groups")
-        self._spawn(parts.transactions.coordinator.run(), "transactions")
-        self._spawn(parts.transactions.watch.run(), "hanging-transactions")
-        self._spawn(parts.queues.keeper.run(), "queue-progress")
-        self._spawn(parts.queues.queues.run(), "queues")
-        self._spawn(parts.queues.trimming.run(), "finished-jobs")
+        self._spawn(components.offline_reporter.run(run.broker_epoch), "offline")
+        self._spawn(components.damaged_replicas.run(run.broker_epoch), "damaged-replicas")
+        self._spawn(components.directory_moves.run(), "directory-moves")
+        self._spawn(self._flush(components), "flush")
+        self._spawn(checkpoint_forever(components, self._workers.run_for_logs), "checkpoint")
+        self._spawn(components.housekeeper.run(), "housekeeping")
+        self._spawn(components.groups.run(), "groups")
+        self._spawn(components.transactions.coordinator.run(), "transactions")
+        self._spawn(components.transactions.watch.run(), "hanging-transactions")
+        self._spawn(components.queues.share_coordinator.run(), "queue-progress")
+        self._spawn(components.queues.queues.run(), "queues")
+        self._spawn(components.queues.trimming.run(), "finished-jobs")
         self._spawn(run.watch(), "registration")
-        self._spawn(parts.audit.run(), "audit")
-        self._spawn(parts.history.run(), "history")
-        self._spawn(parts.copies.run(), "metadata-copies")
+        self._spawn(components.audit.run(), "audit")
+        self._spawn(components.history.run(), "history")
+        self._spawn(components.copies.run(), "metadata-copies")
 
-    async def _until_unfenced(self, parts: Components) -> None:
+    async def _until_unfenced(self, components: Components) -> None:
         while not self.failed.done():
-            registration = parts.manager.image.brokers.get(parts.node_id)
-            if registration is not None and not registration.fenced and parts.manager.active:
+            registration = components.manager.image.brokers.get(components.node_id)
+            if registration is not None and not registration.fenced and components.manager.active:
                 return
             await asyncio.sleep(0.01)
         error = self.failed.result()
@@ -424,9 +424,9 @@ class Node:
 
     # --- while it runs -----------------------------------------------------------------------------------------------
 
-    async def _flush(self, parts: Components) -> None:
-        await parts.logs.run_flusher(self._workers.run_for_logs)
-        raise NodeStopped(f"a write or sync failed: {parts.logs.failed}", code="OTTLA-STORAGE-FAILED")
+    async def _flush(self, components: Components) -> None:
+        await components.logs.run_flusher(self._workers.run_for_logs)
+        raise NodeStopped(f"a write or sync failed: {components.logs.failed}", code="OTTLA-STORAGE-FAILED")
 
     def _spawn(self, work: Awaitable[None], name: str) -> None:
         async def guarded() -> None:
@@ -453,7 +453,7 @@ class Node:
 
         After a failure, or without ``drain``, it only closes.
         """
-        parts = self.parts
+        components = self.components
         departure = self._departure() if drain else None
         if departure is not None and self._http is not None:
             self.state = "draining"
@@ -462,48 +462,48 @@ class Node:
         if self._http is not None:
             self._http.stop_listening()
         if self._kafka is not None:
-            self._kafka.door.stop_listening()
-        if parts is not None:
-            parts.manager.deactivate()
-            await parts.fetchers.stop()
+            self._kafka.server.stop_listening()
+        if components is not None:
+            components.manager.deactivate()
+            await components.fetchers.stop()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self._hang_up(parts)
-        if parts is not None:
+        await self._hang_up(components)
+        if components is not None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SETTLE_S):
-                    await parts.manager.settled()
+                    await components.manager.settled()
             if departure is not None:
                 await departure.finish()
-            await self._workers.run_for_logs(parts.logs.close)
+            await self._workers.run_for_logs(components.logs.close)
         self._workers.stop()
         self._stack.close()
         self.state = "stopped"
 
     async def _until_answered(self) -> None:
         assert self._http is not None
-        assert self.parts is not None
+        assert self.components is not None
         self._http.finish()
         if self._kafka is not None:
-            self._kafka.door.finish()
-        self.parts.groups.finish()
-        self.parts.transactions.coordinator.finish()
-        self.parts.queues.queues.finish()
-        self.parts.queues.keeper.finish()
+            self._kafka.server.finish()
+        self.components.groups.finish()
+        self.components.transactions.coordinator.finish()
+        self.components.queues.queues.finish()
+        self.components.queues.share_coordinator.finish()
         await self._http.answered()
 
     def _departure(self) -> ControlledShutdown | None:
-        if self.parts is None or self._run is None or self.state != "ready" or self.failed.done():
+        if self.components is None or self._run is None or self.state != "ready" or self.failed.done():
             return None
         assert self._run.broker_epoch is not None
-        return ControlledShutdown(self.parts, self._run.broker_epoch, self.clock, self._workers.run_for_logs)
+        return ControlledShutdown(self.components, self._run.broker_epoch, self.clock, self._workers.run_for_logs)
 
-    async def _hang_up(self, parts: Components | None) -> None:
-        if parts is not None:
-            await parts.stop()
+    async def _hang_up(self, components: Components | None) -> None:
+        if components is not None:
+            await components.stop()
         if self._kafka is not None:
-            await self._kafka.door.close()
+            await self._kafka.server.close()
         if self._http is not None:
             await self._http.close()
         if self._session is not None:

@@ -240,14 +240,16 @@ class Admin(GroupAdmin, SecurityAdmin):
         for number in offsets:
             if not 0 <= number < len(found.partitions):
                 raise TopicNotFound(f"{topic} has partitions 0 to {len(found.partitions) - 1}, not {number}.")
-        answers = await delete_records(
+        responses = await delete_records(
             self._cluster, found.topic_id, offsets, timeout_s=TIMEOUT_S, validate_only=validate_only
         )
-        for answer in answers.values():
-            if isinstance(answer, OttlaError):
-                raise answer
+        for response in responses.values():
+            if isinstance(response, OttlaError):
+                raise response
         return {
-            number: start_of(answer) for number, answer in answers.items() if isinstance(answer, DeleteRecordsResult)
+            number: start_of(response)
+            for number, response in responses.items()
+            if isinstance(response, DeleteRecordsResult)
         }
 
     async def offsets_for_time(self, topic: str, timestamp_ms: int) -> dict[int, int]:
@@ -452,14 +454,14 @@ class Admin(GroupAdmin, SecurityAdmin):
                 asked = await connection.send(MetadataRequest(()))  # at once, since an idle connection may be closed
                 try:
                     described = connection.request(DescribeNodeRequest(), timeout_s=NODE_TIMEOUT_S)
-                    answer, around = await asyncio.gather(described, asked)
+                    reply, around = await asyncio.gather(described, asked)
                 finally:
                     asked.cancel()
         except OttlaError as error:
             return NodeDescription(endpoint, None, str(error))
         except TimeoutError:
             return NodeDescription(endpoint, None, f"{endpoint.host}:{endpoint.port} did not answer in time.")
-        response = answer.message
+        response = reply.message
         if isinstance(around.message, MetadataResponse) and around.message.cluster_id not in ("", cluster_id):
             self._cluster.suspect(endpoint.broker_id)  # so that no later request goes there
             self._cluster.drop(connection)
@@ -485,7 +487,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         raise refusal(response)
 
     def _change_id(self) -> str:
-        return new_id(self._cluster.chance)
+        return new_id(self._cluster.rng)
 
     async def _change(self, request: Request, *, done_already: ErrorCode | None = None) -> None:
         """Send a change to the quorum.
@@ -502,7 +504,7 @@ class Admin(GroupAdmin, SecurityAdmin):
 def _describe(
     state: PartitionMetadata, start: OffsetResult | OttlaError, end: OffsetResult | OttlaError
 ) -> PartitionDescription:
-    problem = next((str(answer) for answer in (start, end) if isinstance(answer, OttlaError)), None)
+    problem = next((str(response) for response in (start, end) if isinstance(response, OttlaError)), None)
     return PartitionDescription(
         state=state,
         start_offset=start.offset if isinstance(start, OffsetResult) else None,

@@ -82,12 +82,12 @@ def connect(
     addresses = parse_servers(servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
 
-    def cluster(clock: Clock | None = None, chance: RandomSource | None = None) -> Cluster:
+    def cluster(clock: Clock | None = None, rng: RandomSource | None = None) -> Cluster:
         login = None if credentials is None else Login(credentials, scheme_of(tls))
-        return Cluster(addresses, clock=clock, chance=chance, login=login, tls=tls)
+        return Cluster(addresses, clock=clock, rng=rng, login=login, tls=tls)
 
     client = Client(cluster(clock, chance))
-    client._crews = SharedFetchers(client.cluster, cluster)
+    client._shared_fetchers = SharedFetchers(client.cluster, cluster)
     return client
 
 
@@ -105,7 +105,7 @@ class Client:
         self._producers: weakref.WeakSet[Producer[Any, Any]] = weakref.WeakSet()
         self._queues: weakref.WeakSet[Queue[Any, Any]] = weakref.WeakSet()
         self._consumers: set[Consumer[Any, Any] | GroupConsumer[Any, Any]] = set()
-        self._crews = SharedFetchers(self.cluster)
+        self._shared_fetchers = SharedFetchers(self.cluster)
         self._transactional_ids = TransactionalIds(self.cluster)
 
     async def __aenter__(self) -> Self:
@@ -306,7 +306,7 @@ class Client:
         """
         check_name("group", group, GROUP_MAX)
         decoding = Decoding(self._codec(key, "key"), self._codec(value, "value"))
-        made: Queue[K, V] = Queue(self.cluster, self._crews, chosen_topics(topic), group, start, decoding)
+        made: Queue[K, V] = Queue(self.cluster, self._shared_fetchers, chosen_topics(topic), group, start, decoding)
         self._queues.add(made)
         return made
 

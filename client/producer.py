@@ -365,10 +365,10 @@ class Producer(SendsColumns[K, V]):
         if timestamp_ms is None:
             timestamp_ms = self._clock.now_ms()
         elif (type(timestamp_ms) is not int or not TEN_DIGITS.stop <= timestamp_ms < 1 << 63) and (
-            why := why_no_timestamp(timestamp_ms)
+            reason := why_no_timestamp(timestamp_ms)
         ):
             # An invalid timestamp would fail all records of its batch.
-            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"timestamp_ms is {timestamp_ms!r:.100}, {why}.")
+            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"timestamp_ms is {timestamp_ms!r:.100}, {reason}.")
         if partition is not None and type(partition) is not int:
             raise TypeError(f"partition is {type(partition).__name__}, not int.")
         known = self._topics.get(topic) or self._begin_topic(topic)
@@ -395,7 +395,7 @@ class Producer(SendsColumns[K, V]):
     def _begin_topic(self, name: str) -> ProducerTopic:
         if not isinstance(name, str):
             raise TypeError(f"topic is {type(name).__name__}, not str.")
-        begun = self._topics[name] = ProducerTopic(name, StickyChoice(self._cluster.chance.randbelow))
+        begun = self._topics[name] = ProducerTopic(name, StickyChoice(self._cluster.rng.randbelow))
         return begun
 
     # --- sending columns ---------------------------------------------------------------------------------------------

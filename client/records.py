@@ -114,6 +114,6 @@ def to_timestamp_ms(given: object) -> int:
             given = None
     if type(given) is not int or given < 0:
         raise ValueError('not a whole number of milliseconds since 1970 or a time like "2026-11-01T00:00:00Z"')
-    if (why := why_no_timestamp(given)) is not None:
-        raise ValueError(why)
+    if (reason := why_no_timestamp(given)) is not None:
+        raise ValueError(reason)
     return given

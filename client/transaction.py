@@ -85,7 +85,7 @@ class Transaction(SendsColumns[K, V]):
             )
         self._id.is_busy = True
         try:
-            identity = await self._id.begin(self._timeout_ms, patience_s=self._options.delivery_timeout_s)
+            identity = await self._id.begin(self._timeout_ms, timeout_s=self._options.delivery_timeout_s)
             self._stopping, self._is_empty = None, True
             self._open = CurrentTransaction(self._id.name, identity, self._stop)
             self._producer = Producer(self._cluster, self._options, self._encoding, self._open)
@@ -124,7 +124,7 @@ class Transaction(SendsColumns[K, V]):
             if self._is_empty:
                 self._id.leave_empty()
             else:
-                await self._id.commit(patience_s=self._options.delivery_timeout_s)
+                await self._id.commit(timeout_s=self._options.delivery_timeout_s)
         except (TransactionAborted, Fenced):
             if consumed is not None:
                 consumed.put_back()
@@ -142,7 +142,7 @@ class Transaction(SendsColumns[K, V]):
     async def _deliver(self, opened: CurrentTransaction, producer: Producer[K, V]) -> None:
         """Wait until all records and offsets are acknowledged. Raises the transaction's first error."""
         if self._consumed is not None and opened.failure is None and self._consumed.note_places():
-            work = self._consumed.commit(self._named(opened), patience_s=self._options.delivery_timeout_s)
+            work = self._consumed.commit(self._named(opened), timeout_s=self._options.delivery_timeout_s)
             await self._see_through(opened, work)
         while self._calls and opened.failure is None:  # other tasks still send, perhaps because the buffer was full
             await producer.flush()
@@ -336,7 +336,7 @@ class Transaction(SendsColumns[K, V]):
             coordinator,
             self._named(opened),
             {key: OffsetAndMetadata(offset) for key, offset in given.items()},
-            patience_s=self._options.delivery_timeout_s,
+            timeout_s=self._options.delivery_timeout_s,
         )
         await self._see_through(opened, work)
 

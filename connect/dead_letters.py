@@ -93,8 +93,8 @@ def _canonical(key: bytes | None) -> bytes | None:
 class _Rows:
     """Finds newer records for the letters whose rows are not identified by their keys."""
 
-    def __init__(self, letters: Sequence[DeadLetter]) -> None:
-        self.letters = [each for each in letters if each.identity != ()]
+    def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
+        self.letters = [each for each in dead_letters if each.identity != ()]
         self._fields = {each.identity or () for each in self.letters}
         self._wanted = {(each.identity, _row_of(each)) for each in self.letters}
         self._last: defaultdict[object, dict[int, int]] = defaultdict(dict)  # offsets by partition
@@ -110,32 +110,32 @@ class _Rows:
         for kind in kinds:
             self._last[kind][record.partition] = max(self._last[kind].get(record.partition, 0), record.offset)
 
-    def objection(self, letter: DeadLetter) -> str | None:
+    def objection(self, dead_letter: DeadLetter) -> str | None:
         """Return why a letter must not be written again, or None."""
-        fields, row, has_key = letter.identity, _row_of(letter), letter.record.key is not None
+        fields, row, has_key = dead_letter.identity, _row_of(dead_letter), dead_letter.record.key is not None
         if fields == () or (fields is not None and row is None and has_key):
             return None
         if row is None:
-            return NO_IDENTITY if self._order(letter, "any") else None
-        if found := self._order(letter, (fields, row)):
+            return NO_IDENTITY if self._order(dead_letter, "any") else None
+        if found := self._order(dead_letter, (fields, row)):
             return found
-        is_unclear = self._order(letter, (fields, "keyless")) or (
-            not has_key and self._order(letter, (fields, "keyed"))
+        is_unclear = self._order(dead_letter, (fields, "keyless")) or (
+            not has_key and self._order(dead_letter, (fields, "keyed"))
         )
         return NO_IDENTITY if is_unclear else None
 
-    def _order(self, letter: DeadLetter, kind: object) -> str | None:
+    def _order(self, dead_letter: DeadLetter, kind: object) -> str | None:
         found = None
         for partition, offset in self._last[kind].items():
-            if partition != letter.number("partition"):
+            if partition != dead_letter.number("partition"):
                 found = NO_ORDER
-            elif offset > (letter.number("offset") or 0):
+            elif offset > (dead_letter.number("offset") or 0):
                 return NEWER_RECORD
         return found
 
 
-def _row_of(letter: DeadLetter) -> tuple[str, ...] | None:
-    return field_values(letter.identity or (), letter.record.key, letter.record.value)
+def _row_of(dead_letter: DeadLetter) -> tuple[str, ...] | None:
+    return field_values(dead_letter.identity or (), dead_letter.record.key, dead_letter.record.value)
 
 
 class RetryResult(NamedTuple):
@@ -160,7 +160,7 @@ async def _retried_offsets(client: Client, name: str) -> dict[int, int]:
         return {}
 
 
-async def expired_letters(client: Client, name: str) -> int:
+async def expired_dead_letters(client: Client, name: str) -> int:
     """Return how many letters were deleted without a retry, at most: transaction markers have offsets, too."""
     done = await _retried_offsets(client, name)
     try:
@@ -171,11 +171,13 @@ async def expired_letters(client: Client, name: str) -> int:
     return sum(max(0, start - done.get(partition, 0)) for partition, start in starts.items())
 
 
-async def _handled_offsets(client: Client, name: str, letters: Sequence[DeadLetter]) -> dict[tuple[str, int], int]:
+async def _handled_offsets(client: Client, name: str, dead_letters: Sequence[DeadLetter]) -> dict[tuple[str, int], int]:
     """Return the offsets after these letters and the markers that follow, which would later count as expired."""
     done: dict[int, int] = {}
-    for letter in letters:
-        done[letter.record.partition] = max(done.get(letter.record.partition, 0), letter.record.offset + 1)
+    for dead_letter in dead_letters:
+        done[dead_letter.record.partition] = max(
+            done.get(dead_letter.record.partition, 0), dead_letter.record.offset + 1
+        )
     if not done:
         return {}
     async with client.consumer(dead_letters_of(name)) as consumer:
@@ -186,7 +188,7 @@ async def _handled_offsets(client: Client, name: str, letters: Sequence[DeadLett
     return {(dead_letters_of(name), number): max(offset, ends[number]) for number, offset in done.items()}
 
 
-async def waiting_letters(client: Client, name: str) -> list[DeadLetter]:
+async def waiting_dead_letters(client: Client, name: str) -> list[DeadLetter]:
     """Return the dead letters of a connector that were not retried yet, with the timestamps of their records."""
     done = await _retried_offsets(client, name)
     try:
@@ -194,7 +196,9 @@ async def waiting_letters(client: Client, name: str) -> list[DeadLetter]:
             found = [_letter(record) async for record in consumer.read_to_end()]
     except TopicNotFound:
         return []
-    return [letter for letter in found if letter.record.offset >= done.get(letter.record.partition, 0)]
+    return [
+        dead_letter for dead_letter in found if dead_letter.record.offset >= done.get(dead_letter.record.partition, 0)
+    ]
 
 
 def _letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
@@ -207,12 +211,12 @@ def _letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
 class _History:
     """What a topic has that is newer than some letters. ``add`` gets all its records, each partition in order."""
 
-    def __init__(self, letters: Sequence[DeadLetter]) -> None:
+    def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
         self.ends: dict[int, int] = {}  # up to which it was read at least
         self.forgets_before_ms = 0  # records and tombstones before this time may have been deleted
-        self._places = {(each.number("partition"), each.number("offset")): each for each in letters}
-        self._keys = {_canonical(each.record.key) for each in letters} - {None}
-        self.rows = _Rows(letters)
+        self._places = {(each.number("partition"), each.number("offset")): each for each in dead_letters}
+        self._keys = {_canonical(each.record.key) for each in dead_letters} - {None}
+        self.rows = _Rows(dead_letters)
         self._originals: dict[tuple[int | None, int | None], StoredDeadLetter] = {}
         self._last: defaultdict[bytes | None, dict[int, tuple[int, int]]] = defaultdict(dict)  # offset and time
         self._generations: dict[tuple[str, str, str], int] = {}
@@ -220,7 +224,7 @@ class _History:
         self._samples: defaultdict[int, deque[bytes]] = defaultdict(lambda: deque(maxlen=SAMPLE_KEYS))
         self._fitting: dict[tuple[int, int], bool] = {}
         self.has_schema = False
-        for each in letters:
+        for each in dead_letters:
             self._add_generation(each.record)
 
     def add(self, record: StoredDeadLetter) -> None:
@@ -230,8 +234,8 @@ class _History:
             self._samples[record.partition].append(record.key)
         if record.value is not None and len(record.value) > 5 and record.value[:2] == b"\0\0":  # magic byte and id
             self.has_schema = True
-        letter = self._places.get((record.partition, record.offset))
-        if letter is not None and letter.record.timestamp_ms == record.timestamp_ms:
+        dead_letter = self._places.get((record.partition, record.offset))
+        if dead_letter is not None and dead_letter.record.timestamp_ms == record.timestamp_ms:
             self._originals[record.partition, record.offset] = record
             if record.key is not None:
                 self._keys.add(key)  # a key with a schema is JSON in the letter
@@ -247,27 +251,27 @@ class _History:
             if table.truncated:
                 self._truncated_ms = max(record.timestamp_ms, self._truncated_ms or 0)
 
-    def original(self, letter: DeadLetter) -> StoredDeadLetter | None:
+    def original(self, dead_letter: DeadLetter) -> StoredDeadLetter | None:
         """Return the record of a sink's letter as the topic has it, or None."""
-        return self._originals.get((letter.number("partition"), letter.number("offset")))
+        return self._originals.get((dead_letter.number("partition"), dead_letter.number("offset")))
 
-    def objection(self, letter: DeadLetter) -> str | None:
+    def objection(self, dead_letter: DeadLetter) -> str | None:
         """Return why a letter must not be written again, or None."""
-        record, table = letter.record, _table_of(letter.record.headers)
+        record, table = dead_letter.record, _table_of(dead_letter.record.headers)
         if table is not None and self._generations[table.source, table.schema, table.table] > table.generation:
             return NEWER_GENERATION
         if table is None and self._truncated_ms is not None and self._truncated_ms >= record.timestamp_ms:
             return NEWER_GENERATION
-        if (reason := self.rows.objection(letter)) is not None:
+        if (reason := self.rows.objection(dead_letter)) is not None:
             return reason
         if record.key is None:
-            if self.has_schema and self.may_be_decoded(letter):
+            if self.has_schema and self.may_be_decoded(dead_letter):
                 return NO_ORIGINAL
-            return NO_HISTORY if letter.identity != () and self.original(letter) is None else None
-        if letter.number("offset") is None:
+            return NO_HISTORY if dead_letter.identity != () and self.original(dead_letter) is None else None
+        if dead_letter.number("offset") is None:
             return self._against_source(record)
-        original = self.original(letter)
-        last, partition = self._last[_canonical((original or record).key)], letter.number("partition")
+        original = self.original(dead_letter)
+        last, partition = self._last[_canonical((original or record).key)], dead_letter.number("partition")
         if partition in last:
             offset, time_ms = last[partition]
             if original is not None and offset > original.offset:
@@ -278,14 +282,14 @@ class _History:
             return NO_ORDER
         if original is None:
             return NO_HISTORY
-        return MOVED if self._may_have_moved(original, letter.number("partitions")) else None
+        return MOVED if self._may_have_moved(original, dead_letter.number("partitions")) else None
 
-    def may_be_decoded(self, letter: DeadLetter) -> bool:
+    def may_be_decoded(self, dead_letter: DeadLetter) -> bool:
         """Return whether only a sink's letter has a value, and that is JSON, as which sinks get those with a schema."""
-        if letter.number("offset") is None or self.original(letter) is not None:
+        if dead_letter.number("offset") is None or self.original(dead_letter) is not None:
             return False
         try:
-            msgspec.json.decode(letter.record.value or b"")
+            msgspec.json.decode(dead_letter.record.value or b"")
         except (msgspec.DecodeError, UnicodeDecodeError):
             return False
         return True
@@ -330,18 +334,21 @@ def _table_of(headers: Headers) -> TableHeader | None:
         return None
 
 
-async def _read_history(client: Client, topic: str, letters: Sequence[DeadLetter]) -> _History:
-    history = _History(letters)
+async def _read_history(client: Client, topic: str, dead_letters: Sequence[DeadLetter]) -> _History:
+    history = _History(dead_letters)
     is_unordered = all(
-        each.record.key is None and each.identity == () and _table_of(each.record.headers) is None for each in letters
+        each.record.key is None and each.identity == () and _table_of(each.record.headers) is None
+        for each in dead_letters
     )
-    if not is_unordered or any(map(history.may_be_decoded, letters)):
+    if not is_unordered or any(map(history.may_be_decoded, dead_letters)):
         try:
-            await _read_topic(client, topic, letters, history)
+            await _read_topic(client, topic, dead_letters, history)
         except NotAuthorized:
             if not is_unordered:
                 raise
-    if not history.has_schema and any(each.record.key is None and history.may_be_decoded(each) for each in letters):
+    if not history.has_schema and any(
+        each.record.key is None and history.may_be_decoded(each) for each in dead_letters
+    ):
         history.has_schema = await _has_schema(client, topic)
     return history
 
@@ -358,7 +365,7 @@ async def _has_schema(client: Client, topic: str) -> bool:
     return True
 
 
-async def _read_topic(client: Client, topic: str, letters: Sequence[DeadLetter], history: _History) -> None:
+async def _read_topic(client: Client, topic: str, dead_letters: Sequence[DeadLetter], history: _History) -> None:
     now_ms = time.time_ns() // 1_000_000
     try:
         async with client.consumer(topic) as consumer:
@@ -375,7 +382,7 @@ async def _read_topic(client: Client, topic: str, letters: Sequence[DeadLetter],
         if error.operation != "describe-configs":
             raise
         config = ASSUMED_CONFIG
-        if any(each.number("offset") is None for each in letters):
+        if any(each.number("offset") is None for each in dead_letters):
             log.warning("%s is assumed to keep tombstones for a day: %s", topic, error)
     compacted_ms = now_ms - int(config["delete.retention.ms"]) if "compact" in config["cleanup.policy"] else 0
     history.forgets_before_ms = max([compacted_ms, *trimmed.values()])
@@ -385,12 +392,14 @@ class _Overtaken(OttlaError):
     """A record with the key of a letter was written while the topic was read."""
 
 
-async def retry_letters(client: Client, name: str, letters: list[DeadLetter]) -> int:
+async def retry_dead_letters(client: Client, name: str, dead_letters: list[DeadLetter]) -> int:
     """Write letters into their topics again, as ``retry`` does, and return how many."""
-    return (await retry(client, name, letters)).written
+    return (await retry(client, name, dead_letters)).written
 
 
-async def retry(client: Client, name: str, letters: list[DeadLetter], source: Configured | None = None) -> RetryResult:
+async def retry(
+    client: Client, name: str, dead_letters: list[DeadLetter], source: Configured | None = None
+) -> RetryResult:
     """Write letters into their topics again, except those that might undo a newer record. Raises OttlaError.
 
     The records and the note that all letters were handled are one transaction. Letters that have not passed the
@@ -398,21 +407,21 @@ async def retry(client: Client, name: str, letters: list[DeadLetter], source: Co
     """
     for _ in range(ATTEMPTS - 1):
         try:
-            return await _retry_once(client, name, letters, source)
+            return await _retry_once(client, name, dead_letters, source)
         except _Overtaken:
             continue
-    return await _retry_once(client, name, letters, source)
+    return await _retry_once(client, name, dead_letters, source)
 
 
 async def _finish(
-    client: Client, name: str, letters: list[DeadLetter], source: Configured | None
+    client: Client, name: str, dead_letters: list[DeadLetter], source: Configured | None
 ) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
     """Apply the pending steps. Returns letters with finished records, and the others with the reason."""
     finished, left, form = [], [], SchemaForm(client)
-    for letter in letters:
-        stored = letter.record
+    for dead_letter in dead_letters:
+        stored = dead_letter.record
         if (step := header(stored.headers, PENDING)) is None:
-            finished.append(letter)
+            finished.append(dead_letter)
             continue
         if source is None:
             raise ConfigError(
@@ -421,25 +430,25 @@ async def _finish(
             )
         ours = tuple(each for each in stored.headers if each[0].startswith(PREFIX))
         try:
-            records = list(chain(source.transforms if step == b"transforms" else ())(_as_yielded(letter)))
+            records = list(chain(source.transforms if step == b"transforms" else ())(_as_yielded(dead_letter)))
             parts = []
             for record in records:
                 made = await form.written(record) if source.use_schema else record
                 changed = stored._replace(
                     key=encoded(made.key), value=encoded(made.value), headers=(*made.headers, *ours)
                 )
-                parts.append(DeadLetter(changed, made.topic, letter.error))
+                parts.append(DeadLetter(changed, made.topic, dead_letter.error))
         except NoSchema:
             raise
         except Exception:  # a transform may raise anything
-            left.append((letter, REFUSED_AGAIN))
+            left.append((dead_letter, REFUSED_AGAIN))
         else:
             finished += parts
-            left += [] if parts else [(letter, DROPPED)]
+            left += [] if parts else [(dead_letter, DROPPED)]
     return finished, left
 
 
-def _as_yielded(letter: DeadLetter) -> Record:
+def _as_yielded(dead_letter: DeadLetter) -> Record:
     """Return the record of a source's letter with the types that its key and value had."""
 
     def typed(data: bytes | None, kind: bytes) -> Any:
@@ -447,70 +456,72 @@ def _as_yielded(letter: DeadLetter) -> Record:
             return data
         return data.decode() if kind == b"text" else msgspec.json.decode(data)
 
-    stored = letter.record
+    stored = dead_letter.record
     key_type, _, value_type = (header(stored.headers, TYPES) or b"").partition(b",")
     headers = tuple(each for each in stored.headers if not each[0].startswith(PREFIX))
     key, value = typed(stored.key, key_type), typed(stored.value, value_type)
-    return Record(letter.topic, value, key, headers, stored.timestamp_ms, partition=letter.number("partition"))
+    return Record(
+        dead_letter.topic, value, key, headers, stored.timestamp_ms, partition=dead_letter.number("partition")
+    )
 
 
 async def _retry_once(client: Client, name: str, given: list[DeadLetter], source: Configured | None) -> RetryResult:
-    letters, left = await _finish(client, name, given, source)
+    dead_letters, left = await _finish(client, name, given, source)
     histories = {
-        topic: await _read_history(client, topic, [each for each in letters if each.topic == topic])
-        for topic in {each.topic for each in letters if each.topic}
+        topic: await _read_history(client, topic, [each for each in dead_letters if each.topic == topic])
+        for topic in {each.topic for each in dead_letters if each.topic}
     }
-    chosen, skipped = _choose(letters, histories)
+    chosen, skipped = _choose(dead_letters, histories)
     done = await _handled_offsets(client, name, given)
     sent: defaultdict[str, dict[tuple[int, bytes | None], int]] = defaultdict(dict)  # offsets by partition and key
     own: set[tuple[str, int, int | None]] = set()
     async with client.transaction(_group(name)) as transaction:
-        for kept in (letter.record for letter, reason in left if reason == REFUSED_AGAIN):
+        for kept in (dead_letter.record for dead_letter, reason in left if reason == REFUSED_AGAIN):
             first = str(kept.offset).encode()
             marked = tuple((key, value or first) if key == ORDER else (key, value) for key, value in kept.headers)
             if header(marked, TIME) is None:
                 marked += ((TIME, str(kept.timestamp_ms).encode()),)
             await transaction.send(kept.topic, kept.value, kept.key, marked, partition=kept.partition)
-        for letter in chosen:
-            record = histories[letter.topic].original(letter) or letter.record
+        for dead_letter in chosen:
+            record = histories[dead_letter.topic].original(dead_letter) or dead_letter.record
             headers = tuple(each for each in record.headers if not each[0].startswith(PREFIX))
-            partition, time_ms = letter.number("partition"), record.timestamp_ms
+            partition, time_ms = dead_letter.number("partition"), record.timestamp_ms
             at = await transaction.send(
-                letter.topic, record.value, record.key, headers, partition=partition, timestamp_ms=time_ms
+                dead_letter.topic, record.value, record.key, headers, partition=partition, timestamp_ms=time_ms
             )
-            own.add((letter.topic, at.partition, at.offset))
+            own.add((dead_letter.topic, at.partition, at.offset))
             if record.key is not None and at.offset is not None:
-                sent[letter.topic].setdefault((at.partition, _canonical(record.key)), at.offset)
+                sent[dead_letter.topic].setdefault((at.partition, _canonical(record.key)), at.offset)
         for topic, offsets in sent.items():
             await _check_not_overtaken(client, topic, histories[topic].ends, offsets)
-        for topic in {letter.topic for letter in chosen if letter.identity != ()}:
+        for topic in {dead_letter.topic for dead_letter in chosen if dead_letter.identity != ()}:
             await _check_rows(client, topic, histories[topic], [each for each in chosen if each.topic == topic], own)
         await transaction.commit_offsets(done, _group(name))
     return RetryResult(len(chosen), left + skipped)
 
 
-def _in_order(letters: Sequence[DeadLetter]) -> list[DeadLetter]:
+def _in_order(dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:
     """Return letters from the oldest to the newest.
 
     Earlier releases spread a source's letters over partitions. Those come first, merged by their timestamps.
     """
     ranked: list[tuple[tuple[int, int, int], DeadLetter]] = []
     times_ms: dict[int, int] = {}  # the highest of each partition so far
-    for letter in sorted(letters, key=lambda each: each.record.offset):
-        stored = letter.record
-        if (offset := letter.number("offset")) is not None:
-            ranked.append(((2, offset, 0), letter))
+    for dead_letter in sorted(dead_letters, key=lambda each: each.record.offset):
+        stored = dead_letter.record
+        if (offset := dead_letter.number("offset")) is not None:
+            ranked.append(((2, offset, 0), dead_letter))
         elif (first := header(stored.headers, ORDER)) is not None:
-            ranked.append(((1, int(first) if first.isdigit() else stored.offset, 0), letter))
+            ranked.append(((1, int(first) if first.isdigit() else stored.offset, 0), dead_letter))
         else:
             times_ms[stored.partition] = max(stored.timestamp_ms, times_ms.get(stored.partition, 0))
-            ranked.append(((0, times_ms[stored.partition], stored.partition), letter))
-    return [letter for _, letter in sorted(ranked, key=lambda each: each[0])]
+            ranked.append(((0, times_ms[stored.partition], stored.partition), dead_letter))
+    return [dead_letter for _, dead_letter in sorted(ranked, key=lambda each: each[0])]
 
 
-def _may_follow(letter: DeadLetter, last: DeadLetter) -> bool:
+def _may_follow(dead_letter: DeadLetter, last: DeadLetter) -> bool:
     """Return whether a letter may be newer than the one that ``_in_order`` has put last."""
-    one, other = letter.record, last.record
+    one, other = dead_letter.record, last.record
     if last.number("offset") is not None or header(other.headers, ORDER) is not None:
         return False
     has_own_time = any(header(each.headers, OWN_TIME) for each in (one, other))
@@ -518,36 +529,39 @@ def _may_follow(letter: DeadLetter, last: DeadLetter) -> bool:
 
 
 def _choose(
-    letters: Sequence[DeadLetter], histories: Mapping[str, _History]
+    dead_letters: Sequence[DeadLetter], histories: Mapping[str, _History]
 ) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
     """Return the letters to write, and the others with the reason."""
-    in_order = _in_order(letters)
+    in_order = _in_order(dead_letters)
     newest = {(each.topic, _canonical(each.record.key)): each for each in in_order}
     rows = ((each, (each.topic, _canonical(each.record.key))) for each in in_order)
     unclear = {row for each, row in rows if _may_follow(each, newest[row])}
     chosen, skipped = [], []
     seen: set[tuple[object, ...]] = set()
-    for letter in in_order:
-        reason = histories[letter.topic].objection(letter) if letter.topic else NO_TOPIC
-        last = newest[letter.topic, _canonical(letter.record.key)]
-        is_same_partition = last.number("partition") == letter.number("partition")
-        is_other = (last.record.partition, last.record.offset) != (letter.record.partition, letter.record.offset)
-        if reason not in SUPERSEDED and letter.record.key is not None:
-            if (letter.topic, _canonical(letter.record.key)) in unclear:
+    for dead_letter in in_order:
+        reason = histories[dead_letter.topic].objection(dead_letter) if dead_letter.topic else NO_TOPIC
+        last = newest[dead_letter.topic, _canonical(dead_letter.record.key)]
+        is_same_partition = last.number("partition") == dead_letter.number("partition")
+        is_other = (last.record.partition, last.record.offset) != (
+            dead_letter.record.partition,
+            dead_letter.record.offset,
+        )
+        if reason not in SUPERSEDED and dead_letter.record.key is not None:
+            if (dead_letter.topic, _canonical(dead_letter.record.key)) in unclear:
                 reason = NO_LETTER_ORDER
             elif is_other and is_same_partition:
                 reason = NEWER_LETTER
-        if reason is None and not letter.is_whole and histories[letter.topic].original(letter) is None:
+        if reason is None and not dead_letter.is_whole and histories[dead_letter.topic].original(dead_letter) is None:
             reason = CUT
-        if reason is None and (offset := letter.number("offset")) is not None:
-            stored = histories[letter.topic].original(letter) or letter.record
-            origin = letter.topic, letter.number("partition"), offset, stored.timestamp_ms, stored.value
+        if reason is None and (offset := dead_letter.number("offset")) is not None:
+            stored = histories[dead_letter.topic].original(dead_letter) or dead_letter.record
+            origin = dead_letter.topic, dead_letter.number("partition"), offset, stored.timestamp_ms, stored.value
             reason = DUPLICATE if origin in seen else None
             seen.add(origin)
         if reason is None:
-            chosen.append(letter)
+            chosen.append(dead_letter)
         else:
-            skipped.append((letter, reason))
+            skipped.append((dead_letter, reason))
     return chosen, skipped
 
 

@@ -10,7 +10,7 @@ from ottla.client import Client, ConfigError, Fenced, connect
 
 from .configuration import Configured
 from .connector import Sink, Source
-from .tasks.dead_letters import bury, bury_in_transaction, dead_letters_of
+from .tasks.dead_letters import dead_letters_of, write_dead_letter_in_transaction, write_dead_letters
 from .tasks.encoding import SchemaForm
 from .tasks.group_inputs import group_inputs
 from .tasks.offset_store import ClusterOffsetStore
@@ -50,7 +50,7 @@ class _Run:
         self.name = connector.name
         self._client = client
         self._connector = connector
-        self._ledger = ClusterOffsetStore(client, self.name)
+        self._offset_store = ClusterOffsetStore(client, self.name)
         self._supervisor = Supervisor(self.name, self._work)
         self._progress = TaskProgress(self.name)
         self._task: SourceTask | SinkTask | None = None
@@ -67,7 +67,7 @@ class _Run:
 
     async def _work(self) -> None:
         """Run the connector until it fails."""
-        task = self._task = make_task(self._client, self._connector, self._ledger, self._progress)
+        task = self._task = make_task(self._client, self._connector, self._offset_store, self._progress)
         try:
             await task.run()
         except Fenced as error:  # and so would be all further attempts of this process
@@ -98,7 +98,7 @@ class _Run:
 def make_task(
     client: Client,
     each: Configured,
-    ledger: ClusterOffsetStore,
+    offset_store: ClusterOffsetStore,
     progress: TaskProgress | None = None,
     group_topics: Sequence[str] = (),
 ) -> SourceTask | SinkTask:
@@ -107,11 +107,11 @@ def make_task(
     connector.attach(client)
     progress = progress or TaskProgress(each.name)
     if isinstance(connector, Source):
-        of_group = (f"{ledger.group}-{kind}" for kind in ("configs", "status", "work"))
-        connector.connect_topics |= {*of_group, *group_topics, ledger.offsets, dead_letters_of(each.name)}
+        of_group = (f"{offset_store.group}-{kind}" for kind in ("configs", "status", "work"))
+        connector.connect_topics |= {*of_group, *group_topics, offset_store.offsets, dead_letters_of(each.name)}
         form = SchemaForm(client).written if each.use_schema else None
-        bury_it = partial(bury_in_transaction, each.name)
-        return SourceTask(connector, ledger, bury_it, transform, form=form, progress=progress)
+        write_dead_letter = partial(write_dead_letter_in_transaction, each.name)
+        return SourceTask(connector, offset_store, write_dead_letter, transform, form=form, progress=progress)
     assert isinstance(connector, Sink)
-    join = partial(group_inputs, client, each.name, each.topics, offsets=ledger.offsets, progress=progress)
-    return SinkTask(connector, join, partial(bury, client, each.name), transform, progress)
+    join = partial(group_inputs, client, each.name, each.topics, offsets=offset_store.offsets, progress=progress)
+    return SinkTask(connector, join, partial(write_dead_letters, client, each.name), transform, progress)

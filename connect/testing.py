@@ -106,11 +106,11 @@ async def read_source(source: Source, ledger: MemoryOffsetStore | None = None) -
     return ledger.seen
 
 
-def _source_task(source: Source, ledger: MemoryOffsetStore, transform: Transform = UNCHANGED) -> SourceTask:
-    def bury(outputs: SourceOutputs, bad: Bad) -> None:
+def _source_task(source: Source, offset_store: MemoryOffsetStore, transform: Transform = UNCHANGED) -> SourceTask:
+    def write_dead_letters(outputs: SourceOutputs, bad: Bad) -> None:
         outputs.send(Record("dead", str(bad)))
 
-    return SourceTask(source, ledger, bury, transform, again_s=STEP_S, quiet_commit_s=0)
+    return SourceTask(source, offset_store, write_dead_letters, transform, again_s=STEP_S, quiet_commit_s=0)
 
 
 async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool:
@@ -146,9 +146,9 @@ async def check_source(
     """
     expected = await read_source(make())
     for moment in range(1, INTERRUPTIONS_MAX, every):
-        ledger = MemoryOffsetStore()
-        interrupted = await _until_idle(_source_task(make(), ledger), moment)
-        found = await read_source(make(), ledger)
+        offset_store = MemoryOffsetStore()
+        interrupted = await _until_idle(_source_task(make(), offset_store), moment)
+        found = await read_source(make(), offset_store)
         is_same = sorted(found, key=repr) == sorted(expected, key=repr)
         assert is_same, f"killed at moment {moment}: {_difference(found, expected)}"
         if not interrupted:
@@ -170,13 +170,13 @@ async def _check_refusal(make: Callable[[], Source], expected: list[Seen], toler
             raise Bad(record, "refused")
         return [record]
 
-    ledger, source = MemoryOffsetStore(), make()
+    offset_store, source = MemoryOffsetStore(), make()
     before, source.errors_tolerance = source.errors_tolerance, tolerance
-    task = _source_task(source, ledger, refuse)
+    task = _source_task(source, offset_store, refuse)
     source.errors_tolerance = before
     with suppress(ConfigError):  # any other cause comes again below
         await _until_idle(task)
-    found = await read_source(make(), ledger)
+    found = await read_source(make(), offset_store)
     if tolerance == "all" and refused:
         expected = [*expected, ("dead", None, b"refused")]
         found += refused
@@ -185,11 +185,11 @@ async def _check_refusal(make: Callable[[], Source], expected: list[Seen], toler
 
 
 async def _check_recreated_origin(make: Callable[[], Source], recreate: Callable[[], Awaitable[object]]) -> None:
-    ledger = MemoryOffsetStore()
-    before = len(await read_source(make(), ledger))
+    offset_store = MemoryOffsetStore()
+    before = len(await read_source(make(), offset_store))
     await recreate()
     try:
-        found = (await read_source(make(), ledger))[before:]
+        found = (await read_source(make(), offset_store))[before:]
     except AssertionError:
         raise
     except Exception:  # it stops and says why
@@ -237,7 +237,7 @@ class _MemoryInputs:
         sink.topic_ids = {topic: cluster.topic_id for topic, _ in places}
         stored = await call(sink.offsets, list(places))
         passed = [each for each in cluster.suspects if (each.offset or 0) < stored.get(_place(each), 0)]
-        await self.bury([Bad(each, "passed") for each in passed])
+        await self.write_dead_letters([Bad(each, "passed") for each in passed])
         if not self.is_cut:
             cluster.suspects = []
         begins = {**places, **cluster.committed, **stored}
@@ -257,7 +257,7 @@ class _MemoryInputs:
         if not self.is_cut:
             self._cluster.suspects = list(records)
 
-    async def bury(self, bad: list[Bad]) -> None:
+    async def write_dead_letters(self, bad: list[Bad]) -> None:
         if not self.is_cut:
             self._cluster.letters |= {(_place(each.record), each.record.offset): str(each) for each in bad}
 
@@ -305,7 +305,7 @@ async def check_sink(
     async def finish(cluster: _Cluster, when: str) -> Any:
         await _write(make(), _MemoryInputs(numbered, cluster, batch), None)
         found = await read()
-        refused = {place: why for place, why in cluster.letters.items() if place not in letters}
+        refused = {place: reason for place, reason in cluster.letters.items() if place not in letters}
         assert not refused, f"{when}: the sink refused records: {refused}"
         assert letters <= cluster.letters.keys(), f"{when}: no dead letters for {letters - cluster.letters.keys()}"
         return found
@@ -401,7 +401,7 @@ async def _write(
         await inputs.begin(opened)
         yield inputs
 
-    task = SinkTask(sink, join, inputs.bury)
+    task = SinkTask(sink, join, inputs.write_dead_letters)
     running = asyncio.create_task(task.run())
     turns = 0
     while not running.done() and turns != interrupt_at and not task.is_idle:

@@ -21,14 +21,14 @@ from .frames import BadFrame, Buffer, split_batches
 
 SHORT = 0x80
 """The first byte of a short message is at least this."""
-_QUESTION, _ANSWER, _COUNT = 0x81000000, 0x82000000, 0x00FFFFFF
+_QUESTION, _RESPONSE, _COUNT = 0x81000000, 0x82000000, 0x00FFFFFF
 _HEAD = Struct(">I")
 _POSITION = Struct(">IQ")
 _ONE_POSITION = Struct(">IIQ")
 _NEWS = Struct(">IIIQQ")
 _ONE_NEWS = Struct(">IIIIQQ")
-_ONE_POSITION_BYTES, _ONE_ANSWER = _ONE_POSITION.size, _ANSWER + 1
-ONE_ANSWER_HEAD_BYTES = _ONE_NEWS.size
+_ONE_POSITION_BYTES, _ONE_RESPONSE = _ONE_POSITION.size, _RESPONSE + 1
+ONE_RESPONSE_HEAD_BYTES = _ONE_NEWS.size
 
 CompactPosition = tuple[int, Offset]
 """A partition's number and the offset from which to fetch."""
@@ -67,30 +67,30 @@ def decode_question(message: Buffer) -> Iterable[CompactPosition]:
     return positions
 
 
-def encode_answer(news: Sequence[CompactResult]) -> bytes:
+def encode_compact_response(news: Sequence[CompactResult]) -> bytes:
     """Return an answer without its batches, which follow."""
     if len(news) == 1:
-        return _ONE_NEWS.pack(_ONE_ANSWER, *news[0])
-    return b"".join((_HEAD.pack(_ANSWER + len(news)), *(_NEWS.pack(*each) for each in news)))
+        return _ONE_NEWS.pack(_ONE_RESPONSE, *news[0])
+    return b"".join((_HEAD.pack(_RESPONSE + len(news)), *(_NEWS.pack(*each) for each in news)))
 
 
-def encode_one_answer(number: int, epoch: int, high_watermark: Offset, log_start: Offset, batches: bytes) -> bytes:
+def encode_one_response(number: int, epoch: int, high_watermark: Offset, log_start: Offset, batches: bytes) -> bytes:
     """Return a whole answer for one partition."""
-    return _ONE_NEWS.pack(_ONE_ANSWER, number, epoch, len(batches), high_watermark, log_start) + batches
+    return _ONE_NEWS.pack(_ONE_RESPONSE, number, epoch, len(batches), high_watermark, log_start) + batches
 
 
-def decode_answer(message: Buffer) -> CompactResponse:
+def decode_compact_response(message: Buffer) -> CompactResponse:
     """Return an answer. Raises BadFrame."""
     view = memoryview(message)
-    if (rest := len(message) - ONE_ANSWER_HEAD_BYTES) >= 0:
+    if (rest := len(message) - ONE_RESPONSE_HEAD_BYTES) >= 0:
         fields = _ONE_NEWS.unpack_from(message)
-        if fields[0] == _ONE_ANSWER and fields[3] == rest:
-            return new_tuple(CompactResponse, ((fields[1:],), (view[ONE_ANSWER_HEAD_BYTES:],)))
+        if fields[0] == _ONE_RESPONSE and fields[3] == rest:
+            return new_tuple(CompactResponse, ((fields[1:],), (view[ONE_RESPONSE_HEAD_BYTES:],)))
     if len(view) < _HEAD.size:
         raise BadFrame(f"a short answer cannot have {len(view)} bytes")
     (head,) = _HEAD.unpack_from(view)
     start = _HEAD.size + (head & _COUNT) * _NEWS.size
-    if head & ~_COUNT != _ANSWER or start > len(view):
+    if head & ~_COUNT != _RESPONSE or start > len(view):
         raise BadFrame(f"a short answer of {len(view)} bytes begins with {head:#x}")
     news = list(_NEWS.iter_unpack(view[_HEAD.size : start]))
     return CompactResponse(news, split_batches(view[start:], [each[2] for each in news]))

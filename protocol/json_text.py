@@ -96,8 +96,8 @@ def _end(text: str, position: int) -> int:
         where = f"line {error.lineno}: not JSON: {what} at column {error.colno}"
         raise ValueError(f"{where}: {found!r}" if found else where) from error
     except (ValueError, RecursionError) as error:
-        why = error if isinstance(error, ValueError) else "it is nested too deeply"
-        raise ValueError(f"line {text.count(chr(10), 0, position) + 1}: not JSON: {why}") from error
+        reason = error if isinstance(error, ValueError) else "it is nested too deeply"
+        raise ValueError(f"line {text.count(chr(10), 0, position) + 1}: not JSON: {reason}") from error
 
 
 # --- json fields ------------------------------------------------------------------------------------------------------

@@ -45,9 +45,9 @@ def _compiled(pattern: str) -> Callable[[str], Any]:
         alone.Add(pattern)
         alone.Compile()
     except (re2.error, UnicodeEncodeError) as error:
-        why = error.args[0] if isinstance(error, re2.error) else "it is not text"
-        why = why.decode(errors="replace") if isinstance(why, bytes) else why
-        raise BadPattern(f"{pattern[:100]!a} is not a valid RE2 regular expression: {why}") from None
+        reason = error.args[0] if isinstance(error, re2.error) else "it is not text"
+        reason = reason.decode(errors="replace") if isinstance(reason, bytes) else reason
+        raise BadPattern(f"{pattern[:100]!a} is not a valid RE2 regular expression: {reason}") from None
     match: Callable[[str], Any] = alone.Match
     return match
 

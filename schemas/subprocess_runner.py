@@ -28,9 +28,9 @@ class _Answer(msgspec.Struct):
     problem: str | None = None
 
 
-def do_here_or_aside(job: SchemaJob, answer: Any) -> Any:
-    """Do a job, and wait for it. ``answer`` is the type of what it returns. Raises InvalidSchema."""
-    return _do_here(job) if _size(job) < LARGE else _do_aside(job, answer)
+def run_here_or_in_subprocess(job: SchemaJob, response: Any) -> Any:
+    """Do a job, and wait for it. ``response`` is the type of what it returns. Raises InvalidSchema."""
+    return _do_here(job) if _size(job) < LARGE else _run_in_subprocess(job, response)
 
 
 def _do_here(job: SchemaJob) -> Any:
@@ -59,7 +59,7 @@ def _size(job: SchemaJob) -> int:
     return size * JSON_SLOWER if isinstance(job, Normalize) and job.schema.kind == "JSON" else size
 
 
-def _do_aside(job: SchemaJob, answer: Any) -> Any:
+def _run_in_subprocess(job: SchemaJob, response: Any) -> Any:
     command = [sys.executable, "-P", "-m", __name__]
     try:
         ran = subprocess.run(command, input=msgspec.json.encode(job), capture_output=True, timeout=TIMEOUT_S)
@@ -71,17 +71,17 @@ def _do_aside(job: SchemaJob, answer: Any) -> Any:
     found = msgspec.json.decode(ran.stdout, type=_Answer)
     if found.problem is not None:
         raise InvalidSchema(found.problem)
-    return msgspec.json.decode(found.done, type=answer)
+    return msgspec.json.decode(found.done, type=response)
 
 
 def main() -> None:
     """Do the job on standard input."""
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=SchemaJob)
     try:
-        answer = _Answer(msgspec.Raw(msgspec.json.encode(do(job))))
+        response = _Answer(msgspec.Raw(msgspec.json.encode(do(job))))
     except InvalidSchema as error:
-        answer = _Answer(problem=str(error))
-    sys.stdout.buffer.write(msgspec.json.encode(answer))
+        response = _Answer(problem=str(error))
+    sys.stdout.buffer.write(msgspec.json.encode(response))
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ from .arguments import check_name, duration_ms, duration_or_zero_ms
 from .dsl.builder import read_topic
 from .dsl.graph import Graph, Resource
 from .dsl.stream import StoreOf, Stream
-from .dsl.table import Table, keep_table, whole_table
+from .dsl.table import Table, global_table, keep_table
 from .dsl.topic_codecs import TopicKind, codec_of_topic
 from .errors import OnError, check_on_error
 from .joins.global_table import GlobalTableSpec
@@ -186,7 +186,7 @@ class App(Queries):
             raise ConfigError("a table that is everywhere has no ttl.", hint="Leave out one of the two options.")
         keys, values = codec_of_topic(key, topic, "key"), codec_of_topic(value, topic, "value")
         if everywhere:
-            return whole_table(self.graph, GlobalTableSpec(topic, keys, values))
+            return global_table(self.graph, GlobalTableSpec(topic, keys, values))
         stream = read_topic(self.graph, InputTopic(topic, keys, values))
         return keep_table(stream, topic, 0 if history is None else duration_ms("history", history), ttl)
 

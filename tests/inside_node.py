@@ -35,8 +35,8 @@ class OneNode:
 
     def on(self, topic: str, call: Callable[[Replica], T]) -> T:
         async def run() -> T:
-            assert self._node.parts is not None
-            return call(next(r for r in self._node.parts.manager.replicas.values() if r.name.topic == topic))
+            assert self._node.components is not None
+            return call(next(r for r in self._node.components.manager.replicas.values() if r.name.topic == topic))
 
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result(10)
 

@@ -25,8 +25,8 @@ DRAWN_BYTES = 4096
 class MaskingKeys:
     """Source of masking keys: each frame gets a new, unguessable one (RFC 6455, section 5.3)."""
 
-    def __init__(self, chance: RandomSource) -> None:
-        self._chance = chance
+    def __init__(self, rng: RandomSource) -> None:
+        self._rng = rng
         self._drawn = b""
         self._at = 0
 
@@ -34,7 +34,7 @@ class MaskingKeys:
         """Return the next key, four bytes."""
         at = self._at
         if at == len(self._drawn):
-            self._drawn, at = self._chance.token_bytes(DRAWN_BYTES), 0
+            self._drawn, at = self._rng.token_bytes(DRAWN_BYTES), 0
         self._at = at + KEY_BYTES
         return self._drawn[at : self._at]
 

@@ -156,7 +156,7 @@ class Port:
         self._listening.append(listening)
         asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
-    def answer_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
+    def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
         """Look at the first bytes of all connections from now on, and answer TLS. No connection is lost.
 
         ``context`` returns the newest TLS context.

@@ -446,8 +446,8 @@ class WebSocketStream(asyncio.BufferedProtocol):
 
     def _tell_end(self) -> None:
         """Call ``on_end`` once, after the waiting messages were passed on."""
-        tell, self._on_end = self._on_end, lambda: None
-        tell()
+        on_done, self._on_end = self._on_end, lambda: None
+        on_done()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Called by the transport when the connection is lost."""

@@ -102,7 +102,7 @@ async def accept_stream(
 async def open_stream(
     session: aiohttp.ClientSession | Getter,
     url: str,
-    chance: RandomSource,
+    rng: RandomSource,
     *,
     message_bytes_max: int,
     ping_interval_s: float | None = None,
@@ -110,7 +110,7 @@ async def open_stream(
     more_headers: Mapping[str, str] | None = None,
 ) -> WebSocketStream:
     """Open a WebSocket to ``url``. Raises UpgradeRefused, or aiohttp's errors if no server answers."""
-    key = base64.b64encode(chance.token_bytes(KEY_BYTES)).decode()
+    key = base64.b64encode(rng.token_bytes(KEY_BYTES)).decode()
     headers = {
         hdrs.UPGRADE: "websocket",
         hdrs.CONNECTION: "Upgrade",
@@ -128,7 +128,7 @@ async def open_stream(
             connection.transport,
             connection.protocol,
             message_bytes_max=message_bytes_max,
-            mask=chance,
+            mask=rng,
             ping_interval_s=ping_interval_s,
             pong_wait_s=pong_wait_s,
             on_lost=response.close,

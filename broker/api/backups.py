@@ -128,7 +128,7 @@ class BackupApi:
         self._states = states
         self._read_metadata = read_metadata
 
-    async def answer(self, request: BackupRequest) -> tuple[BackupResponse, list[bytes]]:
+    async def handle(self, request: BackupRequest) -> tuple[BackupResponse, list[bytes]]:
         """Answer a request. Raises ApiError."""
         match request:
             case ReadLogRequest():

@@ -53,11 +53,11 @@ class ClientQuota:
         """Count what the client uses. Returns for how many seconds its next request must wait."""
         return min(PAUSE_S_MAX, self._api.meter.use(name, self._user, "", amount, self._api.now_s()))
 
-    def produced(self, size: int, processor_s: float) -> float:
+    def produced(self, size: int, cpu_s: float) -> float:
         """Count a produce request. Returns after how many seconds it should be answered."""
-        return max(self.use(PRODUCE, size), self.use(REQUESTS, 100 * processor_s))
+        return max(self.use(PRODUCE, size), self.use(REQUESTS, 100 * cpu_s))
 
-    async def answer(self, request: Request, begin: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
+    async def handle(self, request: Request, begin: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
         """Wait until the client's quotas allow the request, then answer it."""
         name = _NAMES.get(type(request))
         wait_s = 0.0 if name is None else self.use(name, 0)

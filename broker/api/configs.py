@@ -149,9 +149,9 @@ class ConfigsApi:
     ``settings`` are this node's own. They are described too, but cannot be changed while the node runs.
     """
 
-    def __init__(self, *, manager: ReplicaManager, door: ControllerClient, settings: Settings) -> None:
+    def __init__(self, *, manager: ReplicaManager, controller: ControllerClient, settings: Settings) -> None:
         self._manager = manager
-        self._door = door
+        self._controller = controller
         self._settings = settings
 
     async def alter(self, request: AlterConfigsRequest) -> ConfigsAltered:
@@ -166,16 +166,16 @@ class ConfigsApi:
                 return await self._alter_group(request, request.group)
         with hint_at_level(level_to_use(image), values, "broker" if request.topic is None else "topic"):
             _refuse_misplaced(request, tables_at(level_to_use(image)))
-            topic = None if request.topic is None else await self._door.topic(request.topic)
+            topic = None if request.topic is None else await self._controller.topic(request.topic)
             body = _alteration(request, topic, level_to_use(self._manager.image))
-            _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
+            _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
 
     async def _alter_group(self, request: AlterConfigsRequest, group: str) -> ConfigsAltered:
         changes = tuple(ConfigChange(change.key, change.op, change.value) for change in request.changes)
-        command = AlterGroupConfigs if self._door.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
+        command = AlterGroupConfigs if self._controller.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
         body = command(group, changes, request.replace)
-        _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
+        _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
 
     async def describe(self, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
@@ -198,7 +198,7 @@ class ConfigsApi:
     async def _of_topic(self, name: str) -> tuple[ConfigEntry, ...]:
         topic = self._manager.image.topics.get(name)
         if topic is None:  # another broker may have just created it
-            topic = await self._door.topic(name)
+            topic = await self._controller.topic(name)
         settings = topic_settings(self._manager.image, topic, self._manager.local)
         rules = tables_at(level_to_use(self._manager.image)).topic
         return tuple(

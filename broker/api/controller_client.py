@@ -52,8 +52,8 @@ class ControllerClient:
 
         Returns its result and index, once this node has applied it. Raises ApiError.
         """
-        if (why := why_too_early(body, self.level)) is not None:
-            raise ApiError(ErrorCode.UNSUPPORTED_VERSION, why)  # an older controller would end the stream
+        if (reason := why_too_early(body, self.level)) is not None:
+            raise ApiError(ErrorCode.UNSUPPORTED_VERSION, reason)  # an older controller would end the stream
         _refuse_unreadable(body)
         if validate_only:
             return await self._validate(body)

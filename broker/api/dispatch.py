@@ -70,14 +70,14 @@ from .backups import BackupApi
 from .batch_validator import BatchSource, BatchValidator, TransactionVerifier
 from .configs import ConfigsApi
 from .feature_levels import FeatureLevelsApi
-from .fetch import FastFetchPartition, FastFetchResult, FetchPacer, LongPolls, fetch, read_usual
+from .fetch import FastFetchPartition, FastFetchResult, FetchPacer, LongPolls, fetch, read_fast
 from .groups import GroupsApi
 from .list_offsets import list_offsets_when_open
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
 from .new_partitions import NewPartitionWaiter
-from .partitions import PartitionsApi, answer_of_replicas, delete_records
-from .produce import DelayedProduce, PendingProduce, begin_usual
+from .partitions import PartitionsApi, delete_records, replicas_response
+from .produce import DelayedProduce, PendingProduce, begin_fast
 from .schema_validator import SchemaValidator
 from .security.handlers import SecurityApi
 from .share import ShareApi
@@ -146,7 +146,7 @@ class Api:
         self._metrics = metrics
         self.request_metrics = metrics.by_request
         self.request_metrics.topic_name = self._topic_name
-        self._gate = BatchValidator(
+        self._validator = BatchValidator(
             manager.run_blocking,
             SchemaValidator(lambda request: self.schemas(request), self.now_s),
             manager.clock,
@@ -154,8 +154,8 @@ class Api:
             batch_bytes_max=settings.frame_bytes_max,
             memory=memory,
         )
-        metrics.validated_batches = self._gate.counts
-        self._transaction_gate = TransactionVerifier(transactions.join)
+        metrics.validated_batches = self._validator.counts
+        self._transaction_verifier = TransactionVerifier(transactions.join)
         self._deadlines = Deadlines()
         self.new_partitions = NewPartitionWaiter(manager)
         self.polls = LongPolls()  # for listeners without their own LongPolls
@@ -169,7 +169,7 @@ class Api:
         if isinstance(request, FetchRequest):
             return self.fetch(request, self.polls)  # the listeners time Fetch and Produce
         name = type(request).__struct_config__.tag
-        return self._timed(str(name), lambda: self._answer(request, packed))
+        return self._timed(str(name), lambda: self._handle(request, packed))
 
     def _topic_name(self, topic_id: TopicId) -> str | None:
         topic = self._manager.image.topic_by_id(topic_id)
@@ -188,35 +188,35 @@ class Api:
     ) -> DelayedProduce:
         """Append all batches that can be appended now, in order. ``batches`` has one for each partition."""
         if len(batches) == 1:
-            usual = begin_usual(self._manager, self._gate, request, batches[0], source, may_be_forgotten)
-            if usual is not None:
+            fast = begin_fast(self._manager, self._validator, request, batches[0], source, may_be_forgotten)
+            if fast is not None:
                 self._metrics.bytes_in += len(batches[0])
-                return usual
+                return fast
         self._metrics.bytes_in += sum(map(len, batches))
         pending = PendingProduce(
             self._manager,
-            self._gate,
+            self._validator,
             request,
             source,
-            transactions=self._transaction_gate,
+            transactions=self._transaction_verifier,
             may_be_forgotten=may_be_forgotten,
             by_node=by_node,
         )
         pending.append(batches)
         return pending
 
-    def begin_usual_produce(
+    def begin_fast_produce(
         self, request: ProduceRequest, batch: memoryview, source: BatchSource, *, may_be_forgotten: bool
     ) -> DelayedProduce | None:
         """Do the same as ``begin_produce`` if the request is usual. Otherwise do nothing, and return None."""
-        usual = begin_usual(self._manager, self._gate, request, batch, source, may_be_forgotten)
-        if usual is not None:
+        fast = begin_fast(self._manager, self._validator, request, batch, source, may_be_forgotten)
+        if fast is not None:
             self._metrics.bytes_in += len(batch)
-        return usual
+        return fast
 
-    def when_produced(self, pending: DelayedProduce, tell: Callable[[ProduceResponse], None]) -> None:
-        """Call ``tell`` with the response once it is known; see ``DelayedProduce.when_done``."""
-        pending.when_done(tell, self._deadlines)
+    def when_produced(self, pending: DelayedProduce, on_done: Callable[[ProduceResponse], None]) -> None:
+        """Call ``on_done`` with the response once it is known; see ``DelayedProduce.when_done``."""
+        pending.when_done(on_done, self._deadlines)
 
     def finish_produce(self, pending: DelayedProduce) -> Awaitable[ProduceResponse]:
         """Wait for the response of a produce request and return it."""
@@ -229,13 +229,13 @@ class Api:
                 source.has_dropped = True
                 log.warning("produce.dropped", host=source.host, client=source.client_id, problem=result.message)
 
-    def read_usual(
+    def read_fast(
         self, topic_id: TopicId, wanted: Iterable[FastFetchPartition], max_bytes: int, min_bytes: int, committed: bool
     ) -> list[FastFetchResult] | None:
         """Answer a usual fetch at once. Otherwise do nothing, and return None."""
         if self._pacer.is_busy:
             return None
-        found = read_usual(self._manager, topic_id, wanted, min(max_bytes, RESPONSE_BYTES_MAX), min_bytes, committed)
+        found = read_fast(self._manager, topic_id, wanted, min(max_bytes, RESPONSE_BYTES_MAX), min_bytes, committed)
         if found is not None:
             self._metrics.bytes_to_consumers += (size := sum(map(_SIZE, found)))
             self._pacer.count(len(found), size)
@@ -249,13 +249,13 @@ class Api:
 
     # --- all requests ------------------------------------------------------------------------------------------------
 
-    async def _answer(self, request: Request, packed: bool) -> ApiResponse:
+    async def _handle(self, request: Request, packed: bool) -> ApiResponse:
         if isinstance(request, MetadataRequest):
             return await self._metadata.metadata(request, packed=packed), []
         if isinstance(request, JobRequest):
-            return await self._jobs.answer(request, self.memory.response_bytes_max())
+            return await self._jobs.handle(request, self.memory.response_bytes_max())
         if isinstance(request, BackupRequest):
-            return await self._backups.answer(request)
+            return await self._backups.handle(request)
         return await self._plain(request), []
 
     async def _plain(self, request: Request) -> Response:
@@ -306,33 +306,33 @@ class Api:
             case SchemasRequest():
                 return await self.schemas(request)
             case ListClientsRequest():
-                return await self.clients.answer()
+                return await self.clients.handle()
             case ClientMetricsRequest():
                 kept = self.client_metrics
                 return ClientMetricsResponse(() if kept is None else kept.reports(request.instance))
         if isinstance(request, ListTransactionsRequest):
             return self.transactions.list()
         if isinstance(request, TransactionRequest):
-            return await self.transactions.answer(request)
+            return await self.transactions.handle(request)
         if isinstance(request, HangingRequest):
-            return await self.transactions.answer_hanging(request)
+            return await self.transactions.handle_hanging(request)
         if isinstance(request, FindCoordinatorRequest) and request.transactions:
             found = [await self.transactions.find(transactional_id) for transactional_id in request.group_ids]
             return FindCoordinatorResponse(tuple(found))
         if isinstance(request, GroupRequest):
-            return await self._groups.answer(request)
+            return await self._groups.handle(request)
         if isinstance(request, SecurityRequest):
-            return await self._security.answer(request)
+            return await self._security.handle(request)
         if isinstance(request, ReplicaRequest):
             if isinstance(request, OffsetForLeaderEpochRequest):
                 await self.new_partitions.wait_for_logs(request.partitions)
-            return answer_of_replicas(self._manager, request)
+            return replicas_response(self._manager, request)
         raise ApiError(ErrorCode.INVALID_REQUEST, f"{type(request).__name__} is not a request for this stream")
 
-    async def _timed(self, api: str, answer: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
+    async def _timed(self, api: str, response: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
         started_s = self._manager.clock.monotonic()
         try:
-            return await answer()
+            return await response()
         except ApiError as refused:
             return ErrorResponse(refused.error, str(refused)), []
         finally:

@@ -27,7 +27,7 @@ class FeatureLevelsApi:
         self,
         *,
         manager: ReplicaManager,
-        door: ControllerClient,
+        controller_client: ControllerClient,
         controller: Controller,
         storage: Storage,
         directory: Path,
@@ -35,7 +35,7 @@ class FeatureLevelsApi:
         run_blocking: RunBlocking,
     ) -> None:
         self._manager = manager
-        self._door = door
+        self._controller_client = controller_client
         self._controller = controller
         self._storage = storage
         self._directory = directory
@@ -58,7 +58,7 @@ class FeatureLevelsApi:
 
     async def read(self) -> tuple[int, bytes]:
         """Return the newest metadata with its index, as the content of such a file. Raises ApiError."""
-        await self._door.catch_up()
+        await self._controller_client.catch_up()
         image = self._manager.image
         return image.index, await self._encoded(image)
 
@@ -84,5 +84,5 @@ class FeatureLevelsApi:
 
     async def retire(self, request: RetireNodeRequest) -> ConfigsAltered:
         """Remove a stopped node without replicas from the cluster. Raises ApiError."""
-        _, index = await self._door.decide(RetireNode(request.broker), request.change_id)
+        _, index = await self._controller_client.decide(RetireNode(request.broker), request.change_id)
         return ConfigsAltered(index)

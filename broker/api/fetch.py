@@ -104,7 +104,7 @@ class LongPolls:
         for poll in self._waiting:
             poll.news.set()
 
-    def answer_now(self) -> None:
+    def respond_now(self) -> None:
         """Answer all waiting fetches with what there is."""
         for poll in self._waiting:
             poll.is_over = True
@@ -132,30 +132,30 @@ async def fetch(
     ``max_wait_ms``, or until ``polls`` is ended, and then returns the data available. A response without data also
     waits for partitions whose logs are being opened.
     """
-    answer = await _read_or_wait(manager, request, polls, pacer)
-    refused = [] if any(answer[1]) else list(filter(_ERROR, answer[0].partitions))
+    response = await _read_or_wait(manager, request, polls, pacer)
+    refused = [] if any(response[1]) else list(filter(_ERROR, response[0].partitions))
     if refused and new_partitions is not None and await new_partitions.wait_for_logs(refused):
-        answer = await _read_or_wait(manager, request, polls, pacer)
-    for result in answer[0].partitions:  # only now, because a fetch may read the same batches several times
+        response = await _read_or_wait(manager, request, polls, pacer)
+    for result in response[0].partitions:  # only now, because a fetch may read the same batches several times
         if result.size and (replica := manager.find(TopicIdPartition(result.topic_id, result.partition))) is not None:
             replica.traffic.bytes_out += result.size
-    return answer
+    return response
 
 
 async def _read_or_wait(
     manager: ReplicaManager, request: FetchRequest, polls: LongPolls | None, pacer: FetchPacer | None
 ) -> FetchOutput:
     is_short = len(request.partitions) < TURN  # then no other task runs during a read
-    if is_short and _needs_no_wait(manager, answer := await _read_all(manager, request, pacer), request):
-        return answer
+    if is_short and _needs_no_wait(manager, response := await _read_all(manager, request, pacer), request):
+        return response
     polls = LongPolls() if polls is None else polls
     deadline_s = manager.clock.monotonic() + min(request.max_wait_ms / 1000, WAIT_S_MAX)
     poll = _LongPoll()
     watched = _watch(manager, request, poll)
     polls.add(poll)
     try:
-        if not is_short and _needs_no_wait(manager, answer := await _read_all(manager, request, pacer), request):
-            return answer
+        if not is_short and _needs_no_wait(manager, response := await _read_all(manager, request, pacer), request):
+            return response
         while not polls.ended and (left_s := deadline_s - manager.clock.monotonic()) > 0:
             try:
                 async with asyncio.timeout(left_s):
@@ -165,9 +165,9 @@ async def _read_or_wait(
             if poll.is_over:
                 break
             poll.news.clear()
-            answer = await _read_all(manager, request, pacer)
-            if _is_complete(manager, answer, request):
-                return answer
+            response = await _read_all(manager, request, pacer)
+            if _is_complete(manager, response, request):
+                return response
     finally:
         polls.remove(poll)
         for replica in watched:
@@ -175,8 +175,8 @@ async def _read_or_wait(
     return await _read_all(manager, request, pacer)
 
 
-def _needs_no_wait(manager: ReplicaManager, answer: FetchOutput, request: FetchRequest) -> bool:
-    return request.max_wait_ms == 0 or _is_complete(manager, answer, request)
+def _needs_no_wait(manager: ReplicaManager, response: FetchOutput, request: FetchRequest) -> bool:
+    return request.max_wait_ms == 0 or _is_complete(manager, response, request)
 
 
 def _watch(manager: ReplicaManager, request: FetchRequest, poll: _LongPoll) -> list[Replica]:
@@ -239,8 +239,8 @@ def _read_one(
     return result, data
 
 
-def _is_complete(manager: ReplicaManager, answer: FetchOutput, request: FetchRequest) -> bool:
-    results = answer[0].partitions
+def _is_complete(manager: ReplicaManager, response: FetchOutput, request: FetchRequest) -> bool:
+    results = response[0].partitions
     if not request.partitions or not request.min_bytes:
         return True  # Kafka's consumers close their fetch session with such a request
     size, min_bytes = sum(map(_SIZE, results)), min(request.min_bytes, request.max_bytes, RESPONSE_BYTES_MAX)
@@ -287,7 +287,7 @@ FastFetchResult: TypeAlias = tuple[Replica, Offset, Offset, Content, int]
 """Replica, high watermark, last stable offset, batches, and their size."""
 
 
-def read_usual(
+def read_fast(
     manager: ReplicaManager,
     topic_id: TopicId,
     wanted: Iterable[FastFetchPartition],

@@ -92,19 +92,19 @@ STEP = 1_000
 async def fetch_in_steps(
     request: OffsetFetchRequest,
     offsets: OffsetMetadataManager,
-    answer: Callable[[OffsetFetchRequest], Awaitable[GroupResponse]],
+    reply: Callable[[OffsetFetchRequest], Awaitable[GroupResponse]],
 ) -> GroupResponse:
     """Return the committed offsets that the request asks for, or the first error.
 
-    ``answer`` handles a request with few partitions. Commits between the steps may be seen by the later ones.
+    ``reply`` handles a request with few partitions. Commits between the steps may be seen by the later ones.
     """
     held = offsets.places(request.group_id)
     if len(held if request.partitions is None else request.partitions) <= STEP:
-        return await answer(request)
+        return await reply(request)
     wanted = iter(_sorted(held) if request.partitions is None else request.partitions)
     found: list[FetchedOffset] = []
     while some := tuple(islice(wanted, STEP)):
-        response = await answer(msgspec.structs.replace(request, partitions=some))
+        response = await reply(msgspec.structs.replace(request, partitions=some))
         if not isinstance(response, OffsetFetchResponse) or response.error is not ErrorCode.NONE:
             return response
         found += (
@@ -163,7 +163,7 @@ class GroupsApi:
         self._prepare_queue = prepare_queue
         self._share = ShareService(coordinator, lambda: level_to_use(manager.image), self._still_coordinator)
 
-    async def answer(self, request: GroupRequest) -> GroupResponse:
+    async def handle(self, request: GroupRequest) -> GroupResponse:
         """Answer a group request. Errors are part of the response."""
         match request:
             case FindCoordinatorRequest():
@@ -203,14 +203,14 @@ class GroupsApi:
                 | AlterShareOffsetsRequest()
                 | DeleteShareOffsetsRequest()
             ):
-                return await self._share.answer(request)
+                return await self._share.handle(request)
             case OpenQueueRequest():
                 try:
                     if self._prepare_queue is not None:
                         await self._prepare_queue(request)
                 except ApiError as refused:
                     return OpenQueueResponse(refused.error, str(refused))
-                return await self._share.answer(request)
+                return await self._share.handle(request)
             case DeleteGroupsRequest():
                 deleted = [await self._delete(group_id, request.validate_only) for group_id in request.group_ids]
                 return DeleteGroupsResponse(tuple(deleted))
@@ -271,12 +271,12 @@ class GroupsApi:
         except ApiError as refused:
             return refusal(request, refused.error, str(refused))
 
-        async def answer(some: DirectRequest) -> GroupResponse:
-            return await shard.answer(some, lambda waiter: self._decide(shard, some, waiter))
+        async def handle(some: DirectRequest) -> GroupResponse:
+            return await shard.handle(some, lambda waiter: self._decide(shard, some, waiter))
 
         if isinstance(request, OffsetFetchRequest):
-            return await fetch_in_steps(request, shard.state.offsets, answer)
-        return await answer(request)
+            return await fetch_in_steps(request, shard.state.offsets, handle)
+        return await handle(request)
 
     async def _still_coordinator(self) -> None:
         """Raise ApiError unless this broker is confirmed as the present coordinator.
@@ -303,11 +303,11 @@ class GroupsApi:
             case OffsetDeleteRequest():
                 return state.delete_offsets(request, waiter)
             case ConsumerGroupHeartbeatRequest():
-                return state.answer_consumer(request, waiter, self._new_id(request), now_s)
+                return state.handle_consumer(request, waiter, self._new_id(request), now_s)
             case StreamsGroupHeartbeatRequest():
-                return state.answer_streams(request, waiter, now_s)
+                return state.handle_streams(request, waiter, now_s)
             case JoinGroupRequest() | SyncGroupRequest() | HeartbeatRequest() | LeaveGroupRequest():
-                return state.answer_classic(request, waiter, self._new_id(request), now_s, now_ms)
+                return state.handle_classic(request, waiter, self._new_id(request), now_s, now_ms)
 
     def _new_id(self, request: DirectRequest) -> str:
         if isinstance(request, JoinGroupRequest | ConsumerGroupHeartbeatRequest) and not request.member_id:
@@ -373,14 +373,14 @@ class GroupsApi:
             DescribedConsumer(
                 member_id=member_id,
                 member_epoch=member.current.epoch,
-                instance_id=member.said.instance_id,
-                rack_id=member.said.rack_id,
-                client_id=member.said.client_id,
-                client_host=member.said.client_host,
-                subscribed_topic_names=member.said.topics,
+                instance_id=member.subscription.instance_id,
+                rack_id=member.subscription.rack_id,
+                client_id=member.subscription.client_id,
+                client_host=member.subscription.client_host,
+                subscribed_topic_names=member.subscription.topics,
                 assignment=consumer.as_topics(member.held),
                 target_assignment=consumer.as_topics(group.target.get(member_id, frozenset())),
-                subscribed_topic_regex=member.said.regex,
+                subscribed_topic_regex=member.subscription.regex,
                 member_type=CLASSIC if member.classic else CONSUMER,
             )
             for member_id, member in sorted(group.members.items())
@@ -422,7 +422,7 @@ class GroupsApi:
             records = shard.state.delete(group_id)
             return GroupResult([] if validate_only else records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
 
-        response = await shard.answer(request, decide)
+        response = await shard.handle(request, decide)
         assert isinstance(response, OffsetDeleteResponse)
         return DeletedGroup(group_id, response.error)
 

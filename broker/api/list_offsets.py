@@ -132,7 +132,7 @@ async def list_offsets(manager: ReplicaManager, request: ListOffsetsRequest) -> 
     """Return one result per query, in order."""
     results = []
     for number, query in enumerate(request.partitions, 1):
-        results.append(await _answer(manager, query, request.committed))
+        results.append(await _handle(manager, query, request.committed))
         if number % TURN == 0:
             await asyncio.sleep(0)  # let other tasks run
     return ListOffsetsResponse(tuple(results))
@@ -156,7 +156,7 @@ async def list_offsets_when_open(
 
     async def when_open(query: OffsetQuery) -> OffsetResult:
         await new_partitions.wait_for_logs([query])
-        return await _answer(manager, query, request.committed)
+        return await _handle(manager, query, request.committed)
 
     others = tuple(query for index, query in enumerate(request.partitions) if index not in opening)
     async with asyncio.TaskGroup() as tasks:
@@ -166,7 +166,7 @@ async def list_offsets_when_open(
     return ListOffsetsResponse(tuple(late[index].result() if index in late else next(early) for index in indexes))
 
 
-async def _answer(manager: ReplicaManager, query: OffsetQuery, committed: bool) -> OffsetResult:
+async def _handle(manager: ReplicaManager, query: OffsetQuery, committed: bool) -> OffsetResult:
     try:
         replica = manager.require(query.topic_id, query.partition)
         leader = check_epoch(replica, query.current_leader_epoch)

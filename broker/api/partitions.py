@@ -56,9 +56,9 @@ from .controller_client import ControllerClient
 class PartitionsApi:
     """Answers once the quorum has committed the change. ``describe`` and the metadata show its progress."""
 
-    def __init__(self, *, manager: ReplicaManager, door: ControllerClient) -> None:
+    def __init__(self, *, manager: ReplicaManager, controller: ControllerClient) -> None:
         self._manager = manager
-        self._door = door
+        self._controller = controller
 
     async def reassign(self, request: AlterPartitionReassignmentsRequest) -> PartitionsChangedResponse:
         """Start or cancel reassignments. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION."""
@@ -78,7 +78,9 @@ class PartitionsApi:
         Raises ApiError: BROKER_ID_NOT_REGISTERED.
         """
         body = SetDrained(request.broker, request.drained)
-        _, index = await self._door.decide(body, request.change_id, validate_only=isinstance(request, ValidateRequest))
+        _, index = await self._controller.decide(
+            body, request.change_id, validate_only=isinstance(request, ValidateRequest)
+        )
         return ConfigsAltered(index)
 
     def describe(self, request: DescribeReplicasRequest) -> DescribeReplicasResponse:
@@ -90,7 +92,7 @@ class PartitionsApi:
         for name in names:
             if name not in ids:
                 # The first lookup waits for the quorum, so this image is recent enough for the others.
-                known = self._manager.image.topics.get(name) if ids else await self._door.topic(name)
+                known = self._manager.image.topics.get(name) if ids else await self._controller.topic(name)
                 if known is None:
                     raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
                 ids[name] = known.topic_id
@@ -100,7 +102,7 @@ class PartitionsApi:
         self, body: Body, ids: dict[str, TopicId], request: AlterPartitionReassignmentsRequest | ElectLeadersRequest
     ) -> PartitionsChangedResponse:
         validate_only = isinstance(request, ValidateRequest)
-        result, index = await self._door.decide(body, request.change_id, validate_only=validate_only)
+        result, index = await self._controller.decide(body, request.change_id, validate_only=validate_only)
         assert isinstance(result, PartitionsChanged)
         names = {topic_id: name for name, topic_id in ids.items()}
         failed = tuple(
@@ -139,7 +141,7 @@ def _described(replica: Replica, leader: PartitionLeader) -> ReplicasResult:
 # Requests about the logs of this broker: ends of leader epochs, and active producers.
 
 
-def answer_of_replicas(
+def replicas_response(
     manager: ReplicaManager, request: OffsetForLeaderEpochRequest | DescribeProducersRequest
 ) -> ReplicaResponse:
     """Answer the request, with one result per partition in order."""

@@ -51,8 +51,8 @@ class DelayedProduce(ABC):
     _request: ProduceRequest
 
     @abstractmethod
-    def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
-        """Call ``tell``, which must not raise, once all results are known or the request has timed out.
+    def when_done(self, on_done: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
+        """Call ``on_done``, which must not raise, once all results are known or the request has timed out.
 
         If they are known already, this call does it. No task is involved: the response is sent in the same call that
         receives the last acknowledgement.
@@ -121,7 +121,7 @@ class PendingProduce(DelayedProduce):
     def __init__(
         self,
         manager: ReplicaManager,
-        gate: BatchValidator,
+        validator: BatchValidator,
         request: ProduceRequest,
         source: BatchSource,
         *,
@@ -131,7 +131,7 @@ class PendingProduce(DelayedProduce):
     ) -> None:
         self._by_node = by_node
         self._manager = manager
-        self._gate = gate
+        self._validator = validator
         self._source = source
         self._transactions = transactions
         self._request = request
@@ -141,7 +141,7 @@ class PendingProduce(DelayedProduce):
         self._results: list[ProduceResult | None] = [None] * len(request.partitions)
         self._waiting: dict[Replica, int] = {}
         self._waiting_for: dict[Replica, ProduceResult] = {}
-        self._tell: Callable[[ProduceResponse], None] | None = None
+        self._on_done: Callable[[ProduceResponse], None] | None = None
         self._deadlines: Deadlines | None = None
         self._deadline = 0
 
@@ -161,17 +161,19 @@ class PendingProduce(DelayedProduce):
                 self._results[index] = self._refusal(target, refused.error, str(refused))
                 continue
             self.deferred += 1
-            if (outcome := self._gate.admit(replica, batch, self._source)) is not None:
+            if (outcome := self._validator.admit(replica, batch, self._source)) is not None:
                 self._passed(index, target, replica, outcome)
             else:
-                self._gate.defer(replica, batch, self._source, partial(self._passed, index, target, replica))
+                self._validator.defer(replica, batch, self._source, partial(self._passed, index, target, replica))
         self._has_waited = True
 
     def defer(self, replica: Replica, batch: memoryview) -> None:
         """Append the request's only batch later. The fast path has found that it must wait at the gate."""
         self.deferred += 1
         self._has_waited = True
-        self._gate.defer(replica, batch, self._source, partial(self._passed, 0, self._request.partitions[0], replica))
+        self._validator.defer(
+            replica, batch, self._source, partial(self._passed, 0, self._request.partitions[0], replica)
+        )
 
     def refused(self) -> list[tuple[int, ProduceResult]]:
         """Return the refusals that are known already, with the partitions' indexes."""
@@ -229,9 +231,9 @@ class PendingProduce(DelayedProduce):
             if self._has_waited:
                 self._authorize(replica, batch)
             self._append_one(index, target, batch, replica)
-        except ApiError as why:
+        except ApiError as reason:
             replica.traffic.refused_batches += 1
-            self._results[index] = self._refused(target, replica, why)
+            self._results[index] = self._refused(target, replica, reason)
         if not self._waiting and not self.deferred:
             self._finish()
 
@@ -284,9 +286,9 @@ class PendingProduce(DelayedProduce):
 
     # --- response ----------------------------------------------------------------------------------------------------
 
-    def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
+    def when_done(self, on_done: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
         """See DelayedProduce.when_done."""
-        self._tell = tell
+        self._on_done = on_done
         if not self._waiting and not self.deferred:
             self._finish()
             return
@@ -295,7 +297,7 @@ class PendingProduce(DelayedProduce):
 
     def forget(self) -> None:
         """See DelayedProduce.forget."""
-        self._over, self._tell = True, None
+        self._over, self._on_done = True, None
         if self._deadlines is not None:
             self._deadlines.discard(self._deadline)
         for replica in self._waiting:
@@ -303,10 +305,10 @@ class PendingProduce(DelayedProduce):
 
     def _finish(self) -> None:
         """Report the results."""
-        tell = self._tell
-        if tell is not None:
+        on_done = self._on_done
+        if on_done is not None:
             self.forget()
-            tell(ProduceResponse(tuple([result for result in self._results if result is not None])))
+            on_done(ProduceResponse(tuple([result for result in self._results if result is not None])))
 
     def _give_up(self) -> None:
         """Answer after the timeout. Batches that are not committed yet may still be committed later."""
@@ -330,9 +332,9 @@ _WAIT_MS_MAX = WAIT_S_MAX * 1000
 _is_transactional = TransactionVerifier.concerns
 
 
-def begin_usual(
+def begin_fast(
     manager: ReplicaManager,
-    gate: BatchValidator,
+    validator: BatchValidator,
     request: ProduceRequest,
     batch: memoryview,
     source: BatchSource,
@@ -349,10 +351,10 @@ def begin_usual(
         or _is_transactional(batch)
     ):
         return None
-    admitted = gate.admit(replica, batch, source)
+    admitted = validator.admit(replica, batch, source)
     if admitted is not None:
         return FastPathProduce(manager, request, replica, admitted, may_be_forgotten)
-    pending = PendingProduce(manager, gate, request, source, may_be_forgotten=may_be_forgotten)
+    pending = PendingProduce(manager, validator, request, source, may_be_forgotten=may_be_forgotten)
     pending.defer(replica, batch)
     return pending
 
@@ -377,9 +379,9 @@ class FastPathProduce(DelayedProduce):
             if isinstance(batch, ApiError):
                 raise batch
             first, last, time_ms, log_start, _ = replica.append(batch, need_all=True, may_be_forgotten=may_be_forgotten)
-        except ApiError as why:
+        except ApiError as reason:
             replica.traffic.refused_batches += 1
-            self._waits_at, self._result = None, self._refused(request.partitions[0], replica, why)
+            self._waits_at, self._result = None, self._refused(request.partitions[0], replica, reason)
             return
         self._result = ProduceResult(replica.topic_id, replica.partition, _NO_ERROR, first, log_start)
         self._result.log_append_time_ms = time_ms
@@ -390,12 +392,12 @@ class FastPathProduce(DelayedProduce):
         """See DelayedProduce.failed."""
         return self._result.error is not _NO_ERROR
 
-    def when_done(self, tell: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
+    def when_done(self, on_done: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
         """See DelayedProduce.when_done."""
         if self._waits_at is None:
-            tell(ProduceResponse((self._result,)))
+            on_done(ProduceResponse((self._result,)))
         else:
-            self._asked = tell, deadlines, deadlines.add(self._request.timeout_ms / 1000, self._give_up)
+            self._asked = on_done, deadlines, deadlines.add(self._request.timeout_ms / 1000, self._give_up)
 
     def forget(self) -> None:
         """See DelayedProduce.forget."""
@@ -409,9 +411,9 @@ class FastPathProduce(DelayedProduce):
         """Report the result. The replica calls this when the high watermark has passed the batch."""
         self._waits_at = None
         if self._asked is not None:
-            (tell, deadlines, deadline), self._asked = self._asked, None
+            (on_done, deadlines, deadline), self._asked = self._asked, None
             deadlines.discard(deadline)
-            tell(ProduceResponse((self._result,)))
+            on_done(ProduceResponse((self._result,)))
 
     def lost(self, replica: Replica, error: ErrorCode) -> None:
         """Report that the leader changed before the batch was committed. The batch may survive or not."""

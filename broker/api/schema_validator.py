@@ -111,20 +111,20 @@ class SchemaValidator:
         """Return the subjects in which a schema is registered, or None if the registry does not answer."""
         found: list[str] = []
         async for number in self._numbers(schema):
-            answer = None if number is None else await self._get("schemas", "ids", str(number), "subjects")
-            if answer is None:
+            response = None if number is None else await self._get("schemas", "ids", str(number), "subjects")
+            if response is None:
                 return None
-            found += answer
+            found += response
         return found
 
     async def _numbers(self, schema: int | UUID) -> AsyncIterator[int | None]:
         if isinstance(schema, int):
             yield schema
             return
-        answer = await self._get("schemas", "guids", str(schema), "ids")
-        if answer is None:
+        response = await self._get("schemas", "guids", str(schema), "ids")
+        if response is None:
             yield None
-        for each in answer or ():
+        for each in response or ():
             yield each["id"]
 
     async def _get(self, *path: str) -> list[Any] | None:
@@ -146,6 +146,6 @@ def _missing(subjects: list[str]) -> str:
     return f"belongs to {subjects[0]}" if subjects else "is not in the registry"
 
 
-def _refused(replica: Replica, named: SchemaIdentifier, why: str) -> ApiError:
-    message = f"{replica.name} takes only records with a registered schema: {why}"
+def _refused(replica: Replica, named: SchemaIdentifier, reason: str) -> ApiError:
+    message = f"{replica.name} takes only records with a registered schema: {reason}"
     return ApiError(ErrorCode.INVALID_RECORD, message, [(named.offset, message)])

@@ -48,7 +48,7 @@ class ShareApi:
         self._manager = manager
         self.queues = queues
 
-    async def answer(self, request: JobRequest, bytes_max: int = RESPONSE_BYTES_MAX) -> tuple[JobResponse, list[bytes]]:
+    async def handle(self, request: JobRequest, bytes_max: int = RESPONSE_BYTES_MAX) -> tuple[JobResponse, list[bytes]]:
         """Answer a request. Raises ApiError if the whole request is refused."""
         if level_to_use(self._manager.image) < SHARE_GROUPS_LEVEL:
             raise ApiError(
@@ -75,7 +75,7 @@ class ShareApi:
     # --- taking ------------------------------------------------------------------------------------------------------
 
     async def _take(self, request: TakeJobsRequest, bytes_max: int) -> tuple[TakeJobsResponse, list[bytes]]:
-        order = ShareFetch(
+        fetch = ShareFetch(
             tuple(SharePartitionKey(request.group_id, request.topic_id, number) for number in request.partitions),
             request.member_id,
             request.count,
@@ -83,16 +83,18 @@ class ShareApi:
             request.max_wait_ms / 1000,
             request.wait_id,
         )
-        took = await self.queues.take(order, _acknowledgements(request))
-        results = [self._refusal(request, key.partition, refused) for key, refused in took.refused.items()]
-        results += [TakeResult(key.partition, ErrorCode.NONE) for key in took.available]
+        fetched = await self.queues.acquire(fetch, _acknowledgements(request))
+        results = [self._refusal(request, key.partition, refused) for key, refused in fetched.refused.items()]
+        results += [TakeResult(key.partition, ErrorCode.NONE) for key in fetched.available]
         batches: list[bytes] = []
-        for served, taken, parts in took.handfuls:
+        for share_partition, taken, parts in fetched.acquired_records:
             size = sum(map(len, parts))
             ranges = tuple(TakenJobs(*each) for each in taken)
-            results.append(TakeResult(served.key.partition, ErrorCode.NONE, size, served.made_ms, ranges))
+            results.append(
+                TakeResult(share_partition.key.partition, ErrorCode.NONE, size, share_partition.made_ms, ranges)
+            )
             batches += parts
-        return TakeJobsResponse(tuple(results), _lock_ms(took), took.settled), batches
+        return TakeJobsResponse(tuple(results), _lock_ms(fetched), fetched.settled), batches
 
     def _refusal(self, request: TakeJobsRequest, partition: int, refused: ApiError) -> TakeResult:
         leader, epoch = self._manager.leader_of(request.topic_id, partition)
@@ -102,21 +104,25 @@ class ShareApi:
 
     async def _describe(self, request: DescribeJobsRequest, partition: int) -> DescribedJobs:
         try:
-            served = self.queues.served(SharePartitionKey(request.group_id, request.topic_id, partition))
-            await served.loaded()
-            return _described(served)
+            share_partition = self.queues.share_partition(
+                SharePartitionKey(request.group_id, request.topic_id, partition)
+            )
+            await share_partition.loaded()
+            return _described(share_partition)
         except ApiError as refused:
             return DescribedJobs(partition, refused.error, str(refused))
 
     async def _revive(self, request: ReviveJobsRequest, job: DeadJob) -> ErrorCode:
         try:
-            served = self.queues.served(SharePartitionKey(request.group_id, request.topic_id, job.partition))
-            jobs = await served.loaded()
-            if job.offset < served.replica.log.log_start_offset:
+            share_partition = self.queues.share_partition(
+                SharePartitionKey(request.group_id, request.topic_id, job.partition)
+            )
+            jobs = await share_partition.loaded()
+            if job.offset < share_partition.replica.log.log_start_offset:
                 return ErrorCode.OFFSET_OUT_OF_RANGE
             revived = jobs.revive(Offset(job.offset), job.taking, self.queues.clock.now_ms())
-            served.settled()
-            await served.committed()
+            share_partition.settled()
+            await share_partition.committed()
         except ApiError as refused:
             return refused.error
         return ErrorCode.NONE if revived else ErrorCode.INVALID_RECORD_STATE
@@ -139,28 +145,30 @@ def _acknowledgements(request: TakeJobsRequest | SettleJobsRequest) -> list[Ackn
     ]
 
 
-def _lock_ms(took: ShareFetchResult) -> int:
-    return min((int(served.limits().lock_s * 1000) for served, _, _ in took.handfuls), default=0)
+def _lock_ms(fetched: ShareFetchResult) -> int:
+    return min(
+        (int(share_partition.limits().lock_s * 1000) for share_partition, _, _ in fetched.acquired_records), default=0
+    )
 
 
-def _described(served: SharePartition) -> DescribedJobs:
-    jobs = served.jobs
+def _described(share_partition: SharePartition) -> DescribedJobs:
+    jobs = share_partition.jobs
     assert jobs is not None
-    now_s = served.clock.monotonic()
+    now_s = share_partition.clock.monotonic()
     held = [
         HeldJob(offset, job.attempts, max(0, int(((job.until_s or now_s) - now_s) * 1000)), job.member)
-        for offset, job in jobs.in_hand()
+        for offset, job in jobs.acquired_records()
     ]
     return DescribedJobs(
-        partition=served.key.partition,
+        partition=share_partition.key.partition,
         error=ErrorCode.NONE,
         start=jobs.start,
-        end=served.replica.high_watermark,
-        waiting=jobs.count_waiting(served.replica.high_watermark),
+        end=share_partition.replica.high_watermark,
+        waiting=jobs.count_waiting(share_partition.replica.high_watermark),
         held_count=jobs.held,
         delayed=jobs.delayed,
         dying=len(jobs.dying),
-        oldest_ms=served.stored.timestamp_ms(jobs.start),
+        oldest_ms=share_partition.stored.timestamp_ms(jobs.start),
         held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
     )
 
@@ -175,10 +183,10 @@ TOPIC_NAME_MAX = 249
 class QueueDefaults:
     """Sets the configs of new groups, so that no failed job is lost and none is retried without a pause."""
 
-    def __init__(self, manager: ReplicaManager, coordinator: GroupCoordinator, door: ControllerClient) -> None:
+    def __init__(self, manager: ReplicaManager, coordinator: GroupCoordinator, controller: ControllerClient) -> None:
         self._manager = manager
         self._coordinator = coordinator
-        self._door = door
+        self._controller = controller
 
     async def prepare(self, request: OpenQueueRequest) -> None:
         """Set the configs of a group that does not exist yet. Those that an operator has set stay. Raises Refused."""
@@ -194,5 +202,5 @@ class QueueDefaults:
         known = self._manager.image.group_configs.get(group, {})
         changes = tuple(ConfigChange(name, "set", value) for name, value in defaults.items() if name not in known)
         if changes:
-            command = AlterGroupConfigs if self._door.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
-            await self._door.decide(command(group, changes), "")
+            command = AlterGroupConfigs if self._controller.level < CANONICAL_CONFIGS_LEVEL else AlterGroupConfigs2
+            await self._controller.decide(command(group, changes), "")

@@ -47,15 +47,15 @@ class TopicsApi:
     def __init__(
         self,
         *,
-        door: ControllerClient,
-        chance: RandomSource,
+        controller: ControllerClient,
+        rng: RandomSource,
         default_partitions: int,
         default_replication_factor: int | None,
         check_limit: Callable[[Body, int], None] = lambda body, partitions: None,
     ) -> None:
         self._check_limit = check_limit
-        self._door = door
-        self._chance = chance
+        self._controller = controller
+        self._rng = rng
         self._default_partitions = default_partitions
         self._default_replication_factor = default_replication_factor
 
@@ -77,8 +77,8 @@ class TopicsApi:
         body = self._creation(request, auto_created)
         if not is_internal(request.name):
             self._check_limit(body, body.partition_count or len(body.assignments or ()))
-        with hint_at_level(self._door.level, request.configs, "topic"):
-            result, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
+        with hint_at_level(self._controller.level, request.configs, "topic"):
+            result, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         assert isinstance(result, TopicCreation)
         return TopicChanged(result.name, result.topic_id, index, result.partition_count, result.replication_factor)
 
@@ -87,15 +87,15 @@ class TopicsApi:
         if request.assignments is None:
             partitions = self._default_partitions if partitions is None else partitions
             factor = self._default_replication_factor if factor is None else factor
-        command = (CreateTopicWithConfigs, CreateTopic3, CreateTopic4)[self._door.level - 1]
+        command = (CreateTopicWithConfigs, CreateTopic3, CreateTopic4)[self._controller.level - 1]
         return command(
             name=request.name,
-            topic_id=TopicId(new_id(self._chance)),
+            topic_id=TopicId(new_id(self._rng)),
             partition_count=partitions,
             replication_factor=factor,
             assignments=request.assignments,
-            configs={name: spelled(value, self._door.level) for name, value in request.configs.items()},
-            placement_seed=self._chance.randbelow(1 << 31),
+            configs={name: spelled(value, self._controller.level) for name, value in request.configs.items()},
+            placement_seed=self._rng.randbelow(1 << 31),
             auto_created=auto_created,
         )
 
@@ -106,25 +106,25 @@ class TopicsApi:
                 ErrorCode.INVALID_TOPIC_EXCEPTION,
                 f"{request.name} cannot be deleted: it stores {_CONTENTS[request.name]}",
             )
-        topic = await self._door.topic(request.name)
+        topic = await self._controller.topic(request.name)
         body = DeleteTopic(topic.topic_id)
-        _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
+        _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index)
 
     async def grow(self, request: CreatePartitionsRequest) -> TopicChanged:
         """Add partitions to a topic. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS."""
         if is_internal(request.name):
-            why = f"it stores {_CONTENTS[request.name]}, and the nodes rely on its number of partitions"
-            raise ApiError(ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: {why}")
-        topic = await self._door.topic(request.name)
-        seed = self._chance.randbelow(1 << 31)
+            reason = f"it stores {_CONTENTS[request.name]}, and the nodes rely on its number of partitions"
+            raise ApiError(ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: {reason}")
+        topic = await self._controller.topic(request.name)
+        seed = self._rng.randbelow(1 << 31)
         body = (
             CreatePartitions(topic.topic_id, request.count, seed)
             if request.assignments is None
             else CreatePartitionsAssigned(topic.topic_id, request.count, seed, request.assignments)
         )
         self._check_limit(body, request.count - len(topic.partitions))
-        _, index = await self._door.decide(body, request.change_id, validate_only=request.validate_only)
+        _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index, request.count, topic.replication_factor)
 
 
@@ -148,5 +148,7 @@ def check_replica_limit(manager: ReplicaManager, files: FileBudget, body: Body, 
     count, free = sum(local in each.replicas for each in added), files.free_replicas(index.load.replicas[local])
     if count > free:
         files.note_refusal("topic")
-        why = f"node {local} would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
-        raise ApiError(ErrorCode.POLICY_VIOLATION, f"{why}. {HINT}.")
+        reason = (
+            f"node {local} would get {count} more replicas, but its limit of {files.limit} open files allows {free}"
+        )
+        raise ApiError(ErrorCode.POLICY_VIOLATION, f"{reason}. {HINT}.")

@@ -64,16 +64,16 @@ class TransactionsApi:
         self._groups = groups
         self._ask = ask
         self._commit_timeout_s = commit_timeout_s
-        self.answer_about_queues: Callable[[ShareRequest], Awaitable[ShareResponse]] = _not_yet
+        self.handle_share_request: Callable[[ShareRequest], Awaitable[ShareResponse]] = _not_yet
         self.hanging = HangingTransactions(manager, coordinator, ask, self._append, commit_timeout_s)
 
-    async def answer(self, request: TransactionRequest) -> TransactionResponse:
+    async def handle(self, request: TransactionRequest) -> TransactionResponse:
         """Answer a client. Errors are part of the response."""
         try:
             self._check_level()
         except ApiError as refused:
             return TransactionResponse(refused.error, message=str(refused))
-        return await self._coordinator.answer(request)
+        return await self._coordinator.handle(request)
 
     def list(self) -> ListTransactionsResponse:
         """Return the transactional ids that this broker coordinates."""
@@ -92,27 +92,27 @@ class TransactionsApi:
             leaderless(self._manager.image, "__transaction_state"),
         )
 
-    async def answer_hanging(self, request: HangingRequest) -> HangingResponse:
+    async def handle_hanging(self, request: HangingRequest) -> HangingResponse:
         """List or abort hanging transactions. Raises ApiError."""
         if isinstance(request, ListHangingRequest):
             return ListHangingResponse(tuple(await self.hanging.find()) if self.are_possible else ())
         self._check_level()
         return AbortHangingResponse(await self.hanging.abort(request))
 
-    async def answer_broker(self, question: CoordinatorRequest) -> CoordinatorResponse:
+    async def handle_broker_request(self, request: CoordinatorRequest) -> CoordinatorResponse:
         """Answer another broker, or this one."""
-        if isinstance(question, ShareRequest):
-            return await self.answer_about_queues(question)
-        if isinstance(question, WriteMarkersRequest):
-            errors = await write_markers(self._manager, question.markers, self._append, self._commit_timeout_s)
+        if isinstance(request, ShareRequest):
+            return await self.handle_share_request(request)
+        if isinstance(request, WriteMarkersRequest):
+            errors = await write_markers(self._manager, request.markers, self._append, self._commit_timeout_s)
             return WriteMarkersResponse(tuple(errors))
-        if isinstance(question, FindTransactionsRequest):
-            return await find_transactions(self._coordinator, question)
-        return AddPartitionsResponse(await self._coordinator.answer(question.request))
+        if isinstance(request, FindTransactionsRequest):
+            return await find_transactions(self._coordinator, request)
+        return AddPartitionsResponse(await self._coordinator.handle(request.request))
 
     def _append(self, replica: Replica, asked: PartitionMarker) -> Offset:
         """Append a marker. The state of groups must follow it in the same step."""
-        log = self._groups.hosted_at(asked.partition) if asked.topic == INTERNAL_TOPIC else replica
+        log = self._groups.context_at(asked.partition) if asked.topic == INTERNAL_TOPIC else replica
         return log.append_marker(asked.marker, raises_epoch=asked.raises_epoch)
 
     async def find(self, transactional_id: str) -> Coordinator:
@@ -131,12 +131,12 @@ class TransactionsApi:
         """Ask the coordinator about a transaction, for a partition that this broker leads. Raises ApiError."""
         leader = await self._leader(request.transactional_id)
         try:
-            answer = await self._ask(leader, AddPartitionsRequest(request))
+            response = await self._ask(leader, AddPartitionsRequest(request))
         except LinkLost as lost:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
-        if not isinstance(answer, AddPartitionsResponse):
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the coordinator answered {answer}"[:300])
-        return answer.response
+        if not isinstance(response, AddPartitionsResponse):
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the coordinator answered {response}"[:300])
+        return response.response
 
     async def _leader(self, transactional_id: str) -> BrokerId:
         self._check_level()
@@ -161,7 +161,7 @@ class TransactionsApi:
             )
 
 
-async def _not_yet(question: ShareRequest) -> ShareResponse:
+async def _not_yet(request: ShareRequest) -> ShareResponse:
     """Answer before the node's queues are there."""
     return FindEndResponse(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, "this node is starting")
 

@@ -182,14 +182,14 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
 
         Decisions already written are still answered.
         """
-        why = f"{self.what}'s coordinator is stopping"
+        reason = f"{self.what}'s coordinator is stopping"
         for future, request in list(self._waiting.items()):
             if future not in self._promised:
-                _tell(future, self.refusal(request, ErrorCode.NOT_COORDINATOR, why))
+                _tell(future, self.refusal(request, ErrorCode.NOT_COORDINATOR, reason))
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
-    async def answer(
+    async def handle(
         self, request: RequestT, decide: Callable[[Future], CoordinatorResult[RecordT, ResponseT]]
     ) -> ResponseT:
         """Decide on a request, write the records, and return the answer once they are committed.
@@ -259,8 +259,8 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             pending.timer = loop.call_later(self._commit_timeout_s, self._give_up, pending)
 
     def _instead(self, future: Future) -> ResponseT:
-        why = f"{self.what} has another coordinator now"
-        return self.refusal(self._waiting[future], ErrorCode.NOT_COORDINATOR, why)
+        reason = f"{self.what} has another coordinator now"
+        return self.refusal(self._waiting[future], ErrorCode.NOT_COORDINATOR, reason)
 
     def _give_up(self, pending: DeferredResponses) -> None:
         """Answer with an error after the timeout. The records may still be committed later."""
@@ -392,11 +392,11 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
 
     # --- the state of partitions -------------------------------------------------------------------------------------
 
-    def hosted(self, name: str) -> HostedT:
-        """Return the state that has this name. See ``hosted_at``."""
-        return self.hosted_at(0 if self.topic is None else partition_of(name, len(self.topic.partitions)))
+    def context(self, name: str) -> HostedT:
+        """Return the state that has this name. See ``context_at``."""
+        return self.context_at(0 if self.topic is None else partition_of(name, len(self.topic.partitions)))
 
-    def hosted_at(self, number: int) -> HostedT:
+    def context_at(self, number: int) -> HostedT:
         """Return the state of a partition, if this broker coordinates it.
 
         Raises ApiError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.

@@ -126,8 +126,8 @@ class _Revoked(OttlaError):
 def _authorize(request: web.Request, caller: Caller, resources: tuple[ResourceType, ...]) -> None:
     for resource in resources:
         if not caller.is_permitted("read", resource, name := request.match_info[resource]):
-            why = refusal_text(caller.principal, "read", resource, name)
-            raise _Revoked(f"{why}.", code=ERRORS[resource].stable_code)
+            reason = refusal_text(caller.principal, "read", resource, name)
+            raise _Revoked(f"{reason}.", code=ERRORS[resource].stable_code)
 
 
 async def _deliver(
@@ -263,8 +263,8 @@ class AuthMiddleware:
         login = current_caller().login
         if login is None or not login.by_password:
             return _unauthorized(request, "the user or the password is missing or wrong")
-        answer = {"token": self._logins.console_token(login), "expires_s": CONSOLE_LIFE_MS // 1000}
-        return web.json_response(answer, headers={"Cache-Control": "no-store"})
+        response = {"token": self._logins.console_token(login), "expires_s": CONSOLE_LIFE_MS // 1000}
+        return web.json_response(response, headers={"Cache-Control": "no-store"})
 
     async def log_in(self, request: web.Request) -> web.Response:
         """Answer a message of a client that logs in."""
@@ -285,22 +285,22 @@ class AuthMiddleware:
         try:
             if sent.last:
                 proved = await self._logins.prove(sent.first, sent.made_ms, sent.last, request.remote or "")
-                answer: dict[str, str | int] = {"last": proved.text, "token": proved.token}
+                reply: dict[str, str | int] = {"last": proved.text, "token": proved.token}
             else:
                 challenge = self._logins.challenge(sent.first)
-                answer = {"first": challenge.text, "made_ms": challenge.made_ms}
+                reply = {"first": challenge.text, "made_ms": challenge.made_ms}
         except TooManyLogins as busy:
             return problem(503, "OTTLA-TOO-MANY-LOGINS", str(busy), retriable=True)
         except LoginFailed as failed:
             return _unauthorized(request, str(failed))
         headers = {"Cache-Control": "no-store"}
-        return web.Response(body=msgspec.json.encode(answer), content_type="application/json", headers=headers)
+        return web.Response(body=msgspec.json.encode(reply), content_type="application/json", headers=headers)
 
 
 def _tls_required() -> web.Response:
-    why = "this cluster accepts only TLS from other machines"
-    response = problem(403, TLS_REQUIRED, why, hint="Use https, and the cluster's CA: ottla cert ca")
-    response.headers["Ottla-Problem"] = why
+    reason = "this cluster accepts only TLS from other machines"
+    response = problem(403, TLS_REQUIRED, reason, hint="Use https, and the cluster's CA: ottla cert ca")
+    response.headers["Ottla-Problem"] = reason
     response.force_close()
     return response
 
@@ -311,9 +311,9 @@ def _program(request: web.Request) -> str:
     return (request.headers.get("User-Agent", "") if version is None else SDK + version)[:TEXT_MAX]
 
 
-def _unauthorized(request: web.Request, why: str) -> web.Response:
-    response = problem(401, FAILED, why, hint=HINT)
-    response.headers["Ottla-Problem"] = why  # for the SDK, which reads no body
+def _unauthorized(request: web.Request, reason: str) -> web.Response:
+    response = problem(401, FAILED, reason, hint=HINT)
+    response.headers["Ottla-Problem"] = reason  # for the SDK, which reads no body
     asks_browser = "Sec-Fetch-Mode" not in request.headers  # otherwise a page shows its own form
     response.headers["WWW-Authenticate"] = 'Basic realm="ottla"' if asks_browser else 'Bearer realm="ottla"'
     return response

@@ -67,7 +67,7 @@ class DeadLetterWriter:
         }
         headers = [] if record is None else [(name, value) for name, value in record.headers]
         headers += [(DEAD_LETTER_HEADER + name, value.encode()) for name, value in about.items()]
-        headers.append((TAKING_HEADER, str(job.taking).encode()))
+        headers.append((TAKING_HEADER, str(job.acquisition).encode()))
         await self._send(topic, record, headers)
 
     async def _send(self, topic: str, record: Record | None, headers: list[tuple[str, bytes | None]]) -> None:

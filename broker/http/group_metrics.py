@@ -55,7 +55,7 @@ class GroupLagSample(NamedTuple):
         return sums
 
 
-async def figures_of(
+async def metrics_of(
     groups: Sequence[GroupProgress], image: MetadataImage, ask: SendListOffsets
 ) -> dict[str, GroupLagSample]:
     """Return the figures of these groups by name.
@@ -162,7 +162,7 @@ class GroupMetrics:
         self._measure = measure
         self._coordinates = coordinates
         self._clock = clock
-        self._figures: Mapping[str, GroupLagSample] = {}
+        self._metrics: Mapping[str, GroupLagSample] = {}
         self._until_s = 0.0
         self._lag = 0
         self._due_s = clock.monotonic()
@@ -178,10 +178,10 @@ class GroupMetrics:
 
     async def _renew(self) -> None:
         try:
-            figures = await self._measure()
-            if figures is not None:
-                self._figures, self._until_s = figures, self._clock.monotonic() + KEPT_S
-                self._lag = sum(sum(found.lag_of.values()) for found in figures.values())
+            metrics = await self._measure()
+            if metrics is not None:
+                self._metrics, self._until_s = metrics, self._clock.monotonic() + KEPT_S
+                self._lag = sum(sum(found.lag_of.values()) for found in metrics.values())
         except Exception:  # a bug, which must not take the other metrics along
             log.exception("metrics.groups.failed")
         finally:
@@ -201,7 +201,7 @@ class GroupMetrics:
         """Return the last figures of the groups that this node still coordinates."""
         if self._clock.monotonic() >= self._until_s:
             return {}
-        return {group_id: figures for group_id, figures in self._figures.items() if self._coordinates(group_id)}
+        return {group_id: metrics for group_id, metrics in self._metrics.items() if self._coordinates(group_id)}
 
     def collect(self) -> Iterable[Metric]:
         """Yield the metrics. The registry calls this at every scrape."""
@@ -213,9 +213,9 @@ class GroupMetrics:
             "Records of a topic that a consumer group has not read yet",
             labels=["consumergroup", "topic"],
         )
-        for group_id, figures in self.offsets().items():
-            members.add_metric([group_id], figures.members)
-            for topic, records in figures.lags.items():
+        for group_id, metrics in self.offsets().items():
+            members.add_metric([group_id], metrics.members)
+            for topic, records in metrics.lags.items():
                 lag.add_metric([group_id, topic], records)
         yield members
         yield lag

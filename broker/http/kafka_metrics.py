@@ -35,7 +35,7 @@ from ..replication.replica_manager import ReplicaManager
 from .group_metrics import GroupMetrics
 from .sdk_handlers import SdkHandlers
 
-ASK_TIMEOUT_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 
 NOT_ASKED = f"it was not asked, since nodes tell each other their figures from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
 
@@ -67,11 +67,11 @@ class KafkaMetrics:
     async def of_cluster(self) -> tuple[dict[str, dict[str, int]], dict[int, str]]:
         """Return the sums of all nodes by topic, and the reason for each node that is missing."""
         page = await self._built(self._sums)
-        answers = await self._ask_others(KafkaMetricsRequest(sums=True))
-        await _do(_merge(page, answers))
-        return page.families, {broker: answer for broker, answer in answers.items() if isinstance(answer, str)}
+        responses = await self._ask_others(KafkaMetricsRequest(sums=True))
+        await _do(_merge(page, responses))
+        return page.families, {broker: response for broker, response in responses.items() if isinstance(response, str)}
 
-    async def answer(self, sums: bool) -> KafkaMetricsResponse:
+    async def handle(self, sums: bool) -> KafkaMetricsResponse:
         """Return this node's figures for another node."""
         return KafkaMetricsResponse((await self._built(self._sums if sums else self._own)).families)
 
@@ -90,10 +90,10 @@ class KafkaMetrics:
         return dict(zip(others, await asyncio.gather(*(self._ask(broker, request) for broker in others)), strict=True))
 
     async def _ask(self, broker: int, request: KafkaMetricsRequest) -> KafkaMetricsResponse | str:
-        answer = await self._sdk.ask_or_say_why(BrokerId(broker), request, ASK_TIMEOUT_S)
-        if isinstance(answer, KafkaMetricsResponse | str):
-            return answer
-        return answer.message if isinstance(answer, ErrorResponse) else "it has answered something else"
+        response = await self._sdk.ask_or_say_why(BrokerId(broker), request, REQUEST_TIMEOUT_S)
+        if isinstance(response, KafkaMetricsResponse | str):
+            return response
+        return response.message if isinstance(response, ErrorResponse) else "it has answered something else"
 
     def _sums(self, page: MetricsPage) -> Steps:
         """Add the figures that the console needs. With thousands of partitions, all others take too long."""
@@ -145,9 +145,9 @@ async def _do(steps: Steps) -> None:
         pass
 
 
-def _merge(page: MetricsPage, answers: Mapping[int, KafkaMetricsResponse | str]) -> Steps:
-    for answer in answers.values():
-        for family, lines in ({} if isinstance(answer, str) else answer.families).items():
+def _merge(page: MetricsPage, responses: Mapping[int, KafkaMetricsResponse | str]) -> Steps:
+    for response in responses.values():
+        for family, lines in ({} if isinstance(response, str) else response.families).items():
             known = page.families.get(family, {}).keys()
             for labels, value in lines.items():
                 yield

@@ -96,13 +96,13 @@ async def sending(size: int) -> None:
 
 
 async def within_quota(
-    api: Api, caller: Caller, request: web.Request, answer: Callable[[], Awaitable[web.StreamResponse]]
+    api: Api, caller: Caller, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
     """Answer a request as far as the caller's quota allows."""
     resource = request.match_info.route.resource
     name = None if resource is None else _QUOTAS.get((request.method, resource.canonical))
     if name is None or caller.is_node or not api.meter.is_set:
-        return await answer()
+        return await reply()
     user = caller.principal.removeprefix("User:")
 
     def use(amount: int) -> float:
@@ -115,7 +115,7 @@ async def within_quota(
         return _refusal(name, user, math.ceil(wait_s))
     if name == CONSUME:
         _pause.set(pause)
-    response = await answer()
+    response = await reply()
     if name == PRODUCE:
         use(request.content.total_bytes)
     elif not response.prepared:

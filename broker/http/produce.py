@@ -185,11 +185,11 @@ def read_transaction(body: bytes) -> list[TopicRecord]:
 
 
 def _placed(place: str, body: RecordBody) -> TopicRecord:
-    why = "topic is missing" if body.topic is None else why_illegal_name(body.topic)
+    reason = "topic is missing" if body.topic is None else why_illegal_name(body.topic)
     if body.topic in INTERNAL_TOPICS:
-        why = f"{body.topic} is an internal topic"
-    if why is not None or body.topic is None:
-        raise ValueError(f"{place}: {why}")
+        reason = f"{body.topic} is an internal topic"
+    if reason is not None or body.topic is None:
+        raise ValueError(f"{place}: {reason}")
     try:
         return TopicRecord(place, body.topic, outgoing(body, f"{place}: "))
     except OttlaError as error:  # of its timestamp

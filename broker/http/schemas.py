@@ -44,7 +44,7 @@ class SchemaHandlers:
             raise web.HTTPNotFound
         return _response(200, msgspec.json.encode(found))
 
-    async def answer(self, request: web.Request) -> web.Response:
+    async def handle(self, request: web.Request) -> web.Response:
         """Answer any request to the registry."""
         path = request.raw_path.partition("?")[0]  # the names of subjects may have a slash, which is encoded
         parts = tuple(unquote(part) for part in path.split("/") if part)

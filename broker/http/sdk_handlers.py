@@ -129,7 +129,7 @@ class SdkHandlers:
 
     async def _prepare(self) -> None:
         with suppress(OttlaError):  # whoever asks for the figures gets the error
-            await (await self._opened(NODE)).rest.around.figures.now()
+            await (await self._opened(NODE)).rest.around.metrics.now()
 
     async def bury(self, served: "SharePartition", offset: Offset) -> None:
         """See DeadLetterWriter.bury."""
@@ -141,8 +141,8 @@ class SdkHandlers:
 
     async def ask(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | None:
         """Send a request to another node. Returns None if the node does not answer in time."""
-        answer = await self.ask_or_say_why(broker, request, timeout_s)
-        return None if isinstance(answer, str) else answer
+        response = await self.ask_or_say_why(broker, request, timeout_s)
+        return None if isinstance(response, str) else response
 
     async def ask_or_say_why(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | str:
         """Send a request to another node. Returns its answer, or the reason why there is none."""
@@ -234,4 +234,4 @@ def _load() -> None:
         schemas,  # noqa: F401
         transactions,  # noqa: F401
     )
-    from .rest.routes import answer  # noqa: F401
+    from .rest.routes import handle  # noqa: F401

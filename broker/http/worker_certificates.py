@@ -131,8 +131,8 @@ class WorkerCertificates:
             async with asyncio.timeout(BODY_S):
                 wanted = msgspec.json.decode(await read_body(request.content, BODY_BYTES_MAX), type=_Wanted)
         except (BodyTooLarge, TimeoutError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            why = f"the body is no request for a certificate: {str(error) or 'it came too slowly'}"
-            return problem(400, "OTTLA-INVALID-REQUEST", why, hint="See docs/http.md.")
+            reason = f"the body is no request for a certificate: {str(error) or 'it came too slowly'}"
+            return problem(400, "OTTLA-INVALID-REQUEST", reason, hint="See docs/http.md.")
         if (refusal := _refusal(caller, wanted.group)) is not None:
             return refusal
         if certificates is None or not isinstance(certificates.source, OwnCertificate) or image.security.mode == "open":
@@ -154,14 +154,14 @@ class WorkerCertificates:
         if (refusal := _refusal(caller, wanted.group)) is not None:  # it has waited
             return refusal
         log.info("tls.worker_certified", principal=caller.principal, host=caller.host, group=wanted.group, names=names)
-        answer = {"certificate": made, "ca": own.ca.decode(), "uri": uri, "names": names, "refused": refused}
-        return web.json_response(answer, headers={"Cache-Control": "no-store"})
+        response = {"certificate": made, "ca": own.ca.decode(), "uri": uri, "names": names, "refused": refused}
+        return web.json_response(response, headers={"Cache-Control": "no-store"})
 
     async def _node_names(self, own: Iterable[str], image: MetadataImage, ask: SendToBroker) -> NodeNames:
         async def silent_addresses(broker: Broker) -> set[str]:
-            answer = None if broker.fenced else await ask(broker.broker_id, DescribeNodeRequest(), LOOK_UP_S)
-            if isinstance(answer, DescribeNodeResponse) and answer.tls is not None and answer.tls.names:
-                self._seen[broker.broker_id] = answer.tls.names
+            response = None if broker.fenced else await ask(broker.broker_id, DescribeNodeRequest(), LOOK_UP_S)
+            if isinstance(response, DescribeNodeResponse) and response.tls is not None and response.tls.names:
+                self._seen[broker.broker_id] = response.tls.names
             return set() if broker.broker_id in self._seen else await addresses_of(canonical(broker.host))
 
         brokers = list(image.brokers.values())
@@ -185,5 +185,5 @@ async def _judged(wanted: Iterable[str], caller: Caller, nodes: NodeNames) -> tu
     is_admin = caller.principal != ANONYMOUS and caller.is_allowed("alter", "cluster", CLUSTER, caller.host)
     names = sorted({*LOOPBACK, source, *asked})
     reasons = await asyncio.gather(*(why_refused(name, source, nodes, is_admin=is_admin) for name in names))
-    refused = {name: why for name, why in zip(names, reasons, strict=True) if why is not None}
+    refused = {name: reason for name, reason in zip(names, reasons, strict=True) if reason is not None}
     return [name for name in names if name not in refused], {name: refused[name] for name in asked & refused.keys()}

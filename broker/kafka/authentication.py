@@ -47,18 +47,18 @@ class SaslAuthenticator:
         image: Callable[[], MetadataImage],
         secret: bytes | None,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         session_ms_max: int,
         issued: IssuedTokens | None = None,
     ) -> None:
         self.access = AccessControl(lambda: image().security)
         self._image = image
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self._session_ms_max = session_ms_max
-        self._accounts = Accounts(lambda: image().security, secret or chance.token_bytes(KEY_BYTES))
+        self._accounts = Accounts(lambda: image().security, secret or rng.token_bytes(KEY_BYTES))
         self._passwords = Passwords(
-            self._accounts, chance.token_bytes(KEY_BYTES), clock.monotonic, lambda: self.access.log.hashing
+            self._accounts, rng.token_bytes(KEY_BYTES), clock.monotonic, lambda: self.access.log.hashing
         )
         self._tokens = Tokens(self._accounts, clock.now_ms, issued)
         self._warned_s = -math.inf
@@ -115,7 +115,7 @@ class SaslAuthenticator:
             (*SCRAM, OAUTHBEARER, PLAIN) if is_private(caller.host, has_tls=caller.has_tls) else (*SCRAM, OAUTHBEARER)
         )
 
-    async def answer(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
+    async def handle(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
         """Answer SaslHandshake or SaslAuthenticate. Raises Malformed, Hangup or FinalResponse."""
         sasl = caller.sasl = caller.sasl or SaslSession()
         match sasl.reaction(header.key):
@@ -124,7 +124,7 @@ class SaslAuthenticator:
             case SaslAction.CONTINUE:
                 return await self._continue(caller, sasl, header, frame)
             case SaslAction.REFUSE:
-                raise FinalResponse(_answer(header, ILLEGAL_SASL_STATE, "SaslHandshake must come first"))
+                raise FinalResponse(_handle(header, ILLEGAL_SASL_STATE, "SaslHandshake must come first"))
             case _:
                 raise CloseConnection(f"{header.key.name} came during a login")
 
@@ -143,7 +143,7 @@ class SaslAuthenticator:
     def _exchange(self, mechanism: str) -> ScramExchange | BearerExchange | None:
         for scram in SCRAM:
             if scram == mechanism:
-                nonce = b64encode(self._chance.token_bytes(18)).decode()
+                nonce = b64encode(self._rng.token_bytes(18)).decode()
                 return ScramExchange(scram, self._accounts, nonce)
         return BearerExchange(self._tokens.login) if mechanism == OAUTHBEARER else None
 
@@ -160,11 +160,11 @@ class SaslAuthenticator:
         except LoginFailed as failed:
             if is_bare:
                 raise CloseConnection("the login failed") from failed
-            why = f"Authentication failed: invalid credentials with SASL mechanism {sasl.mechanism}"
-            raise FinalResponse(_answer(header, SASL_AUTHENTICATION_FAILED, why)) from failed
+            reason = f"Authentication failed: invalid credentials with SASL mechanism {sasl.mechanism}"
+            raise FinalResponse(_handle(header, SASL_AUTHENTICATION_FAILED, reason)) from failed
         if is_bare:
-            return (step.answer,)
-        return _answer(header, ErrorCode.NONE, None, step.answer, session_ms)
+            return (step.response,)
+        return _handle(header, ErrorCode.NONE, None, step.response, session_ms)
 
     async def _answered(self, caller: KafkaClient, sasl: SaslSession, message: bytes) -> tuple[SaslStep, int]:
         """Return the answer to a message, and how long the session may be. Raises LoginFailed late."""
@@ -200,8 +200,8 @@ class SaslAuthenticator:
         return session_ms
 
 
-def _answer(
-    header: RequestHeader, error: int, why: str | None, message: bytes = b"", session_ms: int = 0
+def _handle(
+    header: RequestHeader, error: int, reason: str | None, message: bytes = b"", session_ms: int = 0
 ) -> ResponseBuffers:
     head = response_header(header.key, header.version, header.correlation_id)
-    return (head, encode_authenticate(header.version, error, why, message, session_ms))
+    return (head, encode_authenticate(header.version, error, reason, message, session_ms))

@@ -25,7 +25,7 @@ _TRANSACTIONS = 1
 _TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
-async def answer_checked(
+async def handle_authorized(
     handler: Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], Awaitable[HandlerResponse]],
     view: BrokerView,
     caller: KafkaClient,
@@ -39,12 +39,12 @@ async def answer_checked(
     """
     key, handle = header.key, partial(handler, view, caller, header)
     if caller.access is None or key in CHANGES or key is ApiKey.SHARE_FETCH:
-        return await _answer_in_mode(view, caller, key, request, handle)
+        return await _handle_in_mode(view, caller, key, request, handle)
     while True:
         caller.granted = set()
         try:
             with caller.access.in_flight.while_authorized(partial(_still_granted, caller, caller.is_checked)):
-                return await _answer_in_mode(view, caller, key, request, handle)
+                return await _handle_in_mode(view, caller, key, request, handle)
         except _Revoked:
             continue
         finally:
@@ -60,29 +60,29 @@ def _still_granted(caller: KafkaClient, was_checked: bool) -> None:
         raise _Revoked
 
 
-async def _answer_in_mode(
+async def _handle_in_mode(
     view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, handle: HandleRequest
 ) -> HandlerResponse:
     if caller.is_checked:
-        return await answer_permitted(view, caller, key, request, handle)
+        return await handle_permitted(view, caller, key, request, handle)
     if caller.is_tried:
         await try_out(view, caller, key, request)
     return await handle(request)
 
 
-async def answer_permitted(
+async def handle_permitted(
     view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, handle: HandleRequest
 ) -> HandlerResponse:
     """Have ``handle`` answer what the client may do, and refuse the rest. Raises ApiError if that is everything."""
-    if key in _ANSWERS:
-        return await _ANSWERS[key](view, caller, request, handle)
+    if key in _RESPONSES:
+        return await _RESPONSES[key](view, caller, request, handle)
     needs = PERMISSIONS[key]
     request, refused = narrow(view, caller, key, request, needs)
     if key in _MORE_NEEDS:
         request, more = narrow(view, caller, key, request, _MORE_NEEDS[key](view, caller, request))
         refused |= more
-    answer = complete(caller, await handle(request), refused, needs)
-    return answer if callable(answer) else without_hidden_parts(caller, key, answer)
+    response = complete(caller, await handle(request), refused, needs)
+    return response if callable(response) else without_hidden_parts(caller, key, response)
 
 
 class _Checked(Exception):
@@ -96,7 +96,7 @@ async def try_out(view: BrokerView, caller: KafkaClient, key: ApiKey, request: K
         raise _Checked
 
     with suppress(_Checked, ApiError):
-        await answer_permitted(view, caller, key, request, stop)
+        await handle_permitted(view, caller, key, request, stop)
 
 
 # --- needs that depend on the request --------------------------------------------------------------------------------
@@ -162,11 +162,11 @@ async def _describe_partitions(
     else:
         names = [name for name in view.image.topics if caller.may("describe", "topic", name)]
         request = replace(request, topics=tuple(SimpleNamespace(name=name) for name in names))
-    answer: HandlerResponse = {"topics": [], "next_cursor": None}
+    response: HandlerResponse = {"topics": [], "next_cursor": None}
     if request.topics:
-        answer = await handle(request)
-    assert not callable(answer)
-    return complete(caller, without_hidden_parts(caller, ApiKey.DESCRIBE_TOPIC_PARTITIONS, answer), refused, ())
+        response = await handle(request)
+    assert not callable(response)
+    return complete(caller, without_hidden_parts(caller, ApiKey.DESCRIBE_TOPIC_PARTITIONS, response), refused, ())
 
 
 async def _offset_fetch(
@@ -179,8 +179,8 @@ async def _offset_fetch(
     groups = [request] if many is None else [g for g in many if caller.is_permitted("describe", "group", g.group_id)]
     path = ("topics",) if many is None else ("groups", "topics")
     split = [_split(view, caller, group) for group in groups]
-    answer = await handle(split[0][0] if many is None else replace(request, groups=tuple(part for part, _ in split)))
-    fields = answer() if callable(answer) else answer
+    response = await handle(split[0][0] if many is None else replace(request, groups=tuple(part for part, _ in split)))
+    fields = response() if callable(response) else response
     answered: list[ResponseFields] = []
     for (_, refused), found in zip(split, (fields,) if many is None else fields["groups"], strict=True):
         seen = [each for each in found["topics"] if _may_see(view, caller.may, each.get("name"), each.get("topic_id"))]
@@ -201,13 +201,13 @@ async def _share_offsets(
     key, path = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, ("groups", "topics")
     request, refused_groups = narrow(view, caller, key, request, PERMISSIONS[key])
     split = [_split(view, caller, group) for group in request.groups]
-    answer = await handle(replace(request, groups=tuple(part for part, _ in split)))
-    assert not callable(answer)
-    for (_, refused), found in zip(split, answer["groups"], strict=True):
+    response = await handle(replace(request, groups=tuple(part for part, _ in split)))
+    assert not callable(response)
+    for (_, refused), found in zip(split, response["groups"], strict=True):
         seen = [each for each in found["topics"] if caller.may("describe", "topic", each["topic_name"])]
         seen += (refused_element(key, request.__version__, path, topic, _TOPIC_REFUSED) for topic in refused)
         found["topics"] = seen
-    return complete(caller, answer, refused_groups, ())
+    return complete(caller, response, refused_groups, ())
 
 
 def _split(view: BrokerView, caller: KafkaClient, group: KafkaMessage) -> tuple[KafkaMessage, list[KafkaMessage]]:
@@ -235,7 +235,7 @@ def _may_see(view: BrokerView, may: Callable[..., bool], name: str | None, topic
     return name is None or may("describe", "topic", name)
 
 
-_ANSWERS: Mapping[
+_RESPONSES: Mapping[
     ApiKey, Callable[[BrokerView, KafkaClient, KafkaMessage, HandleRequest], Awaitable[HandlerResponse]]
 ] = {
     ApiKey.ADD_PARTITIONS_TO_TXN: _add_partitions,

@@ -139,12 +139,12 @@ class RequestProcessor(Protocol):
     request_metrics: RequestMetrics
     memory: MemoryBudget
 
-    def begin_usual_produce(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, tell: Callable[[ResponseBuffers], None]
+    def begin_fast_produce(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
     ) -> DelayedProduce | None:
-        """Append the batch of a usual request; ``tell`` gets the response. Returns None for others. Raises CloseConnection."""
+        """Append the batch of a usual request; ``on_done`` gets the response. Returns None for others. Raises CloseConnection."""
 
-    def answer_usual_fetch(
+    def handle_fast_fetch(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> ResponseBuffers | None:
         """Return the response to a usual request that need not wait. Otherwise return None. Raises CloseConnection."""
@@ -157,7 +157,7 @@ class RequestProcessor(Protocol):
         Raises Postponed, Malformed or CloseConnection.
         """
 
-    def answer(
+    def handle(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> Coroutine[None, None, ResponseBuffers]:
         """Answer any other request. Raises Malformed, Hangup or FinalResponse."""
@@ -189,7 +189,7 @@ class RequestProcessor(Protocol):
 
 
 class _Request:
-    __slots__ = ("answer", "begun", "frame", "header", "is_pipelined", "parts", "size", "timing", "usual")
+    __slots__ = ("begun", "frame", "header", "is_pipelined", "parts", "response", "size", "timing", "usual")
 
     def __init__(self, header: RequestHeader, frame: memoryview, timing: RequestTiming) -> None:
         self.header = header
@@ -198,7 +198,7 @@ class _Request:
         self.size = len(frame)
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
-        self.answer: Awaitable[ResponseBuffers | None] | None = None
+        self.response: Awaitable[ResponseBuffers | None] | None = None
         self.usual: DelayedProduce | None = None  # only the short path sets this field and the next one
         self.parts: ResponseBuffers | None = None  # the response, once it is known
 
@@ -215,17 +215,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def __init__(
         self,
-        door: RequestProcessor,
+        server: RequestProcessor,
         limits: ConnectionLimits,
         shared: bytearray,
         listener: str = KAFKA,
         spare: SpareBuffer | None = None,
     ) -> None:
-        self._door = door
+        self._server = server
         self._limits = limits
         self._loop = asyncio.get_running_loop()
         self._reader = RequestFrameReader(shared, limits.frame_bytes, spare)
-        self._metrics, self._now_s = door.request_metrics.kafka, door.request_metrics.now_s
+        self._metrics, self._now_s = server.request_metrics.kafka, server.request_metrics.now_s
         self._unsent: RequestTiming | None = None  # of the response that the client has not read yet
         self._held = 0
         self._queue: deque[_Request] = deque()
@@ -249,13 +249,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection with the listener."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of asyncio's
-        door, timeout_s = self._door, self._limits.frame_timeout_s
-        self._writer = ResponseWriter(self._transport, door.memory, timeout_s, door.unsent, self._stuck, self._drained)
-        self._arriving = self._reader.memory = ArrivingMessage(door.memory, self._transport, self._memory_granted)
+        server, timeout_s = self._server, self._limits.frame_timeout_s
+        self._writer = ResponseWriter(
+            self._transport, server.memory, timeout_s, server.unsent, self._stuck, self._drained
+        )
+        self._arriving = self._reader.memory = ArrivingMessage(server.memory, self._transport, self._memory_granted)
         hosts = _host(transport, "peername"), _host(transport, "sockname")
         self.caller = KafkaClient(*hosts, self.caller.listener, has_tls=has_tls(transport))
         self.caller.certified = certified_login(certified_user(transport))
-        if not self._door.opened(self):
+        if not self._server.opened(self):
             self._abort()
         self._limit_requests()
 
@@ -264,7 +266,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if not self._closing:
             self._keep_unacknowledged()
         self._closing = True
-        self._door.closed(self)
+        self._server.closed(self)
         self._drop_incomplete()
         self._writer.close()
         self._arriving.close()
@@ -281,8 +283,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         kept = [each for each in self._queue if each.is_unacknowledged]
         requests = [_Request(each.header, each.frame, each.timing) for each in kept]
         for old, new in zip(kept, requests, strict=True):
-            new.begun, new.answer, old.answer = old.begun, old.answer, None
-            self._door.taken(new.size)
+            new.begun, new.response, old.response = old.begun, old.response, None
+            self._server.taken(new.size)
         if requests:
             task = self._loop.create_task(self._append_unacknowledged(requests))
             _orphans.add(task)
@@ -296,10 +298,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 try:
                     if not request.begun:
                         self._begin_produce(request)
-                    if request.answer is not None:
-                        await request.answer
+                    if request.response is not None:
+                        await request.response
                 finally:
-                    self._door.given(request.size)
+                    self._server.given(request.size)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next bytes."""
@@ -375,7 +377,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _hold(self, size: int) -> None:
         change, self._held = size - self._held, size
-        self._door.holds(change)
+        self._server.holds(change)
 
     def _drop_incomplete(self) -> None:
         self._reader.drop()
@@ -384,7 +386,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _limit_requests(self) -> None:
         """Set the limits for the size of the next request: they are narrow until the client has logged in."""
         sasl = self.caller.sasl
-        is_login = self._door.must_log_in if sasl is None else sasl.is_exchanging
+        is_login = self._server.must_log_in if sasl is None else sasl.is_exchanging
         self._reader.bytes_max = (
             min(LOGIN_BYTES_MAX, self._limits.frame_bytes) if is_login else self._limits.frame_bytes
         )
@@ -398,7 +400,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.requests += 1
         metrics, queue_s = self._metrics[header.key], now_s - received_s
         is_next_fetch = header.key is _FETCH and not queue and not self._writer.unread_bytes
-        if is_next_fetch and (parts := self._door.answer_usual_fetch(caller, header, frame)) is not None:
+        if is_next_fetch and (parts := self._server.handle_fast_fetch(caller, header, frame)) is not None:
             ready_s = self._now_s()
             self._send(
                 parts, RequestTiming(metrics, caller, received_s, caller.subject, queue_s, ready_s - now_s, ready_s)
@@ -407,11 +409,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         request = _Request(header, frame, RequestTiming(metrics, caller, received_s, None, queue_s))
         queue.append(request)
         self._queued_bytes += request.size
-        has_room = self._door.taken(request.size)
+        has_room = self._server.taken(request.size)
         if request.is_pipelined:
             self._begin_newest(request)
         if not has_room and self._holding is None:
-            self._holding = self._loop.create_task(self._door.room())
+            self._holding = self._loop.create_task(self._server.room())
             self._holding.add_done_callback(self._has_room)
         self._pause_or_resume()
         self._go_on()
@@ -424,8 +426,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         queue, self._is_appending = self._queue, True
         try:
             if len(queue) == 1 or (queue[-2].usual is not None and len(queue) <= self._limits.requests):
-                tell = partial(self._told, request)
-                request.usual = self._door.begin_usual_produce(self.caller, request.header, request.frame, tell)
+                on_done = partial(self._told, request)
+                request.usual = self._server.begin_fast_produce(self.caller, request.header, request.frame, on_done)
             if request.usual is None:
                 self._begin_produces()
             else:
@@ -475,9 +477,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         request.begun = True
         caller, timing, started_s = self.caller, request.timing, self._now_s()
         try:
-            request.answer = self._door.begin_produce(self.caller, request.header, request.frame)
+            request.response = self._server.begin_produce(self.caller, request.header, request.frame)
         except Postponed as postponed:  # no later batch may overtake this one
-            request.is_pipelined, request.answer = False, postponed.answer
+            request.is_pipelined, request.response = False, postponed.response
         timing.subject, timing.ready_s, timing.throttle_s = caller.subject, self._now_s(), caller.pause_ms / 1000
         timing.queue_s, timing.local_s = started_s - timing.received_s, timing.ready_s - started_s
 
@@ -487,7 +489,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             while self._queue and not self._closing and not self._writer.unread_bytes:
                 self._begin_produces()
                 request = self._queue[0]
-                parts = await self._answer(request)
+                parts = await self._handle(request)
                 if self.caller.sasl is not None and request.header.key in OF_LOGINS:
                     self._limit_requests()
                 if parts is None:
@@ -517,20 +519,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
         log.exception("kafka.request.failed", api=self._queue[0].header.key.name if self._queue else None)
         self._abort()
 
-    async def _answer(self, request: _Request) -> ResponseBuffers | None:
+    async def _handle(self, request: _Request) -> ResponseBuffers | None:
         caller, timing = self.caller, request.timing
         if request.begun:
-            if request.answer is None:
+            if request.response is None:
                 return None
             if request.is_unacknowledged:
-                request.answer = asyncio.ensure_future(request.answer)
-                parts = await asyncio.shield(request.answer)  # it goes on if the client closes the connection
+                request.response = asyncio.ensure_future(request.response)
+                parts = await asyncio.shield(request.response)  # it goes on if the client closes the connection
             else:
-                parts = await request.answer
+                parts = await request.response
             timing.ready_s = self._now_s()
             return parts
         caller.subject = None
-        parts = await timing.run(self._door.answer(caller, request.header, request.frame))
+        parts = await timing.run(self._server.handle(caller, request.header, request.frame))
         timing.subject, timing.throttle_s, caller.subject = caller.subject, caller.pause_ms / 1000, None
         return parts
 
@@ -551,7 +553,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _answered(self, request: _Request) -> None:
         self._queued_bytes -= request.size
-        self._door.given(request.size)
+        self._server.given(request.size)
         self._note_activity()
 
     def _note_activity(self) -> None:
@@ -565,10 +567,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._answered(request)
             if request.usual is not None:
                 request.usual.forget()
-            elif isinstance(request.answer, Coroutine):
-                request.answer.close()
-            elif isinstance(request.answer, asyncio.Future):
-                request.answer.cancel()
+            elif isinstance(request.response, Coroutine):
+                request.response.close()
+            elif isinstance(request.response, asyncio.Future):
+                request.response.cancel()
 
     # --- flow control ------------------------------------------------------------------------------------------------
 

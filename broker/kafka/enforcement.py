@@ -92,23 +92,23 @@ def _resource(view: BrokerView, element: Any, need: PerElement) -> tuple[Resourc
 
 
 def complete(
-    caller: KafkaClient, answer: HandlerResponse, refused: RefusedElements, needs: Iterable[KafkaPermission]
+    caller: KafkaClient, response: HandlerResponse, refused: RefusedElements, needs: Iterable[KafkaPermission]
 ) -> HandlerResponse:
     """Return the handler's answer with the refused elements, and without those that the client may not see."""
-    if callable(answer):
-        build = answer
-        return (lambda: _joined(build(), refused)) if refused else answer
+    if callable(response):
+        build = response
+        return (lambda: _joined(build(), refused)) if refused else response
     for need in needs:
         if isinstance(need, Filtered) and not (need.or_cluster and caller.may(need.operation, "cluster", CLUSTER)):
-            answer = {**answer, need.answered: list(_visible(caller, answer[need.answered], need))}
-    return _joined(answer, refused) if refused else answer
+            response = {**response, need.answered: list(_visible(caller, response[need.answered], need))}
+    return _joined(response, refused) if refused else response
 
 
 def _visible(caller: KafkaClient, elements: Iterable[ResponseFields], need: Filtered) -> Iterator[ResponseFields]:
     return (each for each in elements if caller.may(need.operation, need.resource, each[need.field]))
 
 
-def _joined(answer: ResponseFields, refused: RefusedElements) -> ResponseFields:
-    if answer.get("error_code"):  # of the whole request
-        return answer
-    return {**answer, **{name: [*answer[name], *elements] for name, elements in refused.items()}}
+def _joined(response: ResponseFields, refused: RefusedElements) -> ResponseFields:
+    if response.get("error_code"):  # of the whole request
+        return response
+    return {**response, **{name: [*response[name], *elements] for name, elements in refused.items()}}

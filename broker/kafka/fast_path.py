@@ -44,16 +44,16 @@ _FETCHED = struct.Struct(">i2xqqqBi")
 assert _SHORT_MAX < TURN, "a request with more partitions must let other tasks run"
 
 
-def begin_usual_produce(
+def begin_fast_produce(
     view: BrokerView,
     caller: KafkaClient,
     header: RequestHeader,
     frame: memoryview,
-    tell: Callable[[ResponseBuffers], None],
+    on_done: Callable[[ResponseBuffers], None],
 ) -> DelayedProduce | None:
     """Append the batch of a request for one partition, with acks=all and without a transaction.
 
-    ``tell`` gets the response, possibly during this call. It must not raise.
+    ``on_done`` gets the response, possibly during this call. It must not raise.
     """
     _, version, correlation_id, _, at, _ = header
     if version < _PRODUCE_SINCE or (asked := _decode_produce(frame, at)) is None:
@@ -65,22 +65,22 @@ def begin_usual_produce(
         return None
     request = ProduceRequest(ACKS_ALL, timeout_ms, (ProducePartition(topic.topic_id, partition, len(batch)),))
     caller.subject = request
-    pending = view.api.begin_usual_produce(request, batch, caller, may_be_forgotten=True)
+    pending = view.api.begin_fast_produce(request, batch, caller, may_be_forgotten=True)
     if pending is None:
         return None
     if is_judged:
         _note_use(caller, "write", name)
 
-    def answer(response: ProduceResponse) -> None:
+    def handle(response: ProduceResponse) -> None:
         (result,) = response.partitions
         if result.error:
-            tell(encode_response(view, caller, header, [(name, result)]))
+            on_done(encode_response(view, caller, header, [(name, result)]))
             return
         time_ms = -1 if result.log_append_time_ms is None else result.log_append_time_ms
         numbers = _PRODUCED.pack(_ONE, partition, result.base_offset, time_ms, result.log_start_offset)
-        tell((_PRODUCED_START.pack(correlation_id, _ONE), label, numbers, _PRODUCED_END))
+        on_done((_PRODUCED_START.pack(correlation_id, _ONE), label, numbers, _PRODUCED_END))
 
-    view.api.when_produced(pending, answer)
+    view.api.when_produced(pending, handle)
     return pending
 
 
@@ -107,7 +107,7 @@ def _decode_produce(frame: memoryview, at: int) -> tuple[int, bytes, str, int, m
     return timeout_ms, label, name, partition, frame[at:end]
 
 
-def answer_usual_fetch(
+def handle_fast_fetch(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview, bytes_max: int
 ) -> ResponseBuffers | None:
     """Return the response to a fetch of one topic without a session or a rack, if enough records are there.
@@ -133,7 +133,7 @@ def answer_usual_fetch(
             return None
     committed = isolation == READ_COMMITTED
     wanted = list(_FETCH_PARTITION.iter_unpack(frame[start:end]))
-    found = view.api.read_usual(topic_id, wanted, min(max_bytes, bytes_max), min_bytes, committed)
+    found = view.api.read_fast(topic_id, wanted, min(max_bytes, bytes_max), min_bytes, committed)
     if found is None:
         return None
     if topic is not None:

@@ -15,9 +15,9 @@ UNKNOWN_OPERATIONS = -(2**31)
 _TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
-def without_hidden_parts(caller: KafkaClient, key: ApiKey, answer: ResponseFields) -> ResponseFields:
+def without_hidden_parts(caller: KafkaClient, key: ApiKey, response: ResponseFields) -> ResponseFields:
     """Return the answer for this client."""
-    return _HIDING[key](caller, answer) if key in _HIDING else answer
+    return _HIDING[key](caller, response) if key in _HIDING else response
 
 
 def allowed_operations(caller: KafkaClient, resource: ResourceType, name: str, possible: int) -> int:
@@ -31,7 +31,7 @@ def allowed_operations(caller: KafkaClient, resource: ResourceType, name: str, p
     )
 
 
-def _of_new_topics(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
+def _of_new_topics(caller: KafkaClient, response: ResponseFields) -> ResponseFields:
     """Remove the settings of new topics, unless the client may read them."""
     hidden = {"topic_config_error_code": _TOPIC_REFUSED, "configs": [], "num_partitions": -1, "replication_factor": -1}
 
@@ -39,26 +39,26 @@ def _of_new_topics(caller: KafkaClient, answer: ResponseFields) -> ResponseField
         visible = topic["error_code"] or caller.may("describe-configs", "topic", topic["name"])
         return topic if visible else {**topic, **hidden}
 
-    return {**answer, "topics": list(map(shown, answer["topics"]))}
+    return {**response, "topics": list(map(shown, response["topics"]))}
 
 
-def _of_topics(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
+def _of_topics(caller: KafkaClient, response: ResponseFields) -> ResponseFields:
     field = "topic_authorized_operations"
     topics = [
-        {**each, field: allowed_operations(caller, "topic", each["name"], each[field])} for each in answer["topics"]
+        {**each, field: allowed_operations(caller, "topic", each["name"], each[field])} for each in response["topics"]
     ]
-    return {**answer, "topics": topics}
+    return {**response, "topics": topics}
 
 
-def _of_cluster(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
+def _of_cluster(caller: KafkaClient, response: ResponseFields) -> ResponseFields:
     field = "cluster_authorized_operations"
-    if answer[field] == UNKNOWN_OPERATIONS:
-        return answer
+    if response[field] == UNKNOWN_OPERATIONS:
+        return response
     may_see = caller.may("describe", "cluster", CLUSTER)
-    return {**answer, field: allowed_operations(caller, "cluster", CLUSTER, answer[field]) if may_see else 0}
+    return {**response, field: allowed_operations(caller, "cluster", CLUSTER, response[field]) if may_see else 0}
 
 
-def _of_groups(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
+def _of_groups(caller: KafkaClient, response: ResponseFields) -> ResponseFields:
     """Remove the members of groups that read a topic which the client may not see."""
     field = "authorized_operations"
 
@@ -69,7 +69,7 @@ def _of_groups(caller: KafkaClient, answer: ResponseFields) -> ResponseFields:
         hidden = {"error_code": _TOPIC_REFUSED, "error_message": "the group reads other topics, too", "members": []}
         return {**group, **hidden, "topology": None}
 
-    return {**answer, "groups": list(map(shown, answer["groups"]))}
+    return {**response, "groups": list(map(shown, response["groups"]))}
 
 
 def _topics_of(group: ResponseFields) -> Iterator[str]:

@@ -136,11 +136,11 @@ class KafkaClient(BatchSource):
 
 
 class Postponed(Exception):
-    """A Produce request must wait before it is begun. ``answer`` waits for it, and returns the response if any."""
+    """A Produce request must wait before it is begun. ``response`` waits for it, and returns the response if any."""
 
-    def __init__(self, answer: Coroutine[None, None, ResponseBuffers | None]) -> None:
+    def __init__(self, response: Coroutine[None, None, ResponseBuffers | None]) -> None:
         super().__init__()
-        self.answer = answer
+        self.response = response
 
 
 class FinalResponse(Exception):
@@ -299,7 +299,7 @@ class BrokerView:
         for (group, member), session in self.share_sessions.drop(caller):
             self.api.queues.left([SharePartitionKey(group, *each) for each in session.partitions], member)
 
-    async def ask(self, request: Request, answer: type[ResponseT], *, checked: bool = False) -> ResponseT:
+    async def ask(self, request: Request, reply: type[ResponseT], *, checked: bool = False) -> ResponseT:
         """Send a request to the common request API and return the response. Raises ApiError.
 
         ``checked`` first checks the limits of the request's fields, as the decoder of the HTTP streams does.
@@ -309,7 +309,7 @@ class BrokerView:
         response, _ = await self.api.begin(request, memoryview(b""))
         if isinstance(response, ErrorResponse):
             raise ApiError(response.error, response.message)
-        assert isinstance(response, answer)
+        assert isinstance(response, reply)
         return response
 
     def address(self, caller: KafkaClient, broker_id: BrokerId) -> AdvertisedAddress | None:

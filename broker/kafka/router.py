@@ -34,22 +34,22 @@ KafkaHandler = Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], 
 """A handler returns every field of the response's newest version, except the throttle time."""
 
 
-async def read_body(header: RequestHeader, frame: memoryview, run_aside: RunInExecutor) -> KafkaMessage:
+async def read_body(header: RequestHeader, frame: memoryview, run_in_executor: RunInExecutor) -> KafkaMessage:
     """Decode the request's body. Raises Malformed."""
     if not is_loaded(header.key, header.version):
-        await run_aside(partial(_prepare, header.key, header.version))
+        await run_in_executor(partial(_prepare, header.key, header.version))
     read = partial(decode, header.key, header.version, frame[header.body_at :])
-    return read() if len(frame) <= LARGE_REQUEST_BYTES else await run_aside(read)
+    return read() if len(frame) <= LARGE_REQUEST_BYTES else await run_in_executor(read)
 
 
-async def answer_too_large(
-    caller: KafkaClient, header: RequestHeader, frame: memoryview, why: TooLarge, run_aside: RunInExecutor
+async def handle_too_large(
+    caller: KafkaClient, header: RequestHeader, frame: memoryview, reason: TooLarge, run_in_executor: RunInExecutor
 ) -> ResponseBuffers:
     """Return a response with an error. Raises Malformed if the response has no field for one."""
-    body = await run_aside(partial(_refuse_large, header, frame[header.body_at :]))
+    body = await run_in_executor(partial(_refuse_large, header, frame[header.body_at :]))
     if body is None:
-        raise Malformed(f"{header.key.name}: {why}") from why
-    log.warning("kafka.too_large", api=header.key.name, why=str(why), client=header.client_id, host=caller.host)
+        raise Malformed(f"{header.key.name}: {reason}") from reason
+    log.warning("kafka.too_large", api=header.key.name, why=str(reason), client=header.client_id, host=caller.host)
     return (response_header(header.key, header.version, header.correlation_id), body)
 
 
@@ -70,24 +70,24 @@ def _prepare(key: ApiKey, version: int) -> None:
     load(key, version)
 
 
-async def answer_cold(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage, run_aside: RunInExecutor
+async def handle_uncached(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage, run_in_executor: RunInExecutor
 ) -> ResponseBuffers:
     """Return the whole response. Raises CloseConnection."""
     try:
-        answer = await _handlers()[header.key](view, caller, header, request)
+        response = await _handlers()[header.key](view, caller, header, request)
     except ApiError as refused:
-        refusal = await run_aside(partial(encode_error, header.key, header.version, refused.error, request))
+        refusal = await run_in_executor(partial(encode_error, header.key, header.version, refused.error, request))
         if refusal is None:
             raise CloseConnection(f"{header.key.name}: {refused}") from refused
         return (response_header(header.key, header.version, header.correlation_id), refusal)
-    write = partial(_encoded, header, answer, caller.pause_ms)
-    body = await run_aside(write) if callable(answer) or is_large(answer) else write()
+    write = partial(_encoded, header, response, caller.pause_ms)
+    body = await run_in_executor(write) if callable(response) or is_large(response) else write()
     return (response_header(header.key, header.version, header.correlation_id), body)
 
 
-def _encoded(header: RequestHeader, answer: HandlerResponse, throttle_ms: int) -> bytes:
-    fields = answer() if callable(answer) else answer
+def _encoded(header: RequestHeader, response: HandlerResponse, throttle_ms: int) -> bytes:
+    fields = response() if callable(response) else response
     return encode(header.key, header.version, {"throttle_time": duration(throttle_ms), **fields})
 
 
@@ -115,7 +115,7 @@ def _handlers() -> dict[ApiKey, KafkaHandler]:
         transactions,
         user_scram_credentials,
     )
-    from .authorization import answer_checked
+    from .authorization import handle_authorized
 
     modules = (
         acls,
@@ -135,4 +135,4 @@ def _handlers() -> dict[ApiKey, KafkaHandler]:
         transactions,
         user_scram_credentials,
     )
-    return {key: partial(answer_checked, handler) for module in modules for key, handler in module.HANDLERS.items()}
+    return {key: partial(handle_authorized, handler) for module in modules for key, handler in module.HANDLERS.items()}

@@ -35,7 +35,7 @@ from ..security.access import is_private
 from ..security.audit import acting
 from ..security.issuer.tokens import IssuedTokens
 from ..settings import Settings, is_loopback, option_of
-from .apis.api_versions import answer_api_versions
+from .apis.api_versions import handle_api_versions
 from .apis.fetch import fetch
 from .apis.metadata import MetadataHandler
 from .apis.produce import begin_produce
@@ -43,9 +43,9 @@ from .authentication import SaslAuthenticator
 from .codec.frames import SHARED_BYTES, RequestHeader, response_header
 from .codec.primitives import TooLarge
 from .connection import KafkaConnection
-from .fast_path import answer_usual_fetch, begin_usual_produce
+from .fast_path import begin_fast_produce, handle_fast_fetch
 from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of
-from .router import answer_cold, answer_too_large, read_body
+from .router import handle_too_large, handle_uncached, read_body
 from .throttling import OF_MEMBERS, charge, timed
 from .versions import OF_LOGINS, OF_WHOLE_GROUPS, ApiKey
 
@@ -121,10 +121,10 @@ class KafkaServer:
         self._ports.append(opened)
         return number
 
-    def answer_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
+    def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
         """Answer TLS at the same ports from now on. ``context`` returns the newest context."""
         for port in self._ports:
-            port.answer_tls(context)
+            port.accept_tls(context)
 
     def serve(self, served: KafkaComponents) -> None:
         """Start to serve clients."""
@@ -145,7 +145,7 @@ class KafkaServer:
             for connection in [each for each in self._connections if logins.has_ended(each.caller)]:
                 connection.hang_up()
             logins.access.in_flight.security_changed()
-            self._polls.answer_now()  # a waiting reader may have lost its permission
+            self._polls.respond_now()  # a waiting reader may have lost its permission
 
     def stop_listening(self) -> None:
         """Accept no new connections."""
@@ -298,20 +298,20 @@ class KafkaServer:
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
-    def begin_usual_produce(
-        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, tell: Callable[[ResponseBuffers], None]
+    def begin_fast_produce(
+        self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
     ) -> DelayedProduce | None:
-        """Append the batch of a usual produce request; ``tell`` gets the response. Returns None for other requests."""
+        """Append the batch of a usual produce request; ``on_done`` gets the response. Returns None for other requests."""
         view = self._view_for_short_path(caller, header)
-        return None if view is None else begin_usual_produce(view, caller, header, frame, tell)
+        return None if view is None else begin_fast_produce(view, caller, header, frame, on_done)
 
-    def answer_usual_fetch(
+    def handle_fast_fetch(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> ResponseBuffers | None:
         """Return the response to a usual fetch that need not wait. Returns None for other requests."""
         view = self._view_for_short_path(caller, header) if len(frame) <= self._small_bytes_max else None
         return (
-            None if view is None else answer_usual_fetch(view, caller, header, frame, self.memory.response_bytes_max())
+            None if view is None else handle_fast_fetch(view, caller, header, frame, self.memory.response_bytes_max())
         )
 
     def _view_for_short_path(self, caller: KafkaClient, header: RequestHeader) -> BrokerView | None:
@@ -343,21 +343,21 @@ class KafkaServer:
         finally:
             charge(view, caller, REQUESTS, 100 * (time.thread_time() - started_s))
 
-    def answer(
+    def handle(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> Coroutine[None, None, ResponseBuffers]:
         """Answer any request except Produce. Raises Malformed, Hangup or FinalResponse."""
         assert self._served is not None
         caller.client_id = header.client_id or caller.client_id
-        answer, view = partial(self._answer, caller, header, frame), self._served.view
-        return timed(view, caller, answer) if view.api.meter.counts_time else answer()
+        response, view = partial(self._handle, caller, header, frame), self._served.view
+        return timed(view, caller, response) if view.api.meter.counts_time else response()
 
-    async def _answer(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
+    async def _handle(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
         assert self._served is not None
         assert self._metadata is not None
         if header.key in OF_LOGINS:
             assert self._logins is not None
-            return await self._logins.answer(caller, header, frame)
+            return await self._logins.handle(caller, header, frame)
         self._check(caller, header.key)
         if header.key in OF_MEMBERS:
             caller.is_member = True
@@ -368,14 +368,14 @@ class KafkaServer:
                 return await fetch(self._served.view, caller, header, frame, self._offload, self._polls)
             acting.set(caller)
             if header.key is ApiKey.METADATA:
-                body = await self._metadata.answer(caller, header.version, frame, header.body_at, self._offload)
+                body = await self._metadata.handle(caller, header.version, frame, header.body_at, self._offload)
                 return (response_header(header.key, header.version, header.correlation_id), body)
             if header.key is ApiKey.API_VERSIONS:
-                return answer_api_versions(self._served.view, caller, header, frame)
+                return handle_api_versions(self._served.view, caller, header, frame)
             request = caller.subject = await read_body(header, frame, self._offload)
-            return await answer_cold(self._served.view, caller, header, request, self._offload)
-        except TooLarge as why:
-            return await answer_too_large(caller, header, frame, why, self._offload)
+            return await handle_uncached(self._served.view, caller, header, request, self._offload)
+        except TooLarge as reason:
+            return await handle_too_large(caller, header, frame, reason, self._offload)
 
     def _check(self, caller: KafkaClient, key: ApiKey) -> None:
         """Raise Hangup if the login does not allow this request."""
@@ -409,7 +409,7 @@ class KafkaListener:
     ``external`` is the advertised address of the external port, if there is one.
     """
 
-    door: "KafkaServer"
+    server: "KafkaServer"
     port: int
     listener: Listener
     external: Listener | None = None
@@ -421,11 +421,11 @@ class KafkaListener:
 
     def serve(
         self,
-        parts: "Components",
+        components: "Components",
         settings: Settings,
         secret: bytes | None,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         issued: IssuedTokens | None = None,
     ) -> None:
         """Start to serve clients, because the node is ready.
@@ -435,12 +435,16 @@ class KafkaListener:
         from .authentication import SaslAuthenticator
         from .request_context import BrokerView
 
-        view = BrokerView(parts.api, parts.node_id, lambda: parts.manager.image, lambda: parts.quorum.leader_id)
+        view = BrokerView(
+            components.api, components.node_id, lambda: components.manager.image, lambda: components.quorum.leader_id
+        )
         session_ms_max = settings.connections_max_reauth_ms
-        logins = SaslAuthenticator(lambda: parts.manager.image, secret, clock, chance, session_ms_max, issued)
-        self.door.serve(KafkaComponents(view, lambda: parts.logs.has_room, parts.logs.wait_for_room, logins))
-        parts.on_security.append(self.door.security_changed)
-        parts.api.clients.ports.append(self.door.connections)
+        logins = SaslAuthenticator(lambda: components.manager.image, secret, clock, rng, session_ms_max, issued)
+        self.server.serve(
+            KafkaComponents(view, lambda: components.logs.has_room, components.logs.wait_for_room, logins)
+        )
+        components.on_security.append(self.server.security_changed)
+        components.api.clients.ports.append(self.server.connections)
 
 
 async def open_kafka(settings: Settings, metrics: Metrics, budgets: Budgets) -> KafkaListener | None:
@@ -449,8 +453,8 @@ async def open_kafka(settings: Settings, metrics: Metrics, budgets: Budgets) -> 
     if address is None:
         return None
 
-    door = KafkaServer(settings, metrics, budgets)
-    port = await _bind(door, address, KAFKA, "kafka")
+    server = KafkaServer(settings, metrics, budgets)
+    port = await _bind(server, address, KAFKA, "kafka")
     host, told = settings.advertised_kafka(port)
     if host and is_loopback(host) and not is_loopback(address[0]):
         log.warning(
@@ -459,24 +463,24 @@ async def open_kafka(settings: Settings, metrics: Metrics, budgets: Budgets) -> 
             told=f"{host}:{told}",
             hint="Clients on other machines would connect to themselves. Set --advertise or kafka.advertise.",
         )
-    return KafkaListener(door, port, Listener(KAFKA, told, host), await _open_external(door, settings))
+    return KafkaListener(server, port, Listener(KAFKA, told, host), await _open_external(server, settings))
 
 
-async def _open_external(door: "KafkaServer", settings: Settings) -> Listener | None:
+async def _open_external(server: "KafkaServer", settings: Settings) -> Listener | None:
     address = settings.kafka_external_address
     if address is None:
         return None
-    port = await _bind(door, address, KAFKA_EXTERNAL, "kafka_external_listen")
+    port = await _bind(server, address, KAFKA_EXTERNAL, "kafka_external_listen")
     host, told = settings.advertised_external_kafka(port)
     return Listener(KAFKA_EXTERNAL, told, host)
 
 
-async def _bind(door: "KafkaServer", address: tuple[str, int], listener: str, setting: str) -> int:
+async def _bind(server: "KafkaServer", address: tuple[str, int], listener: str, setting: str) -> int:
     """Open one port. If that fails, close the others and raise KafkaPortTaken."""
     try:
-        return await door.bind(*address, listener)
+        return await server.bind(*address, listener)
     except OSError as error:
-        await door.close()
+        await server.close()
         option = option_of(setting)
         taken = KafkaPortTaken(
             f"The node cannot listen on {address[0]}:{address[1]}: {error.strerror or error}.",

@@ -53,11 +53,11 @@ def charge(view: BrokerView, caller: KafkaClient, name: str, amount: float) -> i
 
 
 async def timed(
-    view: BrokerView, caller: KafkaClient, answer: Callable[[], Coroutine[Any, Any, ResponseBuffers]]
+    view: BrokerView, caller: KafkaClient, response: Callable[[], Coroutine[Any, Any, ResponseBuffers]]
 ) -> ResponseBuffers:
     """Answer a request, and count the processor's time that this takes."""
     charge(view, caller, REQUESTS, 0)
-    work = CpuTime(answer(), time.thread_time)
+    work = CpuTime(response(), time.thread_time)
     try:
         return await work
     finally:

@@ -153,7 +153,7 @@ class ConnectedClients:
         self._now_s = now_s
         self.ports: list[Callable[[], Iterable[OpenConnection]]] = []
 
-    async def answer(self) -> ListClientsResponse:
+    async def handle(self) -> ListClientsResponse:
         """Describe all connections."""
         found: list[ConnectedClient] = []
         async for part in in_turns([each for port in self.ports for each in port()]):

@@ -268,9 +268,9 @@ def _full(reason: str) -> web.Response:
 
 
 def _over_quota(wait_s: float) -> web.Response:
-    why, seconds = "this address is over its quota connection_creation_rate", math.ceil(wait_s)
-    response = problem(429, "OTTLA-QUOTA-EXCEEDED", why, hint=f"Wait {seconds} s.", retriable=True)
-    response.headers.update({"Ottla-Problem": why, "Retry-After": str(seconds)})
+    reason, seconds = "this address is over its quota connection_creation_rate", math.ceil(wait_s)
+    response = problem(429, "OTTLA-QUOTA-EXCEEDED", reason, hint=f"Wait {seconds} s.", retriable=True)
+    response.headers.update({"Ottla-Problem": reason, "Retry-After": str(seconds)})
     response.force_close()
     return response
 
@@ -345,9 +345,9 @@ class HttpListener:
         assert self.guard is not None
         return self.guard()
 
-    def answer_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
+    def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
         """Answer TLS at the same port from now on. ``context`` returns the newest context."""
-        self._port.answer_tls(context)
+        self._port.accept_tls(context)
 
     def stop(self) -> None:
         """Accept no new connections."""

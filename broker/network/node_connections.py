@@ -106,9 +106,9 @@ class RpcServerStream(ABC, Generic[AskT]):
             log.error(f"{self.purpose}.request.failed", broker=self._broker_id, exc_info=error)
             self._over.set()  # the other broker asks again on another stream
 
-    async def _send(self, answer: bytes) -> None:
+    async def _send(self, response: bytes) -> None:
         with contextlib.suppress(StreamEnded):
-            await self._stream.send_bytes(answer)
+            await self._stream.send_bytes(response)
 
 
 # --- control stream ---------------------------------------------------------------------------------------------------
@@ -127,7 +127,7 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
         self._opened_for: BrokerEpoch | None = None
 
     def _decode(self, message: Payload) -> tuple[int, control.ControlRequest]:
-        return control.decode_ask(message)
+        return control.decode_request(message)
 
     def _begin(self, number: int, ask: control.ControlRequest) -> Coroutine[Any, Any, None] | None:
         if isinstance(ask, control.BrokerHeartbeatRequest):
@@ -157,10 +157,10 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
 
     async def _submit(self, number: int, ask: control.SubmitRequest) -> None:
         submitted = await self._controller.submit(ask.command)
-        answer = control.SubmitResponse(
+        response = control.SubmitResponse(
             submitted.outcome.value, submitted.leader_id, submitted.index, submitted.result, submitted.reason
         )
-        await self._send(control.encode(number, answer))
+        await self._send(control.encode(number, response))
 
     async def _note_logs(self, number: int, report: LogReport) -> None:
         self._controller.note_logs(report)
@@ -188,18 +188,18 @@ class CoordinatorStream(RpcServerStream[messages.CoordinatorRequest]):
     purpose = "transaction"
     questions_max = 10_000
 
-    def __init__(self, stream: WebSocketStream, answer: HandleCoordinatorRequest, broker_id: BrokerId) -> None:
+    def __init__(self, stream: WebSocketStream, response: HandleCoordinatorRequest, broker_id: BrokerId) -> None:
         super().__init__(stream, broker_id)
-        self._answer = answer
+        self._response = response
 
     def _decode(self, message: Payload) -> tuple[int, messages.CoordinatorRequest]:
-        return messages.decode_ask(message)
+        return messages.decode_request(message)
 
     def _begin(self, number: int, ask: messages.CoordinatorRequest) -> Coroutine[Any, Any, None]:
         return self._reply(number, ask)
 
     async def _reply(self, number: int, ask: messages.CoordinatorRequest) -> None:
-        await self._send(messages.encode(number, await self._answer(ask)))
+        await self._send(messages.encode(number, await self._response(ask)))
 
 
 # --- internal ---------------------------------------------------------------------------------------------------------
@@ -215,7 +215,7 @@ class InternalStreams:
         *,
         local: PeerIdentity,
         secret: bytes | None,
-        chance: RandomSource,
+        rng: RandomSource,
         directories: Callable[[], Mapping[int, str]],
         admits_others: bool,
         controller: Controller,
@@ -223,11 +223,11 @@ class InternalStreams:
         metrics: Metrics,
         handshake_s: float,
         cluster_level: Callable[[], int],
-        answer_transactions: HandleCoordinatorRequest,
+        handle_transactions: HandleCoordinatorRequest,
     ) -> None:
         self._local = local
         self._secret = secret
-        self._chance = chance
+        self._rng = rng
         self._directories = directories
         self._admits_others = admits_others
         self._controller = controller
@@ -235,7 +235,7 @@ class InternalStreams:
         self._metrics = metrics
         self._handshake_s = handshake_s
         self._cluster_level = cluster_level
-        self._answer_transactions = answer_transactions
+        self._handle_transactions = handle_transactions
         self._open: dict[WebSocketStream, None] = {}  # in the order of their arrival, which a set would not keep
         self._sessions: dict[BrokerId, ReplicaSession] = {}  # the newest of each follower
 
@@ -249,7 +249,7 @@ class InternalStreams:
                 stream,
                 self._local,
                 self._secret,
-                self._chance,
+                self._rng,
                 timeout_s=self._handshake_s,
                 purpose=purpose,
                 directories=self._directories(),
@@ -316,7 +316,7 @@ class InternalStreams:
         response, stream, peer = await self._accept(request, "transaction")
         if peer is not None:
             try:
-                await CoordinatorStream(stream, self._answer_transactions, BrokerId(peer.node_id)).run()
+                await CoordinatorStream(stream, self._handle_transactions, BrokerId(peer.node_id)).run()
             finally:
                 self._open.pop(stream, None)
         return response

@@ -104,18 +104,18 @@ class DiskBackpressure(Protocol):
         """Wait until more data may be appended."""
 
 
-async def _refusal(why: str) -> ApiResponse:
+async def _refusal(reason: str) -> ApiResponse:
     """Return the error for an invalid frame that has a correlation id."""
-    return ErrorResponse(ErrorCode.INVALID_REQUEST, why), []
+    return ErrorResponse(ErrorCode.INVALID_REQUEST, reason), []
 
 
 def _tell_completed(
-    tell: Callable[[ProduceResponse], None],
+    on_done: Callable[[ProduceResponse], None],
     complete: Callable[[ProduceResponse], ProduceResponse],
     response: ProduceResponse,
 ) -> None:
     """Report a response together with the partitions that the client may not write to."""
-    tell(complete(response))
+    on_done(complete(response))
 
 
 class SdkConnection:
@@ -186,11 +186,11 @@ class SdkConnection:
                 task.cancel()
             await asyncio.gather(*working, return_exceptions=True)
 
-    def end(self, why: str, error: ErrorCode = ErrorCode.INVALID_REQUEST, kind: type | None = None) -> None:
+    def end(self, reason: str, error: ErrorCode = ErrorCode.INVALID_REQUEST, kind: type | None = None) -> None:
         """Tell the client why it is not served any more, and close the stream. ``kind`` is the refused request's."""
         if not self._is_over:
             self._metrics[kind].count_errors([error])
-        self._refused = ErrorResponse(error, why, "The node closes this stream. Open another one.")
+        self._refused = ErrorResponse(error, reason, "The node closes this stream. Open another one.")
         self._stop()
 
     def _stop(self) -> None:
@@ -218,7 +218,7 @@ class SdkConnection:
                 self.end(str(error))
                 return
             timing = RequestTiming(self._metrics[None], self._caller, received_s)
-            self._answer_later(error.correlation_id, _refusal(str(error)), timing, len(message))
+            self._respond_later(error.correlation_id, _refusal(str(error)), timing, len(message))
         is_full = self._own.full or (self._total.full and not self._is_node) or not self._stream.writable
         if is_full or self._pause_s or not self._disk.has_room or self._postponed:
             self._stream.pause()
@@ -261,17 +261,17 @@ class SdkConnection:
         if request.acks == ACKS_NONE and (keys := self._new_partitions(request)):
             self._postponed = keys, timing, partial(self._begin_produce, correlation_id, request, body, size, timing)
             return
-        tell: Callable[[ProduceResponse], None] = partial(self._produced, self.requests, timing)
+        on_done: Callable[[ProduceResponse], None] = partial(self._produced, self.requests, timing)
         if checks is not None and (mode := checks.caller.mode) != "open":
             if mode == "trial":
                 checks.try_out(request)
             else:
-                request, batches, complete, why = checks.permitted(request, batches)
-                if why and request.acks == ACKS_NONE:
-                    self.end(why, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ProduceRequest)  # it gets no response
+                request, batches, complete, reason = checks.permitted(request, batches)
+                if reason and request.acks == ACKS_NONE:
+                    self.end(reason, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ProduceRequest)  # it gets no response
                     return
                 if complete is not None:
-                    tell = partial(_tell_completed, tell, complete)
+                    on_done = partial(_tell_completed, on_done, complete)
         has_quota = self._quota.applies
         started_s = time.thread_time() if has_quota else 0.0
         if checks is not None and checks.caller.is_node:
@@ -295,15 +295,15 @@ class SdkConnection:
         self._own.take(size)
         self._total.take(size)
         if wait_s:
-            tell = partial(self._tell_late, wait_s, self.requests, timing, tell)
-        self._api.when_produced(pending, tell)
+            on_done = partial(self._tell_late, wait_s, self.requests, timing, on_done)
+        self._api.when_produced(pending, on_done)
 
     def _tell_late(
         self,
         wait_s: float,
         number: int,
         timing: RequestTiming,
-        tell: Callable[[ProduceResponse], None],
+        on_done: Callable[[ProduceResponse], None],
         response: ProduceResponse,
     ) -> None:
         """Answer after some time. Meanwhile the request does not count in the total, so that others are not stopped."""
@@ -316,7 +316,7 @@ class SdkConnection:
         def now() -> None:
             self._late.discard(timer)
             timing.delay(self._now_s() - held_s)
-            tell(response)
+            on_done(response)
 
         timer = asyncio.get_running_loop().call_later(wait_s, now)
         self._late.add(timer)
@@ -367,60 +367,60 @@ class SdkConnection:
                 return
             if self._checks is not None and not isinstance(request, FetchRequest):
                 acting.set(self._checks.caller)  # for the task that answers
-            answer: Awaitable[ApiResponse]
+            response: Awaitable[ApiResponse]
             mode = "open" if self._checks is None else self._checks.caller.mode
             if self._checks is not None and mode == "trial":
                 self._checks.try_out(request)
             if self._quota.applies:
                 split_batches(body, ())
                 begin = (
-                    self._api.begin if self._checks is None or not self._checks.answers(request) else self._checks.begin
+                    self._api.begin if self._checks is None or not self._checks.handles(request) else self._checks.begin
                 )
-                answer = self._quota.answer(request, partial(begin, request, body))
-            elif self._checks is not None and mode != "open" and self._checks.answers(request):
-                answer = self._checks.begin(request, body)
+                response = self._quota.handle(request, partial(begin, request, body))
+            elif self._checks is not None and mode != "open" and self._checks.handles(request):
+                response = self._checks.begin(request, body)
             else:
-                answer = self._api.begin(request, body, packed=True)
+                response = self._api.begin(request, body, packed=True)
         except BadFrame as error:
             raise BadFrame(str(error), correlation_id or None) from error
         # On its own stream, a fetch counts with all data that it may return. In the total it counts only with the data
         # that it has returned, so that idle consumers do not stop producers.
         expected = min(request.max_bytes, RESPONSE_BYTES_MAX) if isinstance(request, FetchRequest) else 0
-        self._answer_later(correlation_id, answer, timing, size, expected)
+        self._respond_later(correlation_id, response, timing, size, expected)
 
-    def _answer_later(
-        self, correlation_id: int, answer: Awaitable[ApiResponse], timing: RequestTiming, size: int, expected: int = 0
+    def _respond_later(
+        self, correlation_id: int, response: Awaitable[ApiResponse], timing: RequestTiming, size: int, expected: int = 0
     ) -> None:
         if len(self._answering) >= UNCOUNTED_TASKS:
             size += TASK_BYTES
         self._own.take(size + expected)
         self._total.take(size)
-        task = asyncio.create_task(self._answer(correlation_id, answer, timing))
-        self._keep(task, size + expected, size, answer)
+        task = asyncio.create_task(self._handle(correlation_id, response, timing))
+        self._keep(task, size + expected, size, response)
 
     def _keep(
-        self, task: asyncio.Task[Any], bytes_: int, total: int, answer: Awaitable[ApiResponse] | None = None
+        self, task: asyncio.Task[Any], bytes_: int, total: int, response: Awaitable[ApiResponse] | None = None
     ) -> None:
         self._answering.add(task)
-        task.add_done_callback(lambda done: self._answered(done, answer, bytes_, total))
+        task.add_done_callback(lambda done: self._answered(done, response, bytes_, total))
 
     def _give_back(self, bytes_: int, total: int) -> None:
         self._own.give(bytes_)
         self._total.give(total)
 
     def _answered(
-        self, task: asyncio.Task[Any], answer: Awaitable[ApiResponse] | None, bytes_: int, total: int
+        self, task: asyncio.Task[Any], response: Awaitable[ApiResponse] | None, bytes_: int, total: int
     ) -> None:
         self._answering.discard(task)
         self._give_back(bytes_, total)
-        if isinstance(answer, Coroutine):
-            answer.close()  # for a task that was cancelled before its first step
+        if isinstance(response, Coroutine):
+            response.close()  # for a task that was cancelled before its first step
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("request.failed", problem=repr(error), exc_info=error)
 
-    async def _answer(self, correlation_id: int, answer: Awaitable[ApiResponse], timing: RequestTiming) -> None:
+    async def _handle(self, correlation_id: int, reply: Awaitable[ApiResponse], timing: RequestTiming) -> None:
         try:
-            response, parts = await timing.run(answer)
+            response, parts = await timing.run(reply)
         except Exception as error:
             log.exception("request.failed")
             response, parts = ErrorResponse(ErrorCode.UNKNOWN_SERVER_ERROR, f"an internal error: {error!r}"), []
@@ -470,8 +470,8 @@ class SdkConnection:
         log.warning("stream.stuck", seconds=self._send_s)
         self._stream.abort()
 
-    async def _refuse(self, answer: ErrorResponse) -> None:
-        is_bad = answer.error is ErrorCode.INVALID_REQUEST  # and not the end of a login, after which clients return
-        (log.warning if is_bad else log.info)("stream.refused", why=answer.message)
-        if await self._send(frame_parts(0, answer)):
-            await self._stream.close(CloseCode.UNSUPPORTED_DATA, answer.message.encode()[:100])
+    async def _refuse(self, response: ErrorResponse) -> None:
+        is_bad = response.error is ErrorCode.INVALID_REQUEST  # and not the end of a login, after which clients return
+        (log.warning if is_bad else log.info)("stream.refused", reason=response.message)
+        if await self._send(frame_parts(0, response)):
+            await self._stream.close(CloseCode.UNSUPPORTED_DATA, response.message.encode()[:100])

@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 PING_INTERVAL_S = 30.0
 """Interval of WebSocket pings. A client that disappeared is noticed after one and a half intervals."""
 FIRST_MESSAGE_S = 10.0
-LAST_ANSWERS_S = 0.2
+LAST_RESPONSES_S = 0.2
 """A stream that must end is not read any more. It stays open for so long, for answers to earlier requests."""
 AGAIN = "the client must log in again"
 
@@ -139,7 +139,7 @@ class SdkAcceptor:
         for data, (caller, was_checked, *_) in self._open.items():
             if caller.has_ended or (caller.is_checked and not was_checked):
                 data.finish()  # one of its requests may have changed the users, and needs the answer
-                loop.call_later(LAST_ANSWERS_S, data.end, AGAIN, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+                loop.call_later(LAST_RESPONSES_S, data.end, AGAIN, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
 
     def finish(self) -> None:
         """Start no more requests. Those that have been started are answered."""

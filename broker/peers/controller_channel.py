@@ -177,7 +177,7 @@ class ControllerChannel:
         digest: Callable[[], ImageDigest | None] = lambda: None,
         sealed_level: Callable[[], int] = lambda: 1,
         level: Callable[[], int] = lambda: 1,
-        on_answer: Callable[[HeartbeatResult], None] = lambda answer: None,
+        on_response: Callable[[HeartbeatResult], None] = lambda response: None,
     ) -> None:
         self._local = local
         self._leader = leader
@@ -187,7 +187,7 @@ class ControllerChannel:
         self._digest = digest
         self._sealed_level = sealed_level
         self._level = level  # whose messages may be sent
-        self._on_answer = on_answer
+        self._on_response = on_response
         self._link: ControllerLink | None = None
         self.refusal = ""  # why the controller refuses this node, if it does
         self._linked_to: int | None = None
@@ -202,7 +202,7 @@ class ControllerChannel:
         self._limited: set[asyncio.Task[tuple[CommandResult, int]]] = (
             set()
         )  # the members of ``_tasks`` that have a timeout
-        self.last_answer: HeartbeatResult | None = None
+        self.last_response: HeartbeatResult | None = None
         self.heard_at_s: float | None = None
 
     # --- commands ----------------------------------------------------------------------------------------------------
@@ -225,12 +225,12 @@ class ControllerChannel:
             link = await self._connected()
             if link is not None:
                 try:
-                    answer = await link.heartbeat(Heartbeat(self._local, NOT_REGISTERED, 0))
+                    response = await link.heartbeat(Heartbeat(self._local, NOT_REGISTERED, 0))
                 except LinkLost:
                     self._drop(link)
                 else:
-                    if answer.active:
-                        return answer.commit_index
+                    if response.active:
+                        return response.commit_index
             await asyncio.sleep(rest_s)
             rest_s = min(2 * rest_s, RETRY_S)
 
@@ -390,13 +390,13 @@ class ControllerChannel:
             return
         try:
             async with asyncio.timeout(BEATS_MISSED * self._heartbeat_s):
-                answer = await link.heartbeat(self._make_beat(self._broker_epoch, applied_index))
+                response = await link.heartbeat(self._make_beat(self._broker_epoch, applied_index))
         except (LinkLost, TimeoutError):
             self._drop(link)
             return
-        self.last_answer, self.heard_at_s = answer, self._clock.monotonic()
-        if answer.active:
-            self._on_answer(answer)
+        self.last_response, self.heard_at_s = response, self._clock.monotonic()
+        if response.active:
+            self._on_response(response)
         else:
             self._drop(link)
 
@@ -507,7 +507,7 @@ def may_submit(broker_id: BrokerId, command: Command) -> bool:
 
 _encoder = msgspec.msgpack.Encoder()
 _asks: msgspec.msgpack.Decoder[tuple[int, ControlRequest]] = msgspec.msgpack.Decoder(tuple[int, ControlRequest])
-_answers: msgspec.msgpack.Decoder[tuple[int, ControlResponse]] = msgspec.msgpack.Decoder(tuple[int, ControlResponse])
+_responses: msgspec.msgpack.Decoder[tuple[int, ControlResponse]] = msgspec.msgpack.Decoder(tuple[int, ControlResponse])
 
 
 def encode(number: int, message: ControlRequest | ControlResponse) -> bytes:
@@ -515,14 +515,14 @@ def encode(number: int, message: ControlRequest | ControlResponse) -> bytes:
     return _encoder.encode((number, message))
 
 
-def decode_ask(data: bytes | bytearray) -> tuple[int, ControlRequest]:
+def decode_request(data: bytes | bytearray) -> tuple[int, ControlRequest]:
     """Decode a broker's message. Raises msgspec.MsgspecError for any other bytes."""
     return _asks.decode(data)
 
 
-def decode_answer(data: bytes | bytearray) -> tuple[int, ControlResponse]:
+def decode_response(data: bytes | bytearray) -> tuple[int, ControlResponse]:
     """Decode a controller's answer. Raises msgspec.MsgspecError for any other bytes."""
-    return _answers.decode(data)
+    return _responses.decode(data)
 
 
 # --- node ids ---------------------------------------------------------------------------------------------------------
@@ -542,8 +542,8 @@ class NodeIds:
     async def assign(self, cluster_id: str, directory_id: str) -> int:
         """Return the node id of a new node's data directory. Raises JoinDelayed or JoinRefused."""
         if cluster_id != self._formed.name:
-            if (why := why_strangers(cluster_id, self._formed.name)) is not None:
-                raise JoinDelayed(why)  # one of the two nodes will follow the other's quorum
+            if (reason := why_strangers(cluster_id, self._formed.name)) is not None:
+                raise JoinDelayed(reason)  # one of the two nodes will follow the other's quorum
             raise JoinRefused(f"this node belongs to cluster {self._formed.cluster_id}, not to {cluster_id}")
         if any(voter.directory_id == directory_id for voter in self._formed.voters):
             raise JoinRefused("this data directory belongs to a voter")

@@ -92,7 +92,7 @@ CoordinatorResponse = WriteMarkersResponse | AddPartitionsResponse | FindTransac
 
 _encoder = msgspec.msgpack.Encoder()
 _asks: msgspec.msgpack.Decoder[tuple[int, CoordinatorRequest]] = msgspec.msgpack.Decoder(tuple[int, CoordinatorRequest])
-_answers: msgspec.msgpack.Decoder[tuple[int, CoordinatorResponse]] = msgspec.msgpack.Decoder(
+_responses: msgspec.msgpack.Decoder[tuple[int, CoordinatorResponse]] = msgspec.msgpack.Decoder(
     tuple[int, CoordinatorResponse]
 )
 
@@ -102,11 +102,11 @@ def encode(number: int, message: CoordinatorRequest | CoordinatorResponse) -> by
     return _encoder.encode((number, message))
 
 
-def decode_ask(data: bytes | bytearray) -> tuple[int, CoordinatorRequest]:
+def decode_request(data: bytes | bytearray) -> tuple[int, CoordinatorRequest]:
     """Decode a question. Raises msgspec.MsgspecError for any other bytes."""
     return _asks.decode(data)
 
 
-def decode_answer(data: bytes | bytearray) -> tuple[int, CoordinatorResponse]:
+def decode_response(data: bytes | bytearray) -> tuple[int, CoordinatorResponse]:
     """Decode an answer. Raises msgspec.MsgspecError for any other bytes."""
-    return _answers.decode(data)
+    return _responses.decode(data)

@@ -9,7 +9,13 @@ import aiohttp
 import msgspec
 
 from ottla.log.environment.randomness import RandomSource
-from ottla.protocol.compact_fetch import SHORT, CompactPosition, CompactResponse, decode_answer, encode_question
+from ottla.protocol.compact_fetch import (
+    SHORT,
+    CompactPosition,
+    CompactResponse,
+    decode_compact_response,
+    encode_question,
+)
 from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import BadFrame, ResponseFrame, decode_response, encode_frame
 from ottla.raft.controller.controller import SubmitOutcome
@@ -32,7 +38,7 @@ from .controller_channel import LinkLost
 AskT = TypeVar("AskT")
 AnswerT = TypeVar("AnswerT")
 
-ANSWER_TIMEOUT_S = 6.0
+RESPONSE_TIMEOUT_S = 6.0
 """A stream without an answer for this long is given up. This is longer than a proposal may take."""
 
 
@@ -60,15 +66,15 @@ class RpcChannel(Generic[AskT, AnswerT]):
         self.closed = False
         stream.deliver(self._take, self._ended)
 
-    async def ask(self, question: AskT) -> AnswerT:
+    async def ask(self, request: AskT) -> AnswerT:
         """Send a question and return its answer. Raises LinkLost."""
         self._number += 1
         number = self._number
         future: asyncio.Future[AnswerT] = self._loop.create_future()
         self._waiting[number] = future
-        deadline = self._deadlines.add(ANSWER_TIMEOUT_S, partial(_expire, future))
+        deadline = self._deadlines.add(RESPONSE_TIMEOUT_S, partial(_expire, future))
         try:
-            self._stream.send(self._encode(number, question))
+            self._stream.send(self._encode(number, request))
             return await future
         except (StreamEnded, TimeoutError) as error:
             raise LinkLost(f"{self._other} does not answer: {error or type(error).__name__}") from error
@@ -78,13 +84,13 @@ class RpcChannel(Generic[AskT, AnswerT]):
 
     def _take(self, frame: Payload) -> None:
         try:
-            number, answer = self._decode(frame)
+            number, response = self._decode(frame)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             self._stream.abort()
             return
         future = self._waiting.get(number)
         if future is not None and not future.done():
-            future.set_result(answer)
+            future.set_result(response)
 
     def _ended(self) -> None:
         self.closed = True
@@ -98,9 +104,9 @@ class RpcChannel(Generic[AskT, AnswerT]):
         hang_up(self._stream)
 
 
-def _expire(answer: asyncio.Future[Any]) -> None:
-    if not answer.done():
-        answer.set_exception(TimeoutError())
+def _expire(response: asyncio.Future[Any]) -> None:
+    if not response.done():
+        response.set_exception(TimeoutError())
 
 
 def hang_up(stream: WebSocketStream) -> None:
@@ -132,14 +138,14 @@ class Dialer:
         session: PeerSession,
         local: PeerIdentity,
         secret: bytes | None,
-        chance: RandomSource,
+        rng: RandomSource,
         frame_max: int,
         cluster_level: Callable[[], int],
     ) -> None:
         self._session = session
         self._local = local
         self._secret = secret
-        self._chance = chance
+        self._rng = rng
         self._frame_max = frame_max
         self._cluster_level = cluster_level
 
@@ -159,7 +165,7 @@ class Dialer:
                 stream = await open_stream(
                     self._session,
                     url,
-                    self._chance,
+                    self._rng,
                     message_bytes_max=self._frame_max,
                     ping_interval_s=ping_s,
                     pong_wait_s=ping_s,
@@ -172,7 +178,7 @@ class Dialer:
                 self._local,
                 purpose,
                 self._secret,
-                self._chance,
+                self._rng,
                 CONNECT_TIMEOUT_S,
                 expected=node_id,
                 cluster_level=self._cluster_level(),
@@ -191,21 +197,21 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
     """A control stream to a remote controller."""
 
     def __init__(self, stream: WebSocketStream) -> None:
-        super().__init__(stream, control.encode, control.decode_answer, "the controller")
+        super().__init__(stream, control.encode, control.decode_response, "the controller")
 
     async def submit(self, command: Command) -> "RemoteSubmitReply":
         """Submit ``command`` once. Raises LinkLost."""
-        answer = await self.ask(control.SubmitRequest(command))
-        if not isinstance(answer, control.SubmitResponse) or answer.outcome not in SubmitOutcome.__members__:
-            raise LinkLost(f"the controller answered {answer}")
-        return RemoteSubmitReply(SubmitOutcome[answer.outcome], answer.index, answer.result, answer.reason)
+        response = await self.ask(control.SubmitRequest(command))
+        if not isinstance(response, control.SubmitResponse) or response.outcome not in SubmitOutcome.__members__:
+            raise LinkLost(f"the controller answered {response}")
+        return RemoteSubmitReply(SubmitOutcome[response.outcome], response.index, response.result, response.reason)
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Send a heartbeat. Raises LinkLost."""
-        answer = await self.ask(control.BrokerHeartbeatRequest(beat))
-        if not isinstance(answer, control.BrokerHeartbeatResponse):
-            raise LinkLost(f"the controller answered {answer}")
-        return answer.answer
+        response = await self.ask(control.BrokerHeartbeatRequest(beat))
+        if not isinstance(response, control.BrokerHeartbeatResponse):
+            raise LinkLost(f"the controller answered {response}")
+        return response.answer
 
     async def barrier(self) -> int | None:
         """Return a metadata index that covers all earlier commits, or None if the controller cannot tell.
@@ -219,10 +225,10 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
         return await self._index(control.ReadIndexRequest())
 
     async def _index(self, request: control.BarrierRequest | control.ReadIndexRequest) -> int | None:
-        answer = await self.ask(request)
-        if not isinstance(answer, control.BarrierResponse):
-            raise LinkLost(f"the controller answered {answer}")
-        return answer.index
+        response = await self.ask(request)
+        if not isinstance(response, control.BarrierResponse):
+            raise LinkLost(f"the controller answered {response}")
+        return response.index
 
     async def report_logs(self, report: LogReport) -> None:
         """Report the ends of this node's logs. Raises LinkLost."""
@@ -250,18 +256,18 @@ class ReplicaLink:
         self._number = 0
 
     def deliver(
-        self, on_answer: Callable[[ResponseFrame | CompactResponse], None], on_end: Callable[[str], None]
+        self, on_response: Callable[[ResponseFrame | CompactResponse], None], on_end: Callable[[str], None]
     ) -> None:
-        """Call ``on_answer`` with each answer, and ``on_end`` once with the reason when no more will come."""
+        """Call ``on_response`` with each answer, and ``on_end`` once with the reason when no more will come."""
 
         def take(frame: Payload) -> None:
             try:
-                answer = decode_answer(frame) if frame and frame[0] >= SHORT else decode_response(frame)
+                response = decode_compact_response(frame) if frame and frame[0] >= SHORT else decode_response(frame)
             except BadFrame as error:
                 self._stream.reason = str(error)
                 self._stream.abort()
                 return
-            on_answer(answer)
+            on_response(response)
 
         self._stream.deliver(take, lambda: on_end(self._stream.reason))
 

@@ -52,28 +52,32 @@ class RequestedMove:
 class DirectoryMoves:
     """The moves of one broker. ``problems`` has the reason for each replica whose last move has failed."""
 
-    def __init__(self, manager: ReplicaManager, logs: LogDirectories, storage: Storage, chance: RandomSource) -> None:
+    def __init__(self, manager: ReplicaManager, logs: LogDirectories, storage: Storage, rng: RandomSource) -> None:
         self.logs = logs
         self.problems: WeakKeyDictionary[Replica, str] = WeakKeyDictionary()
         self._manager = manager
         self._storage = storage
-        self._chance = chance
-        self._wishes: dict[Replica, RequestedMove] = {}
+        self._rng = rng
+        self._requested_moves: dict[Replica, RequestedMove] = {}
         self._wished = asyncio.Event()
 
     def pending(self, replica: Replica) -> RequestedMove | None:
         """Return the replica's move if it waits or copies."""
-        wish = self._wishes.get(replica)
-        return None if wish is None or (wish.move is not None and wish.move.has_switched) else wish
+        requested_move = self._requested_moves.get(replica)
+        return (
+            None
+            if requested_move is None or (requested_move.move is not None and requested_move.move.has_switched)
+            else requested_move
+        )
 
     def want(self, replica: Replica, target: LogManager) -> None:
         """Let the replica be in ``target``. This ends its move to any other directory."""
         self.problems.pop(replica, None)
-        if (wish := self.pending(replica)) is not None and wish.target is target:
+        if (requested_move := self.pending(replica)) is not None and requested_move.target is target:
             return
-        self._wishes.pop(replica, None)
+        self._requested_moves.pop(replica, None)
         if target is not self.logs.home_of(replica.name):
-            self._wishes[replica] = RequestedMove(replica, target)
+            self._requested_moves[replica] = RequestedMove(replica, target)
             self._wished.set()
 
     async def run(self) -> None:
@@ -86,48 +90,48 @@ class DirectoryMoves:
         while True:
             await self._wished.wait()
             self._wished.clear()
-            while self._wishes:
-                await self._fulfil(next(iter(self._wishes.values())))
+            while self._requested_moves:
+                await self._fulfil(next(iter(self._requested_moves.values())))
 
-    def _is_wanted(self, wish: RequestedMove) -> bool:
-        manager, replica = self._manager, wish.replica
+    def _is_wanted(self, requested_move: RequestedMove) -> bool:
+        manager, replica = self._manager, requested_move.replica
         in_service = manager.active and manager.high_watermark_of(replica.log) is not None
-        return in_service and self._wishes.get(replica) is wish
+        return in_service and self._requested_moves.get(replica) is requested_move
 
-    async def _fulfil(self, wish: RequestedMove) -> None:
-        replica = wish.replica
-        about = {"partition": str(replica.name), "to": str(wish.target.path)}
+    async def _fulfil(self, requested_move: RequestedMove) -> None:
+        replica = requested_move.replica
+        about = {"partition": str(replica.name), "to": str(requested_move.target.path)}
         try:
-            if self._is_wanted(wish):
+            if self._is_wanted(requested_move):
                 log.info("move.began", size_bytes=replica.log.size_bytes, **about)
-                await self._move(wish)
+                await self._move(requested_move)
                 log.info("move.done", **about)
         except (MoveUnwanted, LogError, OSError) as error:
-            if isinstance(error, MoveUnwanted) or not self._is_wanted(wish):
+            if isinstance(error, MoveUnwanted) or not self._is_wanted(requested_move):
                 log.info("move.cancelled", **about)
             else:
-                self.problems[replica] = f"the move to {wish.target.path} has failed: {error}"
+                self.problems[replica] = f"the move to {requested_move.target.path} has failed: {error}"
                 log.error("move.failed", problem=str(error), **about)
             self.logs.look_now()  # a directory may have failed
-        if self._wishes.get(replica) is wish:
-            del self._wishes[replica]
+        if self._requested_moves.get(replica) is requested_move:
+            del self._requested_moves[replica]
         try:
-            if wish.move is not None:
-                await wish.move.clear_away()
+            if requested_move.move is not None:
+                await requested_move.move.clear_away()
         except OSError as error:  # the next start tries again
             log.warning("move.files_not_deleted", problem=str(error), **about)
 
-    async def _move(self, wish: RequestedMove) -> None:
-        manager, replica = self._manager, wish.replica
-        move = wish.move = LogMove(
+    async def _move(self, requested_move: RequestedMove) -> None:
+        manager, replica = self._manager, requested_move.replica
+        move = requested_move.move = LogMove(
             self.logs,
             replica.log,
-            wish.target,
+            requested_move.target,
             storage=self._storage,
             clock=manager.clock,
-            chance=self._chance,
+            rng=self._rng,
             run_blocking=manager.run_blocking,
-            is_wanted=partial(self._is_wanted, wish),
+            is_wanted=partial(self._is_wanted, requested_move),
         )
         await move.begin()
         while True:

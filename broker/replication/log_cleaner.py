@@ -66,7 +66,7 @@ class LogCleaner:
         logs: Logs,
         storage: Storage,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         high_watermark: Callable[[PartitionLog], Offset | None],
         run_blocking: RunBlocking,
         settings: LogCleanerSettings,
@@ -82,7 +82,7 @@ class LogCleaner:
         self._logs = logs
         self._storage = storage
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self._high_watermark = high_watermark
         self._run_blocking = run_blocking
         self._settings = settings
@@ -116,7 +116,7 @@ class LogCleaner:
         while True:
             # The interval varies, so that several nodes on one machine do not check at the same moment.
             await asyncio.sleep(pause_s * 0.9)
-            await asyncio.sleep(pause_s * 0.2 * self._chance.random())
+            await asyncio.sleep(pause_s * 0.2 * self._rng.random())
             await self.retain()
 
     async def _clean_forever(self) -> None:
@@ -380,4 +380,4 @@ def _may_expire(partition_log: PartitionLog) -> bool:
     return not config.is_restoring and (limited or first.next_offset <= partition_log.log_start_offset)
 
 
-__all__ = ["LogCleaner", "LogCleanerSettings", "CleanerTotals"]
+__all__ = ["CleanerTotals", "LogCleaner", "LogCleanerSettings"]

@@ -85,7 +85,7 @@ def read(
         return refusal(replica, asked, refused.error, str(refused)), b""
     stable = replica.log.last_stable_offset(leader.high_watermark)
     if diverging is not None:
-        result = answer_of(replica, asked, leader, 0, diverging)
+        result = response_of(replica, asked, leader, 0, diverging)
         result.last_stable_offset = stable
         return result, b""
     limit = stable if committed else leader.high_watermark
@@ -96,10 +96,10 @@ def read(
 
 
 def with_transactions(
-    replica: Replica, asked: FetchPartition, answer: PartitionRead, stable: Offset, *, committed: bool
+    replica: Replica, asked: FetchPartition, response: PartitionRead, stable: Offset, *, committed: bool
 ) -> PartitionRead:
     """Add to a successful answer what its reader must know about transactions."""
-    result, data = answer
+    result, data = response
     result.last_stable_offset = stable
     if committed:
         try:
@@ -107,7 +107,7 @@ def with_transactions(
         except (LogError, OSError) as error:
             return failed_read(replica, asked, error), b""
         result.aborted = tuple(map(_range_of, found))
-    return answer
+    return response
 
 
 def _range_of(aborted: AbortedTransaction) -> AbortedRange:
@@ -127,7 +127,7 @@ def read_checked(
         data = read_data(replica, asked, max_bytes, limit, skips_empty)
     except (LogError, OSError) as error:
         return failed_read(replica, asked, error), b""
-    return answer_of(replica, asked, leader, len(data), None), data
+    return response_of(replica, asked, leader, len(data), None), data
 
 
 def read_data(
@@ -158,7 +158,7 @@ def failed_read(replica: Replica, asked: FetchPartition, error: LogError | OSErr
     return refusal(replica, asked, ErrorCode.named(error.code), str(error))
 
 
-def answer_of(
+def response_of(
     replica: Replica, asked: FetchPartition, leader: PartitionLeader, size: int, diverging: DivergingEpoch | None
 ) -> FetchResult:
     """Return a successful fetch response for one partition, or one with a diverging epoch."""

@@ -34,7 +34,7 @@ RETRY_S = 0.05
 DAMAGED_RETRY_S = 1.0
 """The same if its data was damaged on two streams: the leader checks its log first."""
 RECONNECT_S = (0.02, 0.5)
-ANSWER_SLACK_S = 5.0
+RESPONSE_SLACK_S = 5.0
 """A leader that is silent for its longest wait and this much more is considered gone, whatever the socket says."""
 
 
@@ -146,8 +146,8 @@ class ReplicaFetcher:
         Each response is handled in the call that delivers it.
         """
         lost = self._lost = asyncio.get_running_loop().create_future()
-        self._watchdog = LazyTimeout(self._wait_ms_max / 1000 + ANSWER_SLACK_S, link.abort)
-        link.deliver(self._take, lambda why: self._end(LinkLost(why)))
+        self._watchdog = LazyTimeout(self._wait_ms_max / 1000 + RESPONSE_SLACK_S, link.abort)
+        link.deliver(self._take, lambda reason: self._end(LinkLost(reason)))
         try:
             self._send(link)
             raise await lost
@@ -235,7 +235,7 @@ class ReplicaFetcher:
             replica = self._replicas.get(key)
             if replica is not None and replica.is_durable:
                 assert replica.follower is not None, "unfollow comes before the role ends"
-                question = self._question(key, replica, replica.follower)
+                question = self._request(key, replica, replica.follower)
                 changed.append(question)
                 number = self._numbers.name(key)
                 self._named[key] = _Named(number, replica, replica.follower, question.last_fetched_epoch)
@@ -252,7 +252,7 @@ class ReplicaFetcher:
         request = (self._wait_ms_max, RESPONSE_BYTES_MAX, tuple(changed), tuple(forgotten), link.short)
         link.send(ReplicaFetchRequest(*request))
 
-    def _question(self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower) -> FetchPartition:
+    def _request(self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower) -> FetchPartition:
         log = replica.log
         return follower.ask(
             log.log_end_offset,
@@ -278,9 +278,9 @@ class ReplicaFetcher:
             if replica is not None and replica.follower is not None and key not in self._ask:
                 self._apply_one(key, replica, replica.follower, result, batches)
 
-    def _apply_short(self, answer: CompactResponse) -> None:
+    def _apply_short(self, response: CompactResponse) -> None:
         """Apply an answer in the short form in one step."""
-        news, batches = answer
+        news, batches = response
         for index, (number, epoch, size, high_watermark, log_start) in enumerate(news):
             key = self._numbers.key_of(number)
             replica = None if key is None else self._replicas.get(key)

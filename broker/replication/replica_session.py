@@ -16,14 +16,14 @@ from ottla.log.environment.file_piece import Content
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
 from ottla.protocol.compact_fetch import (
-    ONE_ANSWER_HEAD_BYTES,
+    ONE_RESPONSE_HEAD_BYTES,
     SHORT,
     CompactPosition,
     CompactResult,
     PartitionNumbers,
     decode_question,
-    encode_answer,
-    encode_one_answer,
+    encode_compact_response,
+    encode_one_response,
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
@@ -37,7 +37,6 @@ from ..errors import ApiError
 from ..metrics.node_metrics import Metrics
 from .partition_leader import PartitionLeader, SessionClock
 from .partition_reads import (
-    answer_of,
     check_epoch,
     check_position,
     failed_read,
@@ -46,6 +45,7 @@ from .partition_reads import (
     read_checked,
     read_data,
     refusal,
+    response_of,
 )
 from .replica import Replica
 from .throttle import TokenBucket
@@ -134,7 +134,7 @@ class ReplicaSession:
             key = TopicIdPartition(asked.topic_id, asked.partition)
             self._numbers.name(key)
             entry = self._entries.get(key)
-            if entry is not None and self._is_next_question(entry, asked):
+            if entry is not None and self._is_next_request(entry, asked):
                 entry.asked, entry.sent = asked, False
                 self._acknowledge(entry, Offset(asked.fetch_offset), asked.log_start_offset)
             else:
@@ -156,7 +156,7 @@ class ReplicaSession:
                 self._name(entry.key, asked)
 
     @staticmethod
-    def _is_next_question(entry: CachedPartition, asked: FetchPartition) -> bool:
+    def _is_next_request(entry: CachedPartition, asked: FetchPartition) -> bool:
         """Return whether this fetch only acknowledges data and continues.
 
         That is usual, and needs no search in the log.
@@ -176,7 +176,7 @@ class ReplicaSession:
             entry = CachedPartition(replica, leader, asked, self._numbers.name(key))
             diverging = check_position(replica, asked)
             if diverging is not None:
-                self._refuse(key, answer_of(replica, asked, leader, 0, diverging))
+                self._refuse(key, response_of(replica, asked, leader, 0, diverging))
                 return
             previous = self._entries.get(key)
             if previous is not None and previous.leader is leader:
@@ -294,7 +294,7 @@ class ReplicaSession:
         entry.sent = True
         entry.told_high_watermark = high_watermark = leader.high_watermark
         entry.told_log_start = log_start = replica.log.log_start_offset
-        return encode_one_answer(entry.number, leader.leader_epoch, high_watermark, log_start, batch)
+        return encode_one_response(entry.number, leader.leader_epoch, high_watermark, log_start, batch)
 
     def collect_short(self, budget: int) -> list[Content] | None:
         """Return the next answer in the short form: a header, and the batches of each partition.
@@ -321,7 +321,7 @@ class ReplicaSession:
             return None
         if self._advanced:
             news.extend(_news_of(entry, 0) for entry in self._untold())
-        parts[0] = encode_answer(news)
+        parts[0] = encode_compact_response(news)
         return parts
 
     def _read_plain(self, key: TopicIdPartition, entry: CachedPartition, budget: int) -> Content | None:
@@ -389,7 +389,7 @@ class ReplicaSession:
         news: list[FetchResult] = []
         for entry in self._untold():
             entry.tell()
-            news.append(answer_of(entry.replica, entry.asked, entry.leader, 0, None))
+            news.append(response_of(entry.replica, entry.asked, entry.leader, 0, None))
         return news
 
     def _untold(self) -> list[CachedPartition]:
@@ -455,7 +455,7 @@ class FollowerStream:
         try:
             if message and message[0] >= SHORT:
                 self._session.receive_short(decode_question(message))
-                self._await_answer()
+                self._await_response()
             else:
                 self._receive(decode_request(message).message)
         except BadFrame as error:
@@ -471,16 +471,16 @@ class FollowerStream:
         self._bytes_max = min(request.max_bytes, RESPONSE_BYTES_MAX)
         if not self._session.clock.closed:
             self._session.receive(request)
-        self._await_answer()
+        self._await_response()
 
-    def _await_answer(self) -> None:
+    def _await_response(self) -> None:
         if self._session.clock.closed:
             self._end(CloseCode.OK)
             return
         due_s = self._loop.time() + self._wait_s
         self._requests.append(due_s)
         if self._session.ready or len(self._requests) > 1:
-            self._answer_what_is_due()
+            self._send_due_responses()
         elif due_s < self._timer_due_s:
             self._look_again_at(due_s)
 
@@ -495,25 +495,25 @@ class FollowerStream:
     def _look(self) -> None:
         self._looking = False
         try:
-            self._answer_what_is_due()
+            self._send_due_responses()
         except Exception:
             self._fail()
 
-    def _answer_what_is_due(self) -> None:
+    def _send_due_responses(self) -> None:
         requests = self._requests
         while requests and not self._is_over:
             if not self._session.ready and len(requests) == 1 and requests[0] > self._loop.time():
                 self._look_again_at(requests[0])
                 return
             requests.popleft()
-            self._answer()
+            self._handle()
 
-    def _answer(self) -> None:
+    def _handle(self) -> None:
         self._answered += 1
         usual = self._session.collect_last_batch(self._bytes_max) if self._is_short else None
         try:
             if usual is not None:
-                self._metrics.bytes_to_replicas += len(usual) - ONE_ANSWER_HEAD_BYTES
+                self._metrics.bytes_to_replicas += len(usual) - ONE_RESPONSE_HEAD_BYTES
                 self._stream.send(usual)
             else:
                 self._stream.send(*self._collect())
@@ -521,11 +521,13 @@ class FollowerStream:
             self._stop()
 
     def _collect(self) -> Sequence[MessagePart]:
-        answer: Sequence[MessagePart] | None = self._session.collect_short(self._bytes_max) if self._is_short else None
-        if answer is None:
-            answer = frame_parts(self._answered, *self._session.collect(self._bytes_max))
-        self._metrics.bytes_to_replicas += sum(map(len, answer[1:]))
-        return answer
+        response: Sequence[MessagePart] | None = (
+            self._session.collect_short(self._bytes_max) if self._is_short else None
+        )
+        if response is None:
+            response = frame_parts(self._answered, *self._session.collect(self._bytes_max))
+        self._metrics.bytes_to_replicas += sum(map(len, response[1:]))
+        return response
 
     def _look_again_at(self, due_s: float) -> None:
         """Set one timer for all waits.

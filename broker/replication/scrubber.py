@@ -42,7 +42,7 @@ class Scrubber:
         fail: Callable[[Replica, LogError], None],
         storage: Storage,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         run_blocking: RunBlocking,
         interval_s: float,
     ) -> None:
@@ -53,7 +53,7 @@ class Scrubber:
         self._fail = fail
         self._storage = storage
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self._run_blocking = run_blocking
         self._interval_s = interval_s
         self._suspects: dict[Replica, Offset] = {}
@@ -94,7 +94,7 @@ class Scrubber:
     async def _scrub_forever(self) -> None:
         while True:
             # The interval varies, so that the nodes of a cluster do not all read at the same moment.
-            await asyncio.sleep(self._interval_s * (0.9 + 0.2 * self._chance.random()))
+            await asyncio.sleep(self._interval_s * (0.9 + 0.2 * self._rng.random()))
             await self.scrub()
 
     async def look(self, replica: Replica, offset: Offset) -> None:

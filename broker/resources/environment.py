@@ -22,7 +22,7 @@ class Environment:
 
     storage: Storage
     clock: Clock
-    chance: RandomSource
+    rng: RandomSource
     session: PeerSession
     run_for_raft: RunBlocking  # one call at a time: only for the Raft log
     run_for_logs: RunBlocking

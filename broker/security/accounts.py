@@ -17,8 +17,8 @@ HASHES: dict[Mechanism, str] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha
 class LoginFailed(Exception):
     """A client could not log in. ``user`` is the name that it gave, or "" if its message is not valid."""
 
-    def __init__(self, user: str, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, user: str, reason: str) -> None:
+        super().__init__(reason)
         self.user = user
 
 
@@ -67,7 +67,7 @@ def certified_login(user: str) -> Authentication | None:
 class SaslStep(NamedTuple):
     """The server's next message, and the login if the client is logged in now."""
 
-    answer: bytes
+    response: bytes
     login: Authentication | None = None
 
 

@@ -52,19 +52,19 @@ class Audit:
         self.with_data = False
         self.dropped = 0
 
-    def refused(self, asking: TrialSender, lack: MissingPermission, why: Callable[[], str]) -> None:
-        """Note a refused request. ``why`` returns the entry that decided, if there is one."""
+    def refused(self, asking: TrialSender, lack: MissingPermission, reason: Callable[[], str]) -> None:
+        """Note a refused request. ``reason`` returns the entry that decided, if there is one."""
         if self._is_news("refused", asking, lack):
-            self._add(asking, lack.operation, resource_of(lack), "refused", why())
+            self._add(asking, lack.operation, resource_of(lack), "refused", reason())
 
     def used(self, asking: TrialSender, lack: MissingPermission) -> None:
         """Note that a client reads or writes data."""
         if self._is_news("allowed", asking, lack):
             self._add(asking, lack.operation, resource_of(lack), "allowed", "")
 
-    def login_failed(self, asking: TrialSender, why: str) -> None:
+    def login_failed(self, asking: TrialSender, reason: str) -> None:
         """Note a failed login."""
-        self._add(asking, "log-in", "cluster", "failed", why)
+        self._add(asking, "log-in", "cluster", "failed", reason)
 
     def changed(self, operation: str, resource: str, detail: str) -> None:
         """Note a change of the cluster."""
@@ -140,9 +140,11 @@ class SecurityLog:
         elif mode == "on":
             self.audit.refused(asking, NO_LOGIN, str)
 
-    def login_failed(self, asking: TrialSender, user: str, why: str) -> None:
+    def login_failed(self, asking: TrialSender, user: str, reason: str) -> None:
         """Note a failed login as this user."""
-        self.audit.login_failed(Attempt(f"User:{user}" if user else "", asking.host, asking.program, asking.port), why)
+        self.audit.login_failed(
+            Attempt(f"User:{user}" if user else "", asking.host, asking.program, asking.port), reason
+        )
 
     def mode_is(self, mode: Mode) -> None:
         """Follow the cluster's mode. The refusals of a trial are forgotten with it."""

@@ -58,13 +58,13 @@ class HttpLogins:
         security: Callable[[], Security],
         secret: bytes | None,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         security_log: SecurityLog | None = None,
         issued: IssuedTokens | None = None,
     ) -> None:
         self.access = AccessControl(security, security_log)
         self._clock = clock
-        key = chance.token_bytes(KEY_BYTES) if secret is None else hmac.digest(secret, b"http logins", "sha256")
+        key = rng.token_bytes(KEY_BYTES) if secret is None else hmac.digest(secret, b"http logins", "sha256")
         self._nonces = hmac.digest(key, b"nonces", "sha256")
         self._accounts = AccountsAndOwner(security, key, secret)
         self._issued = issued
@@ -72,7 +72,7 @@ class HttpLogins:
         self._sessions = SessionTokens(self._accounts, hmac.digest(key, b"tokens", "sha256"))
         self._of_console = SessionTokens(self._accounts, hmac.digest(key, b"console", "sha256"), of_console=True)
         self._passwords = Passwords(
-            self._accounts, chance.token_bytes(KEY_BYTES), clock.monotonic, lambda: self.access.log.hashing
+            self._accounts, rng.token_bytes(KEY_BYTES), clock.monotonic, lambda: self.access.log.hashing
         )
         self._failed = self.access.log.failed
 
@@ -182,7 +182,7 @@ class HttpLogins:
     def challenge(self, first: str) -> Challenge:
         """Answer the client's first message. Raises LoginFailed."""
         made_ms = self._clock.now_ms()
-        return Challenge(self._exchange(first, made_ms).respond(first.encode()).answer.decode(), made_ms)
+        return Challenge(self._exchange(first, made_ms).respond(first.encode()).response.decode(), made_ms)
 
     async def prove(self, first: str, made_ms: int, last: str, host: str) -> ScramResult:
         """Answer the client's last message. Raises LoginFailed or TooManyLogins."""
@@ -200,7 +200,7 @@ class HttpLogins:
                 raise
         assert step.login is not None
         self._failed.succeeded(host, step.login.user)
-        return ScramResult(step.answer.decode(), self._sessions.make(step.login, now_ms))
+        return ScramResult(step.response.decode(), self._sessions.make(step.login, now_ms))
 
     def _exchange(self, first: str, made_ms: int) -> ScramExchange:
         made = made_ms.to_bytes(8, "big", signed=True)

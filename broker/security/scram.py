@@ -53,9 +53,9 @@ class ScramExchange:
         self._credential = credential = self._accounts.credential(self._user, self._mechanism)
         nonce = found["nonce"] + self._more
         self._header, self._nonces = found["header"], (nonce, found["nonce"] + nonce)
-        answer = b"r=%b,s=%b,i=%d" % (nonce, b64encode(credential.salt), credential.iterations)
-        self._messages = found["bare"] + b"," + answer
-        return SaslStep(answer)
+        response = b"r=%b,s=%b,i=%d" % (nonce, b64encode(credential.salt), credential.iterations)
+        self._messages = found["bare"] + b"," + response
+        return SaslStep(response)
 
     def _last(self, message: bytes, credential: Credential) -> SaslStep:
         without_proof, _, proof = message.rpartition(b",p=")  # a nonce may contain p= too, but no comma

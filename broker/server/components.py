@@ -46,7 +46,7 @@ from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.runtime import BackupHold
 from ..errors import ApiError
 from ..http.audit_writer import AuditWriter
-from ..http.group_metrics import GROUPS_MAX, OFFSETS_MAX, GroupLagSample, GroupMetrics, figures_of
+from ..http.group_metrics import GROUPS_MAX, OFFSETS_MAX, GroupLagSample, GroupMetrics, metrics_of
 from ..http.kafka_metrics import KafkaMetrics
 from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
 from ..metrics.kafka_names import QuorumGauges
@@ -55,7 +55,7 @@ from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import MetricsHistory, UnderReplicatedCount
 from ..network.node_connections import InternalStreams
 from ..peers.controller_channel import LinkLost
-from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse, decode_answer, encode
+from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse, decode_response, encode
 from ..peers.node_streams import ReplicaLink, RpcChannel
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
 from ..replication.damaged_replicas import DamagedReplicas, log_ends
@@ -79,7 +79,7 @@ if TYPE_CHECKING:
 # --- group metrics ----------------------------------------------------------------------------------------------------
 # Creates the metrics of the groups that a node coordinates.
 
-ASK_TIMEOUT_S = 3.0
+REQUEST_TIMEOUT_S = 3.0
 
 
 def make_group_metrics(
@@ -90,7 +90,7 @@ def make_group_metrics(
     async def ask(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
         if leader == manager.local:
             return (await list_offsets(manager, request)).partitions
-        response = await sdk.ask(leader, request, ASK_TIMEOUT_S)
+        response = await sdk.ask(leader, request, REQUEST_TIMEOUT_S)
         return response.partitions if isinstance(response, ListOffsetsResponse) else ()
 
     async def measure() -> Mapping[str, GroupLagSample] | None:
@@ -98,7 +98,7 @@ def make_group_metrics(
             found = await groups.progress(GROUPS_MAX, OFFSETS_MAX)
         except ApiError:  # another node may be the coordinator
             return None
-        return await figures_of(found, manager.image, ask)
+        return await metrics_of(found, manager.image, ask)
 
     return GroupMetrics(measure, coordinator.coordinates, manager.clock)
 
@@ -173,7 +173,7 @@ class Components(QuorumComponents):
         self,
         *,
         settings: Settings,
-        doors: Environment,
+        environment: Environment,
         formed: BootstrapResult,
         local: PeerIdentity,
         port: int,
@@ -181,24 +181,24 @@ class Components(QuorumComponents):
         metrics: Metrics,
         describe: Callable[[], Awaitable[DescribeNodeResponse]],
         on_fatal: Callable[[BaseException], None],
-        seal: DowngradeGuard,
+        downgrade_guard: DowngradeGuard,
         security_log: SecurityLog,
     ) -> None:
-        super().__init__(settings, doors, formed, local, secret, on_fatal, seal)
+        super().__init__(settings, environment, formed, local, secret, on_fatal, downgrade_guard)
         self._has_secret = secret is not None
         self._security_log = security_log
         security_log.audit.with_data = settings.audit_data
         self.on_directory_failed: Callable[[], None] = lambda: None
         self.on_security: list[Callable[[], None]] = []  # called when users, ACLs, tokens or the mode have changed
-        self._log_level = LogLevel(self.node_id, settings.log_level, doors.set_log_level)
+        self._log_level = LogLevel(self.node_id, settings.log_level, environment.set_log_level)
         self.settling = IsrCatchUp(self.node_id)
         self.logs = self._open_directories(formed)
         for directory in self.logs.managers:
             directory.time_syncs(metrics.partition_syncs.observe)
         self.manager = self._make_manager()
-        self.directory_moves = DirectoryMoves(self.manager, self.logs, doors.storage, doors.chance)
+        self.directory_moves = DirectoryMoves(self.manager, self.logs, environment.storage, environment.rng)
         self.scrubber = self._make_scrubber()
-        self.backup_hold = BackupHold(doors.clock)
+        self.backup_hold = BackupHold(environment.clock)
         metrics.add_gauges(self.backup_hold)
         self.housekeeper = self._make_housekeeper()
         metrics.add_gauges(self.housekeeper)
@@ -206,20 +206,27 @@ class Components(QuorumComponents):
         self.fetchers = ReplicaFetcherManager(self._make_fetcher)
         self.offline_reporter = OfflineReporter(self.manager, self.channel)
         self.damaged_replicas = DamagedReplicas(self.manager, self.channel)
-        self.isr_keeper = AlterPartitionManager(self.manager, self.channel, doors.clock, self.wait_applied)
+        self.alter_partition_manager = AlterPartitionManager(
+            self.manager, self.channel, environment.clock, self.wait_applied
+        )
         self.api = self._make_api(metrics, describe)
         self.internal = self._make_internal(local, secret, metrics)
         own = LocalNode(self.node_id, formed.cluster_id, settings.advertised_address(port))
         transaction_s_max = settings.transaction_max_timeout_ms / 1000
-        self.sdk_doors = SdkHandlers(
-            own, doors.clock, doors.run_for_logs, transaction_s_max, self._client_dialer, self.budgets.files.users_max
+        self.sdk_handlers = SdkHandlers(
+            own,
+            environment.clock,
+            environment.run_for_logs,
+            transaction_s_max,
+            self._client_dialer,
+            self.budgets.files.users_max,
         )
-        self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_doors)
+        self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_handlers)
         metrics.registry.register(self.group_metrics)
         self.kafka_metrics = KafkaMetrics(
-            self.manager, self.group_metrics, self._quorum_figures, self.sdk_doors, metrics.by_request
+            self.manager, self.group_metrics, self._quorum_metrics, self.sdk_handlers, metrics.by_request
         )
-        self.api.kafka_metrics = self.kafka_metrics.answer
+        self.api.kafka_metrics = self.kafka_metrics.handle
         self.history = self.api.history = MetricsHistory(
             self.manager.traffic, metrics, UnderReplicatedCount(lambda: self.manager.image), self.group_metrics.lag
         )
@@ -227,32 +234,32 @@ class Components(QuorumComponents):
             self.manager,
             self.topics,
             self.transactions.confirm,
-            self.sdk_doors.ask,
-            doors.run_for_schemas,
+            self.sdk_handlers.ask,
+            environment.run_for_schemas,
             self.founder_count,
         )
-        self.api.schemas = self.schemas.answer
-        self.sdk_doors.known_schema = self.schemas.known.get
-        self._figures: ClusterMetrics | None = None
-        self.sdk_doors.surroundings = partial(self._surroundings, formed.cluster_id)
+        self.api.schemas = self.schemas.handle
+        self.sdk_handlers.known_schema = self.schemas.known.get
+        self._metrics: ClusterMetrics | None = None
+        self.sdk_handlers.surroundings = partial(self._surroundings, formed.cluster_id)
         self._connect(on_fatal)
 
     def _surroundings(self, cluster_id: str) -> "NodeContext":
         from ..http.rest.cluster_metrics import ClusterMetrics
         from ..http.rest.context import NodeContext
 
-        if self._figures is None:
-            self._figures = ClusterMetrics(self.kafka_metrics.of_cluster, self._doors.clock)
+        if self._metrics is None:
+            self._metrics = ClusterMetrics(self.kafka_metrics.of_cluster, self._environment.clock)
         return NodeContext(
-            cluster_id, lambda: self.manager.image, lambda: frozenset(dict(self.voters.items())), self._figures
+            cluster_id, lambda: self.manager.image, lambda: frozenset(dict(self.voters.items())), self._metrics
         )
 
-    def _quorum_figures(self) -> tuple[QuorumGauges, int]:
+    def _quorum_metrics(self) -> tuple[QuorumGauges, int]:
         quorum = self.quorum
-        figures = QuorumGauges(
+        metrics = QuorumGauges(
             quorum.is_leader, quorum.leader_id, quorum.term, quorum.commit_index, quorum.applied_index
         )
-        return figures, self.unclean_elections
+        return metrics, self.unclean_elections
 
     def _connect(self, on_fatal: Callable[[BaseException], None]) -> None:
         """Register the parts' callbacks with each other."""
@@ -264,14 +271,14 @@ class Components(QuorumComponents):
         self.manager.on_roles = self._roles_changed
 
     def _open_directories(self, formed: BootstrapResult) -> LogDirectories:
-        settings, doors = self._settings, self._doors
+        settings, environment = self._settings, self._environment
         return LogDirectories.open(
-            doors.storage,
+            environment.storage,
             Path(settings.data),
             settings.log_directories,
             DirectoryOwner(formed.cluster_id, formed.node_id),
-            doors.clock,
-            doors.chance,
+            environment.clock,
+            environment.rng,
             reserve_bytes=settings.disk_reserve_bytes,
             producer_expiration_ms=settings.producer_id_expiration_ms,
         )
@@ -279,40 +286,42 @@ class Components(QuorumComponents):
     def restore_ballast(self) -> None:
         """Write the ballast file again if it is missing and the disk has room. Blocks."""
         if self.machine.image.feature_level >= REPLACED_LOGS_LEVEL:
-            restore_ballast(self._doors.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
+            restore_ballast(self._environment.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
 
     def _make_manager(self) -> ReplicaManager:
         return ReplicaManager(
             local=self.node_id,
             logs=self.logs,
-            clock=self._doors.clock,
-            run_blocking=self._doors.run_for_logs,
+            clock=self._environment.clock,
+            run_blocking=self._environment.run_for_logs,
             lag_s_max=self._settings.replica_lag_time_max_ms / 1000,
         )
 
     def _make_scrubber(self) -> Scrubber:
-        doors = self._doors
+        environment = self._environment
         return Scrubber(
             replicas=self.manager.replicas.values,
             fail=self.manager.fail,
-            storage=doors.storage,
-            clock=doors.clock,
-            chance=doors.chance,
-            run_blocking=doors.run_for_logs,
+            storage=environment.storage,
+            clock=environment.clock,
+            rng=environment.rng,
+            run_blocking=environment.run_for_logs,
             interval_s=self._settings.log_scrub_interval_ms / 1000,
         )
 
     def _make_housekeeper(self) -> LogCleaner:
-        settings, doors = self._settings, self._doors
+        settings, environment = self._settings, self._environment
         cleaner_backoff_s = settings.log_cleaner_backoff_ms / 1000
-        removed = RemovedReplicas(self.manager, self.logs, doors.clock, doors.run_for_logs, cleaner_backoff_s)
+        removed = RemovedReplicas(
+            self.manager, self.logs, environment.clock, environment.run_for_logs, cleaner_backoff_s
+        )
         return LogCleaner(
             logs=self.logs,
-            storage=doors.storage,
-            clock=doors.clock,
-            chance=doors.chance,
+            storage=environment.storage,
+            clock=environment.clock,
+            rng=environment.rng,
             high_watermark=self.manager.high_watermark_of,
-            run_blocking=doors.run_for_logs,
+            run_blocking=environment.run_for_logs,
             settings=LogCleanerSettings(
                 retention_check_s=settings.log_retention_check_interval_ms / 1000,
                 cleaner_backoff_s=cleaner_backoff_s,
@@ -327,7 +336,7 @@ class Components(QuorumComponents):
         return InternalStreams(
             local=local,
             secret=secret,
-            chance=self._doors.chance,
+            rng=self._environment.rng,
             directories=self._known_directories,
             # a recovered quorum may not know nodes that joined shortly before
             admits_others=self.generation.number > 0,
@@ -336,7 +345,7 @@ class Components(QuorumComponents):
             metrics=metrics,
             handshake_s=self._settings.handshake_timeout_ms / 1000,
             cluster_level=self.cluster_level,
-            answer_transactions=self.api.transactions.answer_broker,
+            handle_transactions=self.api.transactions.handle_broker_request,
         )
 
     def _known_directories(self) -> dict[int, str]:
@@ -348,7 +357,7 @@ class Components(QuorumComponents):
 
     def _make_api(self, metrics: Metrics, describe: Callable[[], Awaitable[DescribeNodeResponse]]) -> Api:
         settings, quorum = self._settings, self.quorum
-        door = ControllerClient(
+        controller = ControllerClient(
             manager=self.manager,
             channel=self.channel,
             wait_applied=quorum.wait_applied,
@@ -356,8 +365,8 @@ class Components(QuorumComponents):
             changed=self._changed,
         )
         topics = self.topics = TopicsApi(
-            door=door,
-            chance=self._doors.chance,
+            controller=controller,
+            rng=self._environment.rng,
             default_partitions=settings.num_partitions,
             default_replication_factor=settings.default_replication_factor,
             check_limit=partial(check_replica_limit, self.manager, self.budgets.files),
@@ -373,19 +382,19 @@ class Components(QuorumComponents):
             auto_create=settings.auto_create_topics_enable,
         )
         producer_ids = ProducerIdManager(self.channel, settings.request_timeout_ms / 1000)
-        self._make_coordinators(door, topics, producer_ids, metrics)
-        self._groups_api = self._make_groups_api(door, topics)
-        levels = self._make_levels(door)
+        self._make_coordinators(controller, topics, producer_ids, metrics)
+        self._groups_api = self._make_groups_api(controller, topics)
+        levels = self._make_levels(controller)
         return Api(
             groups=self._groups_api,
             transactions=self.transactions.api,
             jobs=self.queues.api,
-            security=self._make_security(door),
+            security=self._make_security(controller),
             security_log=self._security_log,
             manager=self.manager,
             metadata=metadata,
             topics=topics,
-            partitions=PartitionsApi(manager=self.manager, door=door),
+            partitions=PartitionsApi(manager=self.manager, controller=controller),
             directories=LogDirectoriesApi(self.manager, self.directory_moves, self._security_log.audit),
             levels=levels,
             backups=BackupApi(
@@ -395,7 +404,7 @@ class Components(QuorumComponents):
                 states=self.queues.states,
                 read_metadata=levels.read,
             ),
-            configs=ConfigsApi(manager=self.manager, door=door, settings=settings),
+            configs=ConfigsApi(manager=self.manager, controller=controller, settings=settings),
             producer_ids=producer_ids,
             describe=describe,
             memory=self.budgets.memory,
@@ -404,7 +413,7 @@ class Components(QuorumComponents):
         )
 
     def _make_coordinators(
-        self, door: ControllerClient, topics: TopicsApi, producer_ids: ProducerIdManager, metrics: Metrics
+        self, controller: ControllerClient, topics: TopicsApi, producer_ids: ProducerIdManager, metrics: Metrics
     ) -> None:
         """Create what coordinates queues, groups and transactions."""
         settings = self._settings
@@ -413,22 +422,22 @@ class Components(QuorumComponents):
             topics=topics,
             settings=settings,
             voters=self.founder_count,
-            chance=self._doors.chance,
-            ask=lambda broker, question: self.transactions.ask(broker, question),
-            bury=lambda served, offset: self.sdk_doors.bury(served, offset),
+            rng=self._environment.rng,
+            ask=lambda broker, request: self.transactions.ask(broker, request),
+            dead_letter=lambda served, offset: self.sdk_handlers.bury(served, offset),
             hold=self.backup_hold,
         )
-        metrics.add_gauges(self.queues.keeper)
+        metrics.add_gauges(self.queues.share_coordinator)
         metrics.registry.register(self.queues.queues.metrics)
         self.groups = make_coordinator(
-            self.manager, topics, settings, self._doors.chance, self.founder_count, self.queues.states
+            self.manager, topics, settings, self._environment.rng, self.founder_count, self.queues.states
         )
         metrics.add_gauges(self.groups)
         self.transactions = TransactionComponents(
             self.manager,
             self.groups,
             topics,
-            door,
+            controller,
             producer_ids,
             settings,
             self.founder_count,
@@ -436,9 +445,9 @@ class Components(QuorumComponents):
             self.backup_hold,
         )
         metrics.add_gauges(self.transactions.coordinator)
-        self.transactions.api.answer_about_queues = self.queues.answer_broker
+        self.transactions.api.handle_share_request = self.queues.handle_broker_request
 
-    def _make_groups_api(self, door: ControllerClient, topics: TopicsApi) -> GroupsApi:
+    def _make_groups_api(self, controller: ControllerClient, topics: TopicsApi) -> GroupsApi:
         return GroupsApi(
             manager=self.manager,
             coordinator=self.groups,
@@ -446,7 +455,7 @@ class Components(QuorumComponents):
             wait_applied=self.quorum.wait_applied,
             join=self.transactions.api.join,
             create_topic=partial(topics.create, auto_created=True),
-            prepare_queue=QueueDefaults(self.manager, self.groups, door).prepare,
+            prepare_queue=QueueDefaults(self.manager, self.groups, controller).prepare,
         )
 
     def _make_audit(self, topics: TopicsApi) -> AuditWriter:
@@ -455,16 +464,16 @@ class Components(QuorumComponents):
             self.node_id,
             has_topic=lambda: self.manager.image.security.mode != "open",
             create_topic=partial(topics.create_internal, CreateTopicRequest(AUDIT_TOPIC, 1, configs=AUDIT_CONFIGS)),
-            producer=lambda: self.sdk_doors.producer(),
+            producer=lambda: self.sdk_handlers.producer(),
         )
 
-    def _make_security(self, door: ControllerClient) -> SecurityApi:
+    def _make_security(self, controller: ControllerClient) -> SecurityApi:
         return SecurityApi(
             manager=self.manager,
-            door=door,
+            controller=controller,
             has_secret=self._has_secret,
             trial=self._security_log.trial,
-            certificates=self._doors.certificates,
+            certificates=self._environment.certificates,
             without_tls=self._nodes_without_tls,
             password_length_min=self._settings.password_length_min,
         )
@@ -472,7 +481,7 @@ class Components(QuorumComponents):
     async def _nodes_without_tls(self) -> list[str]:
         """Ask all other nodes that take part whether they answer TLS. Returns the problems."""
         others = [each for each in self.manager.image.brokers.values() if each.broker_id != self.node_id]
-        asked = (self._doors.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
+        asked = (self._environment.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
         return [problem for problem in await asyncio.gather(*asked) if problem]
 
     def _changed(self, body: Body, result: CommandResult, before: MetadataImage) -> None:
@@ -480,15 +489,15 @@ class Components(QuorumComponents):
         for change in changes_of(body, result, before):
             self._security_log.audit.changed(*change)
 
-    def _make_levels(self, door: ControllerClient) -> FeatureLevelsApi:
+    def _make_levels(self, controller: ControllerClient) -> FeatureLevelsApi:
         return FeatureLevelsApi(
             manager=self.manager,
-            door=door,
+            controller_client=controller,
             controller=self.controller,
-            storage=self._doors.storage,
+            storage=self._environment.storage,
             directory=Path(self._settings.data),
             term=lambda: self.quorum.term,
-            run_blocking=self._doors.run_for_logs,
+            run_blocking=self._environment.run_for_logs,
         )
 
     async def _dial_transactions(self, broker_id: BrokerId) -> RpcChannel[CoordinatorRequest, CoordinatorResponse]:
@@ -496,7 +505,7 @@ class Components(QuorumComponents):
         if broker is None:
             raise LinkLost(f"there is no node {broker_id}")
         stream = await self._dialer.dial(broker.host, broker.port, broker_id, "transaction")
-        return RpcChannel(stream, encode, decode_answer, f"node {broker_id}")
+        return RpcChannel(stream, encode, decode_response, f"node {broker_id}")
 
     def _client_dialer(self, who: Principal) -> Dial:
         """Return how this node's SDK connects to nodes when it sends requests for ``who``."""
@@ -544,19 +553,19 @@ class Components(QuorumComponents):
         self.api.meter.change(image.quotas)
         if image.security is not before.security:
             self._security_log.mode_is(image.security.shown_mode)
-            self.api.polls.answer_now()  # a waiting reader may have lost its permission
-            for tell in self.on_security:
-                tell()
+            self.api.polls.respond_now()  # a waiting reader may have lost its permission
+            for on_done in self.on_security:
+                on_done()
         self._log_level.follow(image)
 
     def _log_ends(self) -> list[LogEnd]:
         return log_ends(self.manager)
 
     def _roles_changed(self) -> None:
-        self.isr_keeper.roles_changed()
+        self.alter_partition_manager.roles_changed()
         self.groups.roles_changed()
         self.transactions.coordinator.roles_changed()
-        self.queues.keeper.roles_changed()
+        self.queues.share_coordinator.roles_changed()
         self.api.new_partitions.roles_changed()
 
     async def stop(self) -> None:
@@ -567,7 +576,7 @@ class Components(QuorumComponents):
         await self.schemas.stop()
         await self.transactions.stop()
         await self.manager.stop_syncing()
-        await self.sdk_doors.close()
+        await self.sdk_handlers.close()
         await self.channel.close()
         await self.quorum.stop()
         await self.internal.close()

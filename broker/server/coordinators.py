@@ -68,7 +68,7 @@ def make_coordinator(
     manager: ReplicaManager,
     topics: TopicsApi,
     settings: Settings,
-    chance: RandomSource,
+    rng: RandomSource,
     voters: int,
     share_states: Persister,
 ) -> GroupCoordinator:
@@ -86,7 +86,7 @@ def make_coordinator(
 
     return GroupCoordinator(
         manager=manager,
-        chance=chance,
+        rng=rng,
         limits=limits_of(settings),
         create_topic=create_topic,
         commit_timeout_s=settings.offsets_commit_timeout_ms / 1000,
@@ -136,7 +136,7 @@ class TransactionComponents:
         manager: ReplicaManager,
         groups: GroupCoordinator,
         topics: TopicsApi,
-        door: ControllerClient,
+        controller: ControllerClient,
         producer_ids: ProducerIdManager,
         settings: Settings,
         voters: int,
@@ -145,12 +145,12 @@ class TransactionComponents:
     ) -> None:
         self._manager = manager
         self._topics = topics
-        self._door = door
+        self._controller = controller
         self._producer_ids = producer_ids
         self._voters = voters
         self._settings = settings
         timeout_s = settings.offsets_commit_timeout_ms / 1000
-        self._peers = CoordinatorClient(manager.local, dial, self._answer)
+        self._peers = CoordinatorClient(manager.local, dial, self._handle)
         self._sender = MarkerSender(lambda: manager.image, self._peers, self._count)
         self.coordinator = TransactionCoordinator(
             manager=manager,
@@ -173,8 +173,8 @@ class TransactionComponents:
         self.ask = self._peers.ask  # asks another broker, or this one
         self.watch = HangingTransactionMonitor(manager, self.api.hanging, settings.transaction_max_timeout_ms / 1000)
 
-    async def _answer(self, question: CoordinatorRequest) -> CoordinatorResponse:
-        return await self.api.answer_broker(question)
+    async def _handle(self, request: CoordinatorRequest) -> CoordinatorResponse:
+        return await self.api.handle_broker_request(request)
 
     async def _create_topic(self) -> None:
         settings, brokers = self._settings, max(self._voters, count_machines(self._manager.image.brokers))
@@ -190,14 +190,14 @@ class TransactionComponents:
     async def _count(self, topic: str) -> int | None:
         """Return how many partitions a topic has, as the quorum knows; None if it does not answer."""
         try:
-            return len((await self._door.topic(topic)).partitions)
+            return len((await self._controller.topic(topic)).partitions)
         except ApiError as refused:
             return 0 if refused.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION else None
 
     async def confirm(self) -> None:
         """Return once this node has applied all earlier changes of the metadata. Raises ApiError."""
         try:
-            await self._door.catch_up()
+            await self._controller.catch_up()
         except ApiError as refused:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(refused)) from refused
 
@@ -219,7 +219,7 @@ SHARE_SWEEP_S = 60.0
 class ShareComponents:
     """The queues, the keeper, and the requests of workers.
 
-    ``ask`` asks another broker, and raises LinkLost. ``bury`` writes a dead letter.
+    ``ask`` asks another broker, and raises LinkLost. ``dead_letter`` writes a dead letter.
     """
 
     def __init__(
@@ -229,9 +229,9 @@ class ShareComponents:
         topics: TopicsApi,
         settings: Settings,
         voters: int,
-        chance: RandomSource,
+        rng: RandomSource,
         ask: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
-        bury: Callable[[SharePartition, Offset], Awaitable[None]],
+        dead_letter: Callable[[SharePartition, Offset], Awaitable[None]],
         hold: BackupHold,
     ) -> None:
         self._manager = manager
@@ -240,16 +240,16 @@ class ShareComponents:
         self._voters = voters
         self._ask = ask
         self._known: dict[str, tuple[dict[str, str], ShareLimits]] = {}
-        self.keeper = ShareCoordinator(
+        self.share_coordinator = ShareCoordinator(
             manager=manager,
             create_topic=self._create_topic,
             commit_timeout_s=settings.offsets_commit_timeout_ms / 1000,
             sweep_s=SHARE_SWEEP_S,
             hold=hold,
         )
-        self.states = RemotePersister(self.keeper, ask, self._find_start, self._forget_jobs)
+        self.states = RemotePersister(self.share_coordinator, ask, self._find_start, self._forget_jobs)
         self.queues = SharePartitionManager(
-            manager=manager, carry_out=self.states.carry_out, bury=bury, limits=self.limits, chance=chance
+            manager=manager, carry_out=self.states.carry_out, dead_letter=dead_letter, limits=self.limits, rng=rng
         )
         self.trimming = ConsumedRetention(manager, self.queues)
         self.api = ShareApi(manager, self.queues)
@@ -262,10 +262,10 @@ class ShareComponents:
             known = self._known[group] = configs, share_limits(configs, self._settings)
         return known[1]
 
-    async def answer_broker(self, asked: ShareRequest) -> ShareResponse:
+    async def handle_broker_request(self, asked: ShareRequest) -> ShareResponse:
         """Answer another broker, or this one."""
         if isinstance(asked, ShareStateRequest):
-            return await self.states.answer(asked)
+            return await self.states.handle(asked)
         if isinstance(asked, UnloadPartitionRequest):
             try:
                 self.queues.forget(asked)
@@ -308,11 +308,11 @@ class ShareComponents:
         if leader is None:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "this node does not know the partition's leader yet")
         try:
-            answer = await self._ask(leader, asked)
+            response = await self._ask(leader, asked)
         except LinkLost as lost:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(lost)) from lost
-        if not isinstance(answer, UnloadPartitionResponse) or answer.error is not ErrorCode.NONE:
-            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"the partition's leader answered {answer}"[:300])
+        if not isinstance(response, UnloadPartitionResponse) or response.error is not ErrorCode.NONE:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"the partition's leader answered {response}"[:300])
 
     async def _create_topic(self) -> None:
         brokers = max(self._voters, count_machines(self._manager.image.brokers))
@@ -323,7 +323,7 @@ class ShareComponents:
         """End all tasks."""
         await self.queues.stop()
         await self.states.stop()
-        await self.keeper.stop()
+        await self.share_coordinator.stop()
 
 
 # --- schema parts -----------------------------------------------------------------------------------------------------
@@ -369,7 +369,7 @@ class SchemaComponents:
         self._registrar: SchemaCoordinator | None = None
         self.known = ResponseCache(manager.clock.monotonic)
 
-    async def answer(self, request: SchemasRequest) -> SchemasResponse:
+    async def handle(self, request: SchemasRequest) -> SchemasResponse:
         """Answer a request to the registry. Until a node leads it, this waits for a few seconds."""
         response = self.known.get(request)
         if response is None:
@@ -379,14 +379,14 @@ class SchemaComponents:
 
     async def _ask_leader(self, request: SchemasRequest) -> SchemasResponse:
         if level_to_use(self._manager.image) < SCHEMA_REGISTRY_LEVEL:
-            why = "the registry needs level 2: when all nodes run the new release, type: ottla upgrade finalize"
-            return SchemasResponse(500, msgspec.json.encode({"error_code": 50004, "message": why}))
+            reason = "the registry needs level 2: when all nodes run the new release, type: ottla upgrade finalize"
+            return SchemasResponse(500, msgspec.json.encode({"error_code": 50004, "message": reason}))
         if self._registrar is None:
             made = await self._run_blocking(self._make)
             self._registrar = self._registrar or made
         until_s = self._manager.clock.monotonic() + WAIT_S
         while True:
-            response = await self._registrar.answer(request)
+            response = await self._registrar.handle(request)
             if not _may_repeat(request, response) or self._manager.clock.monotonic() > until_s:
                 return response
             await asyncio.sleep(PAUSE_S)
@@ -403,8 +403,8 @@ class SchemaComponents:
         await self._topics.create_internal(CreateTopicRequest(SCHEMA_TOPIC, 1, factor, CONFIGS))
 
     async def _pass_on(self, leader: BrokerId, request: SchemasRequest) -> SchemasResponse | None:
-        answer: Any = await self._ask(leader, request, ASK_S)
-        return answer if isinstance(answer, SchemasResponse) else None
+        response: Any = await self._ask(leader, request, ASK_S)
+        return response if isinstance(response, SchemasResponse) else None
 
     async def stop(self) -> None:
         """End the registry."""

@@ -7,27 +7,29 @@ from .components import Components
 from .shutdown import NO_QUORUM_S
 
 
-async def catch_up(parts: Components, tell: Callable[[str], None]) -> None:
+async def catch_up(components: Components, on_done: Callable[[str], None]) -> None:
     """Apply all metadata that was committed at the start, since it says which logs belong to this node.
 
-    If this takes long, ``tell`` gets the reason, and again when it changes.
+    If this takes long, ``on_done`` gets the reason, and again when it changes.
     """
-    reporting = asyncio.create_task(_report(parts, tell), name="report-waiting")
+    reporting = asyncio.create_task(_report(components, on_done), name="report-waiting")
     try:
-        await parts.wait_applied(await parts.channel.commit_index())
+        await components.wait_applied(await components.channel.commit_index())
     finally:
         reporting.cancel()
 
 
-async def _report(parts: Components, tell: Callable[[str], None]) -> None:
+async def _report(components: Components, on_done: Callable[[str], None]) -> None:
     told = ""
     while True:
         await asyncio.sleep(NO_QUORUM_S)
-        if (now := parts.channel.refusal or _without_quorum(parts)) != told:
+        if (now := components.channel.refusal or _without_quorum(components)) != told:
             told = now
-            tell(now)
+            on_done(now)
 
 
-def _without_quorum(parts: Components) -> str:
-    others = [f"{voter.host}:{voter.port}" for number, voter in parts.voters.items() if number != parts.node_id]
+def _without_quorum(components: Components) -> str:
+    others = [
+        f"{voter.host}:{voter.port}" for number, voter in components.voters.items() if number != components.node_id
+    ]
     return f"OTTLA-NO-QUORUM: waiting for a majority of the voters; the others are {', '.join(others)}"

@@ -33,7 +33,7 @@ class NodeReporter:
 
     def __init__(
         self,
-        parts: Components,
+        components: Components,
         *,
         storage: Storage,
         clock: Clock,
@@ -41,7 +41,7 @@ class NodeReporter:
         version: str,
         describe_tls: Callable[[], TlsDescription | None] = lambda: None,
     ) -> None:
-        self._parts = parts
+        self._components = components
         self._describe_tls = describe_tls
         self._storage = storage
         self._clock = clock
@@ -52,7 +52,7 @@ class NodeReporter:
 
     async def renew(self) -> None:
         """Count again what ``gauges`` yields, without blocking the node if it has thousands of partitions."""
-        manager, tally = self._parts.manager, PartitionTotals()
+        manager, tally = self._components.manager, PartitionTotals()
         async for replicas in in_turns(manager.replicas.values()):
             tally.led += sum(replica.leader is not None for replica in replicas)
             tally.under_replicated += sum(map(_under_replicated, replicas))
@@ -65,54 +65,54 @@ class NodeReporter:
     async def describe(self, state: str) -> DescribeNodeResponse:
         """Return the node's present description. ``state`` is its stage, such as ``ready``."""
         await self.renew()
-        parts, quorum = self._parts, self._parts.quorum
+        components, quorum = self._components, self._components.quorum
         leader = quorum.leader_id
         return DescribeNodeResponse(
-            node_id=parts.node_id,
+            node_id=components.node_id,
             state=state,
             version=self._version,
             quorum_leader=BrokerId(leader) if leader is not None else None,
             quorum_term=quorum.term,
             commit_index=quorum.commit_index,
             applied_index=quorum.applied_index,
-            voters=tuple((number, voter.host, voter.port) for number, voter in sorted(parts.voters.items())),
+            voters=tuple((number, voter.host, voter.port) for number, voter in sorted(components.voters.items())),
             partitions_led=self._tally.led,
-            partitions_held=len(parts.manager.replicas),
+            partitions_held=len(components.manager.replicas),
             log_bytes=self._tally.log_bytes,
             free_bytes=self._storage.free_bytes(self._path),
             uptime_s=self._clock.monotonic() - self._started_s,
-            room_bytes=parts.logs.room_bytes(),
+            room_bytes=components.logs.room_bytes(),
             levels=KNOWN,
-            cluster_level=parts.cluster_level(),
-            sealed=parts.seal.level == parts.cluster_level() > 1,
-            open_level=level_to_use(parts.manager.image),
+            cluster_level=components.cluster_level(),
+            sealed=components.downgrade_guard.level == components.cluster_level() > 1,
+            open_level=level_to_use(components.manager.image),
             tls=self._describe_tls(),
-            offline_replicas=len(parts.manager.offline),
-            offline_reason=str(next(iter(parts.manager.offline.values()), "")),
-            files_problem=parts.budgets.files.problem(),
+            offline_replicas=len(components.manager.offline),
+            offline_reason=str(next(iter(components.manager.offline.values()), "")),
+            files_problem=components.budgets.files.problem(),
         )
 
     def view(self) -> ClusterView:
         """Return what this node knows of its cluster now."""
-        parts = self._parts
-        return ClusterView(parts.manager.image, parts.voters.keys(), parts.quorum.leader_id is not None)
+        components = self._components
+        return ClusterView(components.manager.image, components.voters.keys(), components.quorum.leader_id is not None)
 
     def directories(self) -> list[Path]:
         """Return the data directory, and the log directories that are in service."""
-        return [self._path, *(manager.path for manager in self._parts.logs.healthy)]
+        return [self._path, *(manager.path for manager in self._components.logs.healthy)]
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield name, description and value of the gauges for a scrape. Call ``renew`` before."""
-        parts, quorum, tally = self._parts, self._parts.quorum, self._tally
+        components, quorum, tally = self._components, self._components.quorum, self._tally
         yield "ottla_raft_term", "Current Raft term", quorum.term
         yield "ottla_raft_commit_index", "Commit index of the metadata quorum, as known here", quorum.commit_index
         yield "ottla_raft_applied_index", "Index up to which this node has applied the metadata", quorum.applied_index
         yield "ottla_raft_is_leader", "1 if this node leads the metadata quorum, else 0", float(quorum.is_leader)
         yield "ottla_partitions_led", "Partitions that this node leads", tally.led
-        yield "ottla_partitions_held", "Partitions with a replica on this node", len(parts.manager.replicas)
-        yield "ottla_partitions_offline", "Partitions whose log here is out of service", len(parts.manager.offline)
-        yield "ottla_log_directories_failed", "Log directories that are out of service", parts.logs.failed_count
-        yield "ottla_partitions_quarantined", "Damaged logs set aside since the start", len(parts.logs.quarantined)
+        yield "ottla_partitions_held", "Partitions with a replica on this node", len(components.manager.replicas)
+        yield "ottla_partitions_offline", "Partitions whose log here is out of service", len(components.manager.offline)
+        yield "ottla_log_directories_failed", "Log directories that are out of service", components.logs.failed_count
+        yield "ottla_partitions_quarantined", "Damaged logs set aside since the start", len(components.logs.quarantined)
         yield (
             "ottla_partitions_under_replicated",
             "Partitions led by this node that have replicas out of sync",
@@ -124,11 +124,27 @@ class NodeReporter:
             tally.unstable_records,
         )
         yield "ottla_partitions_leaderless", "Partitions of the cluster without a leader", tally.leaderless
-        yield "ottla_isr_shrinks", "Removals from the ISR of partitions that this node led", parts.isr_keeper.shrinks
-        yield "ottla_isr_expands", "Additions to the ISR of partitions that this node led", parts.isr_keeper.expands
+        yield (
+            "ottla_isr_shrinks",
+            "Removals from the ISR of partitions that this node led",
+            components.alter_partition_manager.shrinks,
+        )
+        yield (
+            "ottla_isr_expands",
+            "Additions to the ISR of partitions that this node led",
+            components.alter_partition_manager.expands,
+        )
         yield "ottla_log_bytes", "Bytes of all partition logs on this node", tally.log_bytes
-        yield "ottla_disk_room_bytes", "Bytes that fit on the fullest disk above its reserve", parts.logs.room_bytes()
-        yield "ottla_log_unsynced_bytes", "Bytes appended to logs and not yet synced to disk", parts.logs.unsynced_bytes
+        yield (
+            "ottla_disk_room_bytes",
+            "Bytes that fit on the fullest disk above its reserve",
+            components.logs.room_bytes(),
+        )
+        yield (
+            "ottla_log_unsynced_bytes",
+            "Bytes appended to logs and not yet synced to disk",
+            components.logs.unsynced_bytes,
+        )
 
 
 def _unstable_records(replica: Replica) -> int:

@@ -74,28 +74,28 @@ def _grown_topics(settings: Settings) -> frozenset[str]:
 class QuorumComponents(ABC):
     """The parts of a node that maintain the cluster's metadata.
 
-    Each new image is passed to ``_take`` when it is applied.
+    Each new image is passed to ``_acquire`` when it is applied.
     """
 
     def __init__(
         self,
         settings: Settings,
-        doors: Environment,
+        environment: Environment,
         formed: BootstrapResult,
         local: PeerIdentity,
         secret: bytes | None,
         on_fatal: Callable[[BaseException], None],
-        seal: DowngradeGuard,
+        downgrade_guard: DowngradeGuard,
     ) -> None:
-        self.seal = seal
+        self.downgrade_guard = downgrade_guard
         self.refused: Callable[[], None] = lambda: None  # called when a voter follows another generation of the quorum
         self.find_voters: Callable[[list[str]], Awaitable[VoterRecord | None]] | None = None  # asks these nodes, too
         self.on_voters: list[Callable[[VoterRecord], None]] = []  # called with the voters that replace the founders
         self._saving: set[asyncio.Future[None]] = set()
         self._reporting: asyncio.Task[None] | None = None
         self._settings = settings
-        self._doors = doors
-        self.budgets = doors.budgets
+        self._environment = environment
+        self.budgets = environment.budgets
         self._logged_leader: tuple[int, int] | None = None  # with its term
         self.node_id = BrokerId(formed.node_id)
         self.generation = formed.generation
@@ -104,35 +104,35 @@ class QuorumComponents(ABC):
         self.founder_count = len(formed.voters)
         self.machine = MetadataStateMachine(empty_image(formed.cluster_id, formed.founded_level), self._note_events)
         self.unclean_elections = 0  # that this node has seen
-        self.known_voters = read_known_voters(Path(settings.data), doors.storage, formed.generation)
+        self.known_voters = read_known_voters(Path(settings.data), environment.storage, formed.generation)
         known = self.known_voters or VoterRecord(0, founders_of(formed.voters))
-        self._was_old_copy = is_old_copy(doors.storage, Path(settings.data))
+        self._was_old_copy = is_old_copy(environment.storage, Path(settings.data))
         self._is_registered = False
         self.quorum = QuorumRole(
             self.node_id,
-            doors.clock,
-            votes=takes_part(self._raft, doors.storage, is_founder=formed.is_founder),
+            environment.clock,
+            votes=takes_part(self._raft, environment.storage, is_founder=formed.is_founder),
             make_voter=lambda applied: self._make_quorum(local, secret, on_fatal, applied),
             make_observer=lambda applied, place, contacts: self._make_observer(
                 local, secret, on_fatal, applied, place, contacts or known
             ),
             catch_up=self._apply_new_entry,
-            went_back=has_gone_back(self._raft, doors.storage),
+            went_back=has_gone_back(self._raft, environment.storage),
             changed=self._remember_voters,
             on_fatal=on_fatal,
         )
         self.copies = ObserverSnapshots(
             directory=self._raft,
-            storage=doors.storage,
+            storage=environment.storage,
             cluster_id=formed.name,
             look=lambda: None if self.quorum.takes_part else self.quorum.place,
             capture=self._capture,
-            run_blocking=doors.run_for_raft,
+            run_blocking=environment.run_for_raft,
         )
-        self._asker = TailClient(doors.session, secret, formed.name, doors.chance)
+        self._asker = TailClient(environment.session, secret, formed.name, environment.rng)
         self.controller = self._make_controller()
         frame_max = settings.frame_bytes_max + FRAME_ROOM
-        self._dialer = Dialer(doors.session, local, secret, doors.chance, frame_max, self.cluster_level)
+        self._dialer = Dialer(environment.session, local, secret, environment.rng, frame_max, self.cluster_level)
         self.channel = self._make_channel()
 
     def _note_events(self, image: MetadataImage, events: Sequence[Event]) -> None:
@@ -166,8 +166,10 @@ class QuorumComponents(ABC):
             self.known_voters = known
             for told in self.on_voters:
                 told(known)
-            save = partial(save_known_voters, Path(self._settings.data), self._doors.storage, known, self.generation)
-            saving = asyncio.ensure_future(self._doors.run_for_raft(save))
+            save = partial(
+                save_known_voters, Path(self._settings.data), self._environment.storage, known, self.generation
+            )
+            saving = asyncio.ensure_future(self._environment.run_for_raft(save))
             self._saving.add(saving)
             saving.add_done_callback(self._note_saved)
 
@@ -192,14 +194,14 @@ class QuorumComponents(ABC):
         on_fatal: Callable[[BaseException], None],
         applied: AppliedIndex,
     ) -> MetadataQuorum:
-        settings, doors = self._settings, self._doors
+        settings, environment = self._settings, self._environment
         return MetadataQuorum(
             local=local,
             voters=self._founders,
             directory=self._raft,
-            storage=doors.storage,
-            clock=doors.clock,
-            chance=doors.chance,
+            storage=environment.storage,
+            clock=environment.clock,
+            rng=environment.rng,
             secret=secret,
             apply=self._apply,
             state=StateHooks(self._capture, self._read_state),
@@ -213,10 +215,10 @@ class QuorumComponents(ABC):
                     kept=settings.raft_log_entries_kept,
                 ),
             ),
-            run_blocking=doors.run_for_raft,
+            run_blocking=environment.run_for_raft,
             on_fatal=on_fatal,
             cluster_level=self.cluster_level,
-            tls=doors.peer_tls,
+            tls=environment.peer_tls,
             applied=applied,
             refused=lambda: self.refused(),
         )
@@ -232,19 +234,19 @@ class QuorumComponents(ABC):
     ) -> "MetadataObserver":
         from ottla.raft.membership.observer import MetadataObserver  # voters do not need it
 
-        doors = self._doors
+        environment = self._environment
         return MetadataObserver(
             local=local,
             founders=self._founders,
             contacts=contacts,
-            session=doors.session,
-            clock=doors.clock,
-            chance=doors.chance,
+            session=environment.session,
+            clock=environment.clock,
+            rng=environment.rng,
             secret=secret,
             apply=self._apply,
             state=StateHooks(self._capture, self._read_state),
             committed=self._heard_of_commits,
-            run_blocking=doors.run_for_raft,
+            run_blocking=environment.run_for_raft,
             on_fatal=on_fatal,
             place=place,
             applied=applied,
@@ -257,7 +259,7 @@ class QuorumComponents(ABC):
         return Controller(
             quorum=self.quorum,
             machine=self.machine,
-            clock=self._doors.clock,
+            clock=self._environment.clock,
             settings=ControllerSettings(
                 session_s=settings.broker_session_timeout_ms / 1000,
                 balance_s=balance_s if settings.auto_leader_rebalance_enable else None,
@@ -265,7 +267,7 @@ class QuorumComponents(ABC):
             ),
             probe=probe,
             voters=lambda: self.voters.keys(),
-            seats=VoterManager(self.quorum, VoterPolicy()),
+            voter_manager=VoterManager(self.quorum, VoterPolicy()),
         )
 
     def _make_channel(self) -> ControllerChannel:
@@ -273,18 +275,18 @@ class QuorumComponents(ABC):
             local=self.node_id,
             leader=lambda: self.quorum.leader_id,
             dial=self._dial_controller,
-            clock=self._doors.clock,
+            clock=self._environment.clock,
             heartbeat_s=self._settings.broker_heartbeat_interval_ms / 1000,
             digest=lambda: self.machine.digest,
-            sealed_level=lambda: self.seal.level,
+            sealed_level=lambda: self.downgrade_guard.level,
             level=lambda: level_to_use(self.machine.image),
-            on_answer=self._answered,
+            on_response=self._answered,
         )
 
-    def _answered(self, answer: HeartbeatResult) -> None:
+    def _answered(self, response: HeartbeatResult) -> None:
         """Do what the controller wants of this node."""
-        self.quorum.wanted(answer.takes_part)
-        if answer.wants_logs and (self._reporting is None or self._reporting.done()):
+        self.quorum.wanted(response.takes_part)
+        if response.wants_logs and (self._reporting is None or self._reporting.done()):
             self._reporting = asyncio.create_task(self.channel.report_logs(self._log_ends()), name="report-logs")
 
     async def _dial_controller(self, leader: int) -> ControllerLink:
@@ -307,12 +309,12 @@ class QuorumComponents(ABC):
         return VoterEndpoint(broker.host, broker.port)
 
     def _heard_of_commits(self) -> int:
-        answer = self.channel.last_answer
-        return 0 if answer is None else answer.commit_index
+        response = self.channel.last_response
+        return 0 if response is None else response.commit_index
 
     def _apply(self, index: int, term: int, command: bytes) -> bytes:
         result = self.machine.apply(index, term, command)
-        self.seal.follow(self.machine.image.feature_level)
+        self.downgrade_guard.follow(self.machine.image.feature_level)
         self._take(self.machine.image)
         return result
 
@@ -330,12 +332,12 @@ class QuorumComponents(ABC):
         It replaces many commands at once, so roles depend on the image alone, never on single events.
         """
         self.machine.restore(image)
-        self.seal.follow(image.feature_level)
+        self.downgrade_guard.follow(image.feature_level)
         self._take(image)
 
     def cluster_level(self) -> int:
         """Return the cluster's level. After a restart the sealed directory knows it before the metadata do."""
-        return max(self.seal.level, self.machine.image.feature_level)
+        return max(self.downgrade_guard.level, self.machine.image.feature_level)
 
     async def _apply_new_entry(self) -> None:
         """Have the quorum commit an entry, and wait until this node has applied it, without a time limit.
@@ -362,7 +364,7 @@ class QuorumComponents(ABC):
 
     async def _note_old_copy(self, *, is_old: bool) -> None:
         path = Path(self._settings.data)
-        await self._doors.run_for_raft(partial(note_old_copy, self._doors.storage, path, is_old=is_old))
+        await self._environment.run_for_raft(partial(note_old_copy, self._environment.storage, path, is_old=is_old))
 
     async def wait_applied(self, index: int) -> None:
         """Wait until this node has applied the metadata up to ``index``, without a time limit."""

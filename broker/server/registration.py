@@ -47,9 +47,14 @@ class RunRegistration:
     """One run of a node. Call ``recover`` first, then ``register``, which sets ``broker_epoch``."""
 
     def __init__(
-        self, parts: Components, local: PeerIdentity, settings: Settings, storage: Storage, run_blocking: RunBlocking
+        self,
+        components: Components,
+        local: PeerIdentity,
+        settings: Settings,
+        storage: Storage,
+        run_blocking: RunBlocking,
     ) -> None:
-        self._parts = parts
+        self._components = components
         self._local = local
         self._settings = settings
         self._storage = storage
@@ -63,7 +68,7 @@ class RunRegistration:
     @failpoint("node.recover")
     async def recover(self) -> bool:
         """Open all logs. Returns whether the last stop was unclean."""
-        logs = self._parts.logs
+        logs = self._components.logs
         clean_epoch = logs.read_clean_shutdown()
         self._record = read_run_record(self._storage, self._path)
         unclean = was_unclean(self._record, clean_epoch, self._storage.boot_id())
@@ -72,7 +77,7 @@ class RunRegistration:
         logs.set_power_was_lost(power_was_lost(self._record, self._storage.boot_id()))
         for path, problem in logs.broken.items():
             log.error("directory.offline", path=str(path), problem=problem)
-        await self._parts.manager.open_all(self._parts.machine.image)
+        await self._components.manager.open_all(self._components.machine.image)
         for manager in logs.returned:
             hint = "records that were written to this path while the disk was not mounted are below its mount point"
             log.warning("directory.returned", path=str(manager.path), hint=hint)
@@ -94,10 +99,10 @@ class RunRegistration:
 
         The registration reports damaged and offline logs. Raises NodeStopped if the quorum refuses it.
         """
-        parts = self._parts
+        components = self._components
         registration = self._with_machine(self._registration(port, listeners, unclean))
         self._returned = self._sole_returned_replicas()
-        result, index = await parts.channel.register(registration)
+        result, index = await components.channel.register(registration)
         if result == Refused("POLICY_VIOLATION", DECOMMISSIONED):
             raise _decommissioned()
         if not isinstance(result, Registered):
@@ -106,28 +111,28 @@ class RunRegistration:
         epoch = self.broker_epoch = result.broker_epoch
         # Written before any role is taken, because the next start needs it to judge this run.
         await self._write(RunRecord(epoch, self._storage.boot_id()))
-        await parts.note_registered()
-        await parts.wait_applied(index)
-        parts.channel.registered(epoch)
-        parts.on_directory_failed = self.on_directory_failed
-        parts.manager.activate(epoch)
+        await components.note_registered()
+        await components.wait_applied(index)
+        components.channel.registered(epoch)
+        components.on_directory_failed = self.on_directory_failed
+        components.manager.activate(epoch)
 
     def _note_registration(self) -> None:
-        self._parts.logs.damage_reported(
-            store_replacements=self._parts.machine.image.feature_level >= REPLACED_LOGS_LEVEL
+        self._components.logs.damage_reported(
+            store_replacements=self._components.machine.image.feature_level >= REPLACED_LOGS_LEVEL
         )
-        self._parts.restore_ballast()
+        self._components.restore_ballast()
 
     def _returned_replicas(self) -> list[TopicIdPartition]:
         """Return the replicas on disks that were missing in the last run. They may lack committed records.
 
         If no directory is lost now, an unused log hides nothing: a start that was interrupted may have created it.
         """
-        logs = self._parts.logs
+        logs = self._components.logs
         paths = {manager.path for manager in logs.returned}
         return [
             key
-            for key, replica in self._parts.manager.replicas.items()
+            for key, replica in self._components.manager.replicas.items()
             if replica.log.directory.parent in paths and (logs.lost or _was_used(replica.log))
         ]
 
@@ -136,13 +141,13 @@ class RunRegistration:
 
         No record was committed meanwhile, so they are complete. Call this before the registration changes the state.
         """
-        parts, found = self._parts, []
+        components, found = self._components, []
         for key in self._returned_replicas():
-            state, stored = parts.machine.image.partition(*key), parts.manager.replicas[key].log
+            state, stored = components.machine.image.partition(*key), components.manager.replicas[key].log
             if state is None:
                 continue  # its topic was deleted meanwhile
             has_candidate = state.isr or state.elr or state.last_known_leader is not None
-            if _was_used(stored) and state.replicas == (parts.node_id,) and not has_candidate:
+            if _was_used(stored) and state.replicas == (components.node_id,) and not has_candidate:
                 found.append(key)
         return found
 
@@ -151,12 +156,12 @@ class RunRegistration:
 
         The quorum regards these logs as lost, so this is an unclean election. If it fails, an operator can repeat it.
         """
-        parts = self._parts
+        components = self._components
         for first in range(0, len(self._returned), MAX_PLACES):
             elections = tuple(Election(*key) for key in self._returned[first : first + MAX_PLACES])
-            body = ElectLeaders(elections, True, parts.node_id)
+            body = ElectLeaders(elections, True, components.node_id)
             try:
-                result, _ = await parts.channel.submit(body, self._settings.request_timeout_ms / 1000)
+                result, _ = await components.channel.submit(body, self._settings.request_timeout_ms / 1000)
             except (ControllerUnavailable, TimeoutError) as error:
                 log.error("directory.not_elected", partitions=len(elections), problem=str(error))
                 return
@@ -166,19 +171,19 @@ class RunRegistration:
                 log.error("directory.not_elected", partitions=len(elections), problem=str(result))
 
     def _registration(self, port: int, listeners: Iterable[Listener], unclean: bool) -> RegisterBroker3:
-        parts, manager = self._parts, self._parts.manager
+        components, manager = self._components, self._components.manager
         offline = manager.out_of_service()[:MAX_DAMAGED]
         damaged = {
             *(key for key, error in manager.offline.items() if not isinstance(error, StorageFailed)),
-            *(TopicIdPartition(lost.topic_id, lost.topic_partition.partition) for lost in parts.logs.quarantined),
+            *(TopicIdPartition(lost.topic_id, lost.topic_partition.partition) for lost in components.logs.quarantined),
             *self._returned_replicas(),
         }
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
         intact = [key for key, replica in sorted(manager.replicas.items()) if replica.log.survives_power_loss]
         # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.
-        last = None if parts.is_old_copy else self._record
+        last = None if components.is_old_copy else self._record
         return RegisterBroker3(
-            broker_id=parts.node_id,
+            broker_id=components.node_id,
             incarnation_id=self._local.incarnation,
             directory_id=DirectoryId(self._local.directory_id),
             host=self._settings.advertised_host,
@@ -198,7 +203,7 @@ class RunRegistration:
         if not machine and eligible:
             return plain
         registration = RegisterBroker4(**msgspec.structs.asdict(plain), machine=machine, eligible=eligible)
-        if level_to_use(self._parts.machine.image) < level_of(registration):
+        if level_to_use(self._components.machine.image) < level_of(registration):
             raise NodeStopped(
                 "the cluster's level is too low for the settings processes, machine and quorum.eligible.",
                 code="OTTLA-UNSUPPORTED-VERSION",
@@ -208,17 +213,17 @@ class RunRegistration:
 
     async def watch(self) -> None:
         """Check the controller's answers until cancelled. Raises NodeStopped if this node must end."""
-        parts = self._parts
+        components = self._components
         while True:
             await next_tick(1.0)
-            if self._local.directory_id in parts.machine.image.retired:
+            if self._local.directory_id in components.machine.image.retired:
                 raise _decommissioned()
-            answer = parts.channel.last_answer
-            if answer is None or not answer.active:
+            response = components.channel.last_response
+            if response is None or not response.active:
                 continue
-            if answer.stale and not parts.manager.active:
+            if response.stale and not components.manager.active:
                 raise NodeStopped("another process runs as this node. Stop one of the two.", code="OTTLA-REPLACED")
-            if answer.diverged:
+            if response.diverged:
                 raise NodeStopped(
                     "this node's metadata differs from that of a majority of the voters.",
                     code="OTTLA-METADATA-DIVERGED",
@@ -234,8 +239,8 @@ class RunRegistration:
         """Lay down all roles because of a fatal error. If the disk failed, try to record that for the next start."""
         if self.broker_epoch is None:
             return
-        self._parts.manager.deactivate()
-        if isinstance(error, OSError | LogError) or self._parts.logs.failed is not None:
+        self._components.manager.deactivate()
+        if isinstance(error, OSError | LogError) or self._components.logs.failed is not None:
             record = RunRecord(self.broker_epoch, self._storage.boot_id(), failed=True)
             with suppress(OSError):
                 write_run_record(self._storage, self._path, record)
@@ -266,7 +271,7 @@ class RunRegistration:
         if release_ballast(self._storage, self._path):
             log.warning("disk.ballast_released", path=str(self._path))
             return
-        logs, image = self._parts.logs, self._parts.machine.image
+        logs, image = self._components.logs, self._components.machine.image
         for stray in logs.strays():
             if image.topic_by_id(stray.topic_id) is None:
                 with suppress(OSError):  # the next round tries again

@@ -26,21 +26,21 @@ log = structlog.get_logger(__name__)
 CHECKPOINT_INTERVAL_S = 5.0
 
 
-async def checkpoint_forever(parts: Components, run_blocking: RunBlocking) -> None:
+async def checkpoint_forever(components: Components, run_blocking: RunBlocking) -> None:
     """Write the checkpoints periodically, until cancelled."""
     while True:
         await asyncio.sleep(CHECKPOINT_INTERVAL_S)
-        await checkpoint(parts, run_blocking)
+        await checkpoint(components, run_blocking)
 
 
-async def checkpoint(parts: Components, run_blocking: RunBlocking) -> None:
+async def checkpoint(components: Components, run_blocking: RunBlocking) -> None:
     """Write the high watermarks and log start offsets of all replicas. An OSError is only logged."""
-    marks = await parts.manager.high_watermarks()
+    marks = await components.manager.high_watermarks()
 
     def write() -> None:
-        parts.logs.checkpoint_high_watermarks(marks)
-        parts.logs.checkpoint_log_starts()
-        parts.restore_ballast()
+        components.logs.checkpoint_high_watermarks(marks)
+        components.logs.checkpoint_log_starts()
+        components.restore_ballast()
 
     try:
         await run_blocking(write)
@@ -51,7 +51,7 @@ async def checkpoint(parts: Components, run_blocking: RunBlocking) -> None:
 # --- shutdown ---------------------------------------------------------------------------------------------------------
 
 LOOK_S = 0.05
-ANSWER_WAIT_S = 1.0
+RESPONSE_WAIT_S = 1.0
 """How long a draining node waits until its open requests are answered."""
 NO_QUORUM_S = 2.0
 """After this long without a quorum, a stopping node hands over no leaderships. When all nodes stop at once, no other
@@ -64,8 +64,8 @@ class ControlledShutdown:
     Call ``drain`` while it still serves clients, and ``finish`` after its connections closed.
     """
 
-    def __init__(self, parts: Components, epoch: BrokerEpoch, clock: Clock, run_blocking: RunBlocking) -> None:
-        self._parts = parts
+    def __init__(self, components: Components, epoch: BrokerEpoch, clock: Clock, run_blocking: RunBlocking) -> None:
+        self._components = components
         self._epoch = epoch
         self._clock = clock
         self._run_blocking = run_blocking
@@ -75,21 +75,21 @@ class ControlledShutdown:
 
         ``answered`` returns when all of them have been answered.
         """
-        led = self._parts.manager.led
+        led = self._components.manager.led
         log.info("node.draining", leading=len(led))
         try:
             async with asyncio.timeout(timeout_s):
                 await self._unless_without_quorum(self._hand_over())
         except (ControllerUnavailable, TimeoutError) as error:
-            log.warning("node.drain.incomplete", problem=str(error), leading=len(self._parts.manager.led))
+            log.warning("node.drain.incomplete", problem=str(error), leading=len(self._components.manager.led))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(ANSWER_WAIT_S):
+            async with asyncio.timeout(RESPONSE_WAIT_S):
                 await answered()
 
     @failpoint("node.hand_over")
     async def _hand_over(self) -> None:
-        _, index = await self._parts.channel.submit(DrainBroker(self._parts.node_id, self._epoch))
-        await self._parts.wait_applied(index)
+        _, index = await self._components.channel.submit(DrainBroker(self._components.node_id, self._epoch))
+        await self._components.wait_applied(index)
 
     async def _unless_without_quorum(self, work: Coroutine[Any, Any, None]) -> None:
         """Do ``work``. Raises TimeoutError, and cancels it, if the quorum has had no leader for ``NO_QUORUM_S``."""
@@ -98,7 +98,7 @@ class ControlledShutdown:
         try:
             while not task.done():
                 now_s = self._clock.monotonic()
-                if self._parts.quorum.leader_id is not None:
+                if self._components.quorum.leader_id is not None:
                     with_leader_s = now_s
                 if now_s - with_leader_s > NO_QUORUM_S:
                     raise TimeoutError("the metadata quorum has no leader, so the leaderships were not handed over")
@@ -110,8 +110,8 @@ class ControlledShutdown:
     @failpoint("node.finish")
     async def finish(self) -> None:
         """Make all logs durable, then write the clean-shutdown file."""
-        logs = self._parts.logs
-        await checkpoint(self._parts, self._run_blocking)
+        logs = self._components.logs
+        await checkpoint(self._components, self._run_blocking)
         try:
             # Each log waits for the disk a few times, so they are settled in parallel. This leaves little to do for the
             # next step.

@@ -85,15 +85,15 @@ def check_secrets_are_hidden(settings: Settings, *, is_on: bool) -> None:
     for setting, path in exposed_files(settings):
         hint = READABLE_HINT.format(path=path)
         if is_on:
-            why = f"{setting} {path} can be read by every user of this machine."
-            raise NodeStopped(why, code="OTTLA-SECRET-READABLE", hint=hint)
+            reason = f"{setting} {path} can be read by every user of this machine."
+            raise NodeStopped(reason, code="OTTLA-SECRET-READABLE", hint=hint)
         log.warning("secret.readable", file=path, hint=hint)
 
 
-def lock_directory(stack: ExitStack, path: Path, storage: Storage, chance: RandomSource) -> LockedDirectory:
+def lock_directory(stack: ExitStack, path: Path, storage: Storage, rng: RandomSource) -> LockedDirectory:
     """Open the data directory, locked for this process until ``stack`` is closed. Raises NodeStopped."""
     try:
-        return stack.enter_context(open_directory(path, storage, chance))
+        return stack.enter_context(open_directory(path, storage, rng))
     except IdentityRefused as refused:
         raise NodeStopped(refused.message, code=refused.code) from refused
     except OSError as error:
@@ -111,12 +111,12 @@ def make_room(settings: Settings, storage: Storage) -> None:
 
 
 def make_desk(
-    settings: Settings, directory: LockedDirectory, secret: bytes | None, chance: RandomSource
+    settings: Settings, directory: LockedDirectory, secret: bytes | None, rng: RandomSource
 ) -> BootstrapHandler:
     """Return the endpoint through which this node and the nodes in ``join`` form a cluster. Raises ConfigError."""
     join = [f"{host}:{port}" for host, port in settings.join_addresses]
     try:
-        return BootstrapHandler(directory, join, secret, chance)
+        return BootstrapHandler(directory, join, secret, rng)
     except ValueError as error:
         raise ConfigError(f"join: {error}.") from error
 

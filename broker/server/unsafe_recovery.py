@@ -47,60 +47,60 @@ class UnsafeRecovery:
 
     def __init__(
         self,
-        parts: Components,
+        components: Components,
         local: PeerIdentity,
-        desk: BootstrapHandler,
+        handler: BootstrapHandler,
         session: aiohttp.ClientSession,
         workers: Executors,
-        chance: RandomSource,
+        rng: RandomSource,
         restart: Callable[[RestartRequired], None],
     ) -> None:
-        self._parts = parts
+        self._components = components
         self._local = local
-        self._desk = desk
+        self._handler = handler
         self._session = session
         self._workers = workers
-        self._chance = chance
+        self._rng = rng
         self._restart = restart
         self._is_over = False  # the node ends, and another one follows
 
     async def look(self, challenge: str) -> Survivor:
         """Return the description of this node."""
-        parts, identity = self._parts, self._desk.directory.identity
-        last = parts.quorum.last_entry if parts.quorum.takes_part else await parts.copies.newest()
-        leader = parts.quorum.leader_id
+        components, identity = self._components, self._handler.directory.identity
+        last = components.quorum.last_entry if components.quorum.takes_part else await components.copies.newest()
+        leader = components.quorum.leader_id
         assert identity.cluster_id is not None
         return Survivor(
-            node_id=parts.node_id,
+            node_id=components.node_id,
             cluster_id=identity.cluster_id,
             generation=identity.generation,
-            is_voter=parts.quorum.takes_part,
+            is_voter=components.quorum.takes_part,
             index=last.index,
             term=last.term,
             leader_id=leader,
-            voters={number: str(Address(each.host, each.port)) for number, each in parts.voters.items()},
-            members=tuple(self._desk.addresses(parts.members())),
+            voters={number: str(Address(each.host, each.port)) for number, each in components.voters.items()},
+            members=tuple(self._handler.addresses(components.members())),
             challenge=challenge,
         )
 
     async def begin(self, begin: BeginRecovery) -> Survivor:
         """Begin a new quorum, and start this node again. Raises RecoveryRefused, which means that nothing changed."""
-        parts, directory = self._parts, self._desk.directory
+        components, directory = self._components, self._handler.directory
         if begin.cluster_id != directory.identity.cluster_id:
             raise RecoveryRefused(f"this is cluster {directory.identity.cluster_id}, not {begin.cluster_id}")
-        if parts.seal.level < UNSAFE_RECOVERY_LEVEL:
+        if components.downgrade_guard.level < UNSAFE_RECOVERY_LEVEL:
             raise RecoveryRefused(
-                f"this needs level {UNSAFE_RECOVERY_LEVEL}, but the cluster is at level {parts.seal.level}"
+                f"this needs level {UNSAFE_RECOVERY_LEVEL}, but the cluster is at level {components.downgrade_guard.level}"
             )
         own = await self._check_loss()
         if self._is_over:
             raise RecoveryRefused("this node is starting again")
         try:
-            await parts.copies.save()
+            await components.copies.save()
         except OSError as problem:
             raise RecoveryRefused(f"the disk does not store the metadata: {problem}") from problem
         self._is_over = True
-        await parts.quorum.stop()  # from here on this node gives no vote in the old quorum
+        await components.quorum.stop()  # from here on this node gives no vote in the old quorum
         endpoint = VoterEndpoint(self._local.host, self._local.port, self._local.directory_id)
         try:
             recovered = await self._workers.run_for_raft(partial(self._convert, endpoint))
@@ -114,23 +114,23 @@ class UnsafeRecovery:
         return replace(own, voters={own.node_id: str(Address(endpoint.host, endpoint.port))}, **begins)
 
     def _convert(self, endpoint: VoterEndpoint) -> RecoveredQuorum:
-        directory, tag = self._desk.directory, self._chance.token_bytes(TAG_BYTES).hex()
+        directory, tag = self._handler.directory, self._rng.token_bytes(TAG_BYTES).hex()
         heir = RecoverableMetadata(directory.identity.cluster_id or "", directory.identity.founded_level)
-        return begin_generation(directory, self._parts.generation, endpoint, heir, tag)
+        return begin_generation(directory, self._components.generation, endpoint, heir, tag)
 
     async def _check_loss(self) -> Survivor:
         """Return what this node has. Raises RecoveryRefused if there may be a leader, now or soon."""
         here = str(Address(self._local.host, self._local.port))
-        others = [place for place in self._desk.addresses(self._parts.members()) if place != here]
-        answers = await asyncio.gather(*map(self._ask, others))
+        others = [place for place in self._handler.addresses(self._components.members()) if place != here]
+        responses = await asyncio.gather(*map(self._ask, others))
         own = await self.look("")  # only now: there may be a leader since the others were asked
-        why = why_not_lost(own, [answer for answer in answers if answer is not None])
-        if why is not None:
-            raise RecoveryRefused(why)
+        reason = why_not_lost(own, [response for response in responses if response is not None])
+        if reason is not None:
+            raise RecoveryRefused(reason)
         return own
 
     async def _ask(self, address: str) -> Survivor | None:
         try:
-            return await ask_survivor(self._session, url_of(address), self._desk.secret, self._chance)
+            return await ask_survivor(self._session, url_of(address), self._handler.secret, self._rng)
         except SurvivorUnreachable:
             return None

@@ -43,7 +43,7 @@ class AcknowledgementBatch(NamedTuple):
     first: int
     last: int
     how: AcknowledgeType
-    taking: int | None = None
+    acquisition: int | None = None
     made_ms: int | None = None
     member: str | None = None
     delay_ms: int | None = None
@@ -56,7 +56,7 @@ class ShareFetchResult(NamedTuple):
     ``settled`` has the result for everything that the worker has said.
     """
 
-    handfuls: list[AcquiredRecords]
+    acquired_records: list[AcquiredRecords]
     refused: dict[SharePartitionKey, ApiError]
     available: list[SharePartitionKey]
     settled: tuple[ErrorCode, ...]
@@ -65,38 +65,38 @@ class ShareFetchResult(NamedTuple):
 class DelayedShareFetch:
     """An order that waits for jobs."""
 
-    def __init__(self, order: ShareFetch, served: Iterable[SharePartition]) -> None:
-        self._order = order
-        self._served = list(served)
+    def __init__(self, fetch: ShareFetch, share_partition: Iterable[SharePartition]) -> None:
+        self._fetch = fetch
+        self._share_partition = list(share_partition)
         self.over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.handfuls: list[AcquiredRecords] = []
+        self.acquired_records: list[AcquiredRecords] = []
         self.refused: dict[SharePartitionKey, ApiError] = {}
         self.available: list[SharePartitionKey] = []
-        for each in self._served:
-            each.await_jobs(self)
+        for each in self._share_partition:
+            each.add_waiter(self)
 
-    def feed(self, served: SharePartition) -> None:
+    def try_complete(self, share_partition: SharePartition) -> None:
         """See served.FetchWaiter."""
         self.leave()
-        order = self._order
-        if not order.jobs_max:
-            self.available.append(served.key)
+        fetch = self._fetch
+        if not fetch.jobs_max:
+            self.available.append(share_partition.key)
         else:
             try:
-                handful = _take(served, order, order.jobs_max, order.max_bytes)
+                acquired = _acquire(share_partition, fetch, fetch.jobs_max, fetch.max_bytes)
             except ApiError as refused:
-                self.refused[served.key] = refused
+                self.refused[share_partition.key] = refused
             else:
-                if handful is None:  # the only job was removed from the log
-                    for each in self._served:
-                        each.await_jobs(self)
+                if acquired is None:  # the only job was removed from the log
+                    for each in self._share_partition:
+                        each.add_waiter(self)
                     return
-                self.handfuls.append(handful)
+                self.acquired_records.append(acquired)
         self.end()
 
-    def ended(self, served: SharePartition, refused: ApiError) -> None:
+    def ended(self, share_partition: SharePartition, refused: ApiError) -> None:
         """See served.FetchWaiter."""
-        self.refused[served.key] = refused
+        self.refused[share_partition.key] = refused
         self.leave()
         self.end()
 
@@ -107,66 +107,74 @@ class DelayedShareFetch:
 
     def leave(self) -> None:
         """Tell all partitions that this order does not wait any more."""
-        for each in self._served:
+        for each in self._share_partition:
             each.forget(self)
 
 
 def acquire_now(
-    order: ShareFetch, found: list[SharePartition], refused: dict[SharePartitionKey, ApiError]
+    fetch: ShareFetch, found: list[SharePartition], refused: dict[SharePartitionKey, ApiError]
 ) -> tuple[list[AcquiredRecords], list[SharePartitionKey]]:
     """Take what is available now, from the partition on that the order names first. Adds errors to ``refused``."""
-    left, size = order.jobs_max, order.max_bytes
-    handfuls: list[AcquiredRecords] = []
+    left, size = fetch.jobs_max, fetch.max_bytes
+    acquired_records: list[AcquiredRecords] = []
     available = []
-    for served in found:
-        if not order.jobs_max:
-            if served.has_jobs():
-                available.append(served.key)
+    for share_partition in found:
+        if not fetch.jobs_max:
+            if share_partition.has_jobs():
+                available.append(share_partition.key)
             continue
         if left <= 0 or size <= 0:
             break
         try:
-            handful = _take(served, order, left, size)
+            acquired = _acquire(share_partition, fetch, left, size)
         except ApiError as error:
-            refused[served.key] = error
+            refused[share_partition.key] = error
             continue
-        if handful is not None:
-            handfuls.append(handful)
-            left -= sum(each.size for each in handful.taken)
-            size -= sum(map(len, handful.batches))
-            if any(each.together or (order.careful and each.attempt > 1) for each in handful.taken):
+        if acquired is not None:
+            acquired_records.append(acquired)
+            left -= sum(each.size for each in acquired.acquired_ranges)
+            size -= sum(map(len, acquired.batches))
+            if any(each.together or (fetch.careful and each.attempt > 1) for each in acquired.acquired_ranges):
                 break
-    return handfuls, available
+    return acquired_records, available
 
 
-def _take(served: SharePartition, order: ShareFetch, count: int, max_bytes: int) -> AcquiredRecords | None:
-    return served.take(order.member, count, max_bytes, careful=order.careful, whole_batches=order.whole_batches)
+def _acquire(share_partition: SharePartition, fetch: ShareFetch, count: int, max_bytes: int) -> AcquiredRecords | None:
+    return share_partition.acquire(
+        fetch.member, count, max_bytes, careful=fetch.careful, whole_batches=fetch.whole_batches
+    )
 
 
-def acknowledge(served: SharePartition, said: AcknowledgementBatch, clock: Clock) -> ErrorCode:
+def acknowledge(share_partition: SharePartition, acknowledgements: AcknowledgementBatch, clock: Clock) -> ErrorCode:
     """Carry out what a worker says of jobs whose progress is loaded."""
-    jobs = served.jobs
+    jobs = share_partition.jobs
     assert jobs is not None
-    if said.made_ms not in (None, served.made_ms) or not 0 <= said.last - said.first < JOBS_MAX:
+    if (
+        acknowledgements.made_ms not in (None, share_partition.made_ms)
+        or not 0 <= acknowledgements.last - acknowledgements.first < JOBS_MAX
+    ):
         return ErrorCode.INVALID_RECORD_STATE
     now_s, now_ms = clock.monotonic(), clock.now_ms()
-    served.used_s = now_s
+    share_partition.used_s = now_s
     jobs.expire(now_s, now_ms)
-    if said.how is AcknowledgeType.ACK and jobs.acknowledge(
-        Offset(said.first), Offset(said.last), taking=said.taking, member=said.member
+    if acknowledgements.how is AcknowledgeType.ACK and jobs.acknowledge(
+        Offset(acknowledgements.first),
+        Offset(acknowledgements.last),
+        acquisition=acknowledgements.acquisition,
+        member=acknowledgements.member,
     ):
         return ErrorCode.NONE
     ok = True
-    for offset in range(said.first, said.last + 1):
+    for offset in range(acknowledgements.first, acknowledgements.last + 1):
         ok &= jobs.settle(
             Offset(offset),
-            said.how,
+            acknowledgements.how,
             now_s,
             now_ms,
-            taking=said.taking,
-            member=said.member,
-            delay_ms=said.delay_ms,
-            reason=said.reason,
+            acquisition=acknowledgements.acquisition,
+            member=acknowledgements.member,
+            delay_ms=acknowledgements.delay_ms,
+            reason=acknowledgements.reason,
         )
     return ErrorCode.NONE if ok else ErrorCode.INVALID_RECORD_STATE
 
@@ -178,25 +186,27 @@ async def committed(decided: Iterable[SharePartition]) -> dict[SharePartition, E
     """
     promises: dict[SharePartition, asyncio.Future[None] | None] = {}
     errors: dict[SharePartition, ErrorCode] = {}
-    for served in decided:
+    for share_partition in decided:
         try:
-            promises[served] = served.promise()
+            promises[share_partition] = share_partition.promise()
         except ApiError as refused:
-            errors[served] = refused.error
-    for served, promise in promises.items():
+            errors[share_partition] = refused.error
+    for share_partition, promise in promises.items():
         if promise is not None:
             try:
                 await promise
             except ApiError as refused:
-                errors[served] = refused.error
+                errors[share_partition] = refused.error
     return errors
 
 
 def confirmed(
-    said: Sequence[AcknowledgementBatch], results: Sequence[ErrorCode], errors: Mapping[SharePartition, ErrorCode]
+    acknowledgements: Sequence[AcknowledgementBatch],
+    results: Sequence[ErrorCode],
+    errors: Mapping[SharePartition, ErrorCode],
 ) -> tuple[ErrorCode, ...]:
     """Return the results of what a worker has said, now that its partitions are committed or have ``errors``."""
     if not errors:
         return tuple(results)
-    failed = {served.key: error for served, error in errors.items()}
-    return tuple(failed.get(each.key, result) for each, result in zip(said, results, strict=True))
+    failed = {share_partition.key: error for share_partition, error in errors.items()}
+    return tuple(failed.get(each.key, result) for each, result in zip(acknowledgements, results, strict=True))

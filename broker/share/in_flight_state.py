@@ -77,7 +77,7 @@ class InFlightStates:
         self._also_changed: list[StateBatch] = []
         self._loaded_end = start  # jobs below it may be known from the stored state
 
-    def in_hand(self) -> Iterator[tuple[Offset, InFlightRecord]]:
+    def acquired_records(self) -> Iterator[tuple[Offset, InFlightRecord]]:
         """Yield the jobs that workers have."""
         for offset, job in self._jobs.items():
             if job.stage is RecordState.HELD:
@@ -124,7 +124,7 @@ class InFlightStates:
         job.until_s = None
         job.member = ""
 
-    def _bury(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
+    def _dead_letter(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
         """Give a job up. It is dying until its dead letter is written."""
         self.counts["dead"] += 1
         self._change(offset)
@@ -194,9 +194,11 @@ class InFlightStates:
             end = Offset(min(last + 1, self._finished.end_of_range(first)))
             return None if state is None else StateBatch(first, Offset(end - 1), state, 1)
         if job.stage is RecordState.DYING:
-            return StateBatch(first, first, StoredState.DYING, job.taking, False, 0, job.uncounted)
+            return StateBatch(first, first, StoredState.DYING, job.acquisition, False, 0, job.uncounted)
         is_held = job.stage is RecordState.HELD
-        return StateBatch(first, first, StoredState.AVAILABLE, job.taking, is_held, job.not_before_ms, job.uncounted)
+        return StateBatch(
+            first, first, StoredState.AVAILABLE, job.acquisition, is_held, job.not_before_ms, job.uncounted
+        )
 
 
 def _job_of(run: AcquiredRun) -> InFlightRecord:
@@ -349,7 +351,7 @@ class InFlightRecords(InFlightStates):
         job = self._jobs.get(offset)
         return job is not None and job.stage is RecordState.AVAILABLE
 
-    def take(
+    def acquire(
         self,
         member: str,
         count: int,
@@ -365,17 +367,17 @@ class InFlightRecords(InFlightStates):
         batch with a job. Where it is given, the worker may get more jobs than it wants, if these complete a batch.
         """
         limits = self._limits()
-        taken: list[AcquiredRange] = []
+        acquired_ranges: list[AcquiredRange] = []
         left = count
         while left > 0 and self.has_available:
             if self.new and not (self._available and self._available[0] < self.new.next.start):
-                taken.append(self._take_new(member, left, limits, batch_end))
-                left -= taken[-1].size
+                acquired_ranges.append(self._acquire_new(member, left, limits, batch_end))
+                left -= acquired_ranges[-1].size
                 continue
             offset = heappop(self._available)
             job = self._jobs[offset]
             if self._is_spent(job):
-                self._bury(offset, job, "it was tried as often as the group allows")
+                self._dead_letter(offset, job, "it was tried as often as the group allows")
                 continue
             allowed = together = _together_after_expiries(job, limits.attempts_max)
             if careful and job.attempts:
@@ -386,17 +388,19 @@ class InFlightRecords(InFlightStates):
                     break
                 left -= max(0, count - allowed)
                 count = min(count, allowed)
-            job.taking += 1
+            job.acquisition += 1
             job.stage, job.until_s, job.member = RecordState.HELD, None, member
             self.held += 1
             self._change(offset)
-            taken.append(
-                AcquiredRange(offset, offset, job.taking, job.attempts, job.attempts >= limits.attempts_max, together)
+            acquired_ranges.append(
+                AcquiredRange(
+                    offset, offset, job.acquisition, job.attempts, job.attempts >= limits.attempts_max, together
+                )
             )
             left -= 1
-        return taken
+        return acquired_ranges
 
-    def _take_new(
+    def _acquire_new(
         self, member: str, count: int, limits: ShareLimits, batch_end: Callable[[Offset], Offset] | None
     ) -> AcquiredRange:
         """Take jobs that nobody had before, from the lowest one on. There is room for at least one."""
@@ -406,7 +410,7 @@ class InFlightRecords(InFlightStates):
             whole = batch_end(Offset(end - 1))
             if whole - first <= room and whole - end <= count // 2:
                 end = min(new.stop, whole)
-        self.new.take(end)
+        self.new.acquire(end)
         last = Offset(end - 1)
         self.held += end - first
         self._runs.add(AcquiredRun(first, last, member))
@@ -415,9 +419,9 @@ class InFlightRecords(InFlightStates):
 
     def _is_spent(self, job: InFlightRecord) -> bool:
         """Return whether a job may not be taken again. The limit may be lower than at its last taking."""
-        return job.attempts >= self._limits().attempts_max or job.taking >= TAKINGS_MAX
+        return job.attempts >= self._limits().attempts_max or job.acquisition >= TAKINGS_MAX
 
-    def untake(self, jobs: Sequence[AcquiredRange]) -> None:
+    def unacquire(self, jobs: Sequence[AcquiredRange]) -> None:
         """Undo takings in the step in which they were decided, because the answer has no room for these jobs."""
         for each in reversed(jobs):
             run = self._runs.find(each.first)
@@ -428,7 +432,7 @@ class InFlightRecords(InFlightStates):
                 continue
             for offset in map(Offset, range(each.first, each.last + 1)):
                 job = self._jobs[offset]
-                job.taking -= 1
+                job.acquisition -= 1
                 job.stage = RecordState.AVAILABLE
                 self.held -= 1
                 heappush(self._available, offset)
@@ -446,7 +450,7 @@ class InFlightRecords(InFlightStates):
                     last = min(held.last, each.last)
                 else:
                     held = self._jobs.get(at)
-                    if held is None or held.stage is not RecordState.HELD or held.taking != each.taking:
+                    if held is None or held.stage is not RecordState.HELD or held.acquisition != each.acquisition:
                         at = Offset(at + 1)
                         continue
                 if held.until_s is None:
@@ -463,7 +467,7 @@ class InFlightRecords(InFlightStates):
         now_s: float,
         now_ms: int,
         *,
-        taking: int | None = None,
+        acquisition: int | None = None,
         member: str | None = None,
         delay_ms: int | None = None,
         reason: str = "",
@@ -482,7 +486,7 @@ class InFlightRecords(InFlightStates):
             )
         if job.stage is RecordState.DYING:
             return how is AcknowledgeType.REJECT
-        if job.stage is not RecordState.HELD or (taking is not None and taking != job.taking):
+        if job.stage is not RecordState.HELD or (acquisition is not None and acquisition != job.acquisition):
             return False
         if member is not None and member != job.member:
             return False
@@ -494,7 +498,7 @@ class InFlightRecords(InFlightStates):
             self._advance()
         elif how is AcknowledgeType.REJECT:
             self._let_go(job)
-            self._bury(offset, job, reason or "the worker has rejected it")
+            self._dead_letter(offset, job, reason or "the worker has rejected it")
         elif how is AcknowledgeType.GIVE_BACK:
             job.uncounted += 1
             self._let_go(job)
@@ -505,7 +509,7 @@ class InFlightRecords(InFlightStates):
             self._fail(offset, job, now_ms, delay_ms, reason or "its last attempt failed")
         return True
 
-    def acknowledge(self, first: Offset, last: Offset, *, taking: int | None, member: str | None) -> bool:
+    def acknowledge(self, first: Offset, last: Offset, *, acquisition: int | None, member: str | None) -> bool:
         """Finish neighbouring jobs together, as ``settle`` does one by one.
 
         Returns False, and changes nothing, unless the worker has all of them.
@@ -516,7 +520,7 @@ class InFlightRecords(InFlightStates):
         while at <= last:
             run = self._runs.find(at)
             if run is not None:
-                if taking not in (None, 1) or member not in (None, run.member):
+                if acquisition not in (None, 1) or member not in (None, run.member):
                     return False
                 runs.append((run, at, min(last, run.last)))
                 at = Offset(run.last + 1)
@@ -524,7 +528,7 @@ class InFlightRecords(InFlightStates):
             job = self._jobs.get(at)
             if job is None or job.stage is not RecordState.HELD:
                 return False
-            if taking not in (None, job.taking) or member not in (None, job.member):
+            if acquisition not in (None, job.acquisition) or member not in (None, job.member):
                 return False
             single.append(at)
             at = Offset(at + 1)
@@ -542,7 +546,7 @@ class InFlightRecords(InFlightStates):
     def _fail(self, offset: Offset, job: InFlightRecord, now_ms: int, delay_ms: int | None, reason: str) -> None:
         self._let_go(job)
         if job.attempts >= self._limits().attempts_max:
-            self._bury(offset, job, reason)
+            self._dead_letter(offset, job, reason)
             return
         delay_ms = self._usual_delay_ms(job.attempts) if delay_ms is None else delay_ms
         self._make_available(offset, job, now_ms + delay_ms if delay_ms else 0, now_ms)
@@ -591,7 +595,7 @@ class InFlightRecords(InFlightStates):
 
     # --- dead letters ------------------------------------------------------------------------------------------------
 
-    def buried(self, offset: Offset) -> None:
+    def dead_lettered(self, offset: Offset) -> None:
         """End a dying job, because its dead letter is committed."""
         job = self.dying.pop(offset, None)
         if job is not None:
@@ -600,10 +604,10 @@ class InFlightRecords(InFlightStates):
             self._finished.add(offset, offset, is_dead=True)
             self._advance()
 
-    def revive(self, offset: Offset, taking: int, now_ms: int) -> bool:
+    def revive(self, offset: Offset, acquisition: int, now_ms: int) -> bool:
         """Make a dead job available again, with all its attempts. Returns False if it is not dead.
 
-        ``taking`` is the number of times that it was taken, as its dead letter says.
+        ``acquisition`` is the number of times that it was taken, as its dead letter says.
         """
         if offset >= self.end or offset in self._jobs:
             return False
@@ -616,7 +620,7 @@ class InFlightRecords(InFlightStates):
             return False
         else:
             self._finished.remove(offset)
-        job = self._jobs[offset] = InFlightRecord(taking, taking)
+        job = self._jobs[offset] = InFlightRecord(acquisition, acquisition)
         self._change(offset)
         self._make_available(offset, job, 0, now_ms)
         return True

@@ -65,15 +65,15 @@ class SlicedBatches(NamedTuple):
     """The batches for a worker. ``surplus`` found no room, and the records of ``gone`` were removed from the log."""
 
     batches: list[bytes]
-    taken: list[AcquiredRange]
+    acquired_ranges: list[AcquiredRange]
     surplus: list[AcquiredRange]
     gone: list[Offset]
 
     def add(self, jobs: AcquiredRange) -> None:
         """Add jobs whose records are in the batches."""
-        if self.taken and jobs.continues(self.taken[-1]):
-            jobs = AcquiredRange(self.taken.pop().first, *jobs[1:])
-        self.taken.append(jobs)
+        if self.acquired_ranges and jobs.continues(self.acquired_ranges[-1]):
+            jobs = AcquiredRange(self.acquired_ranges.pop().first, *jobs[1:])
+        self.acquired_ranges.append(jobs)
 
 
 class ShareLogReader:
@@ -189,13 +189,13 @@ class ShareLogReader:
         found = next(whole_batches_in(self._read(offset, 1, self._replica.high_watermark)), None)
         return None if found is None else found.base_timestamp
 
-    def cut(self, taken: Sequence[AcquiredRange], max_bytes: int) -> SlicedBatches:
+    def cut(self, acquired_ranges: Sequence[AcquiredRange], max_bytes: int) -> SlicedBatches:
         """Return the batches with these jobs, which are sorted, and with no others. Raises ApiError.
 
         They have at most ``max_bytes``, or one larger job.
         """
         result = SlicedBatches([], [], [], [])
-        left = list(reversed(taken))
+        left = list(reversed(acquired_ranges))
         size = 0
         while left and not result.surplus:
             parsed = self._batch_with(left[-1].first)
@@ -238,10 +238,12 @@ def _cut_off(left: list[AcquiredRange], last: Offset) -> list[AcquiredRange]:
     return jobs
 
 
-def _cut_one(result: SlicedBatches, parsed: _Parsed, taken: Sequence[AcquiredRange], size: int, max_bytes: int) -> int:
+def _cut_one(
+    result: SlicedBatches, parsed: _Parsed, acquired_ranges: Sequence[AcquiredRange], size: int, max_bytes: int
+) -> int:
     """Add the part of a batch with these jobs to the result, which has ``size`` bytes. Returns its new size."""
     spans: list[RecordSpan] = []
-    for number, jobs in enumerate(taken):
+    for number, jobs in enumerate(acquired_ranges):
         if parsed.is_dense:
             found = parsed.spans[jobs.first - parsed.batch.base_offset : jobs.last + 1 - parsed.batch.base_offset]
             length = found[-1].end - found[0].start
@@ -255,9 +257,9 @@ def _cut_one(result: SlicedBatches, parsed: _Parsed, taken: Sequence[AcquiredRan
             if span is None:
                 result.gone.append(offset)
                 continue
-            if size + span.end - span.start > max_bytes and result.taken:
+            if size + span.end - span.start > max_bytes and result.acquired_ranges:
                 result.surplus.append(jobs.between(offset, jobs.last))
-                result.surplus.extend(taken[number + 1 :])
+                result.surplus.extend(acquired_ranges[number + 1 :])
                 _close(result, parsed, spans)
                 return size
             size += span.end - span.start

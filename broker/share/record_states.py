@@ -38,7 +38,7 @@ class InFlightRecord:
     of its locks that have ended unsettled, perhaps because the job killed its worker. It is not stored.
     """
 
-    taking: int = 0
+    acquisition: int = 0
     uncounted: int = 0
     stage: RecordState = RecordState.AVAILABLE
     not_before_ms: int = 0
@@ -50,7 +50,7 @@ class InFlightRecord:
     @property
     def attempts(self) -> int:
         """The number of takings that count."""
-        return self.taking - self.uncounted
+        return self.acquisition - self.uncounted
 
 
 class AcquiredRange(NamedTuple):
@@ -61,7 +61,7 @@ class AcquiredRange(NamedTuple):
 
     first: Offset
     last: Offset
-    taking: int
+    acquisition: int
     attempt: int
     is_last: bool
     together: int = 0
@@ -288,7 +288,7 @@ class UndeliveredRanges:
         else:
             self._ranges.append(range(first, end))
 
-    def take(self, end: int) -> None:
+    def acquire(self, end: int) -> None:
         """Remove the jobs of ``next`` that are below ``end``."""
         found = self._ranges.popleft()
         self._count -= end - found.start
@@ -306,4 +306,4 @@ class UndeliveredRanges:
     def drop_below(self, end: Offset) -> None:
         """Forget the jobs below ``end``."""
         while self._ranges and self._ranges[0].start < end:
-            self.take(min(end, self._ranges[0].stop))
+            self.acquire(min(end, self._ranges[0].stop))

@@ -48,12 +48,14 @@ class ConsumedRetention:
         finished: list[Offset] = []
         for group in groups:
             try:
-                served = self._queues.served(SharePartitionKey(group, replica.topic_id, replica.partition))
+                share_partition = self._queues.share_partition(
+                    SharePartitionKey(group, replica.topic_id, replica.partition)
+                )
             except ApiError:  # the group has no progress here yet, or this node has just stopped leading
                 return
-            if served.committed_start is None:
+            if share_partition.committed_start is None:
                 return
-            finished.append(served.committed_start)
+            finished.append(share_partition.committed_start)
         end = min(*finished, replica.high_watermark)
         if end <= replica.log.log_start_offset:
             return

@@ -38,31 +38,31 @@ _FINAL = frozenset({ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.FENCED_STATE_EPOCH,
 class FetchWaiter(Protocol):
     """A request that waits for jobs."""
 
-    def feed(self, served: "SharePartition") -> None:
+    def try_complete(self, share_partition: "SharePartition") -> None:
         """Take jobs, since there are some. The request then waits nowhere any more."""
 
-    def ended(self, served: "SharePartition", refused: ApiError) -> None:
+    def ended(self, share_partition: "SharePartition", refused: ApiError) -> None:
         """The partition has another leader, or the group is gone."""
 
 
 class AcquiredRecords(NamedTuple):
     """Jobs that a worker gets once the taking is committed."""
 
-    served: "SharePartition"
-    taken: list[AcquiredRange]
+    share_partition: "SharePartition"
+    acquired_ranges: list[AcquiredRange]
     batches: list[bytes]
 
 
 class SharePartitionContext(NamedTuple):
     """The parts that every ``SharePartition`` of a broker needs.
 
-    ``carry_out`` asks a keeper, and ``bury`` writes the dead letter of a job whose death is committed.
+    ``carry_out`` asks a keeper, and ``dead_letter`` writes the dead letter of a job whose death is committed.
     """
 
     carry_out: Callable[[StateOperation], Awaitable[StateResult]]
-    bury: "Callable[[SharePartition, Offset], Awaitable[None]]"
+    dead_letter: "Callable[[SharePartition, Offset], Awaitable[None]]"
     clock: Clock
-    chance: RandomSource
+    rng: RandomSource
     tasks: BackgroundTasks
 
 
@@ -94,8 +94,8 @@ class SharePartition:
         self._promises: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._writing = False
         self._on_its_way = 0  # number of the write that is not committed yet
-        self._hungry: dict[FetchWaiter, None] = {}
-        self._burying: set[Offset] = set()
+        self._waiter: dict[FetchWaiter, None] = {}
+        self._dead_lettering: set[Offset] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
         self._loaded = asyncio.Event()
@@ -109,14 +109,14 @@ class SharePartition:
     @property
     def is_idle(self) -> bool:
         """Whether nothing would be missed if this were forgotten and loaded again later."""
-        return not (self._hungry or self._promises or self._writing or self._burying) and (
+        return not (self._waiter or self._promises or self._writing or self._dead_lettering) and (
             self.jobs is None or not (self.jobs.held or self.jobs.dying or self.jobs.is_changed)
         )
 
     # --- loading -----------------------------------------------------------------------------------------------------
 
     async def _load(self) -> None:
-        stored = await self._insist(ReadState(self.key, self.epoch))
+        stored = await self._retry_forever(ReadState(self.key, self.epoch))
         if stored is None:
             return
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
@@ -125,7 +125,7 @@ class SharePartition:
             end = self.replica.log.end_offset_for_epoch(stored.written_epoch)
             cut = None if end is None else end.offset
         start = stored.start if cut is None else min(stored.start, cut)
-        jobs = InFlightRecords(start, self.limits, lambda: self._parts.chance.randbelow(1000) / 1000, self._counts)
+        jobs = InFlightRecords(start, self.limits, lambda: self._parts.rng.randbelow(1000) / 1000, self._counts)
         jobs.restore(stored, cut, now_s, now_ms)
         self.state_epoch, self.made_ms = stored.state_epoch, stored.made_ms
         self.jobs, self.committed_start = jobs, start
@@ -138,7 +138,7 @@ class SharePartition:
             held=jobs.held,
         )
         self._loaded.set()
-        self._bury(list(jobs.dying))
+        self._dead_letter(list(jobs.dying))
         self.settled()
 
     async def loaded(self) -> InFlightRecords:
@@ -149,7 +149,7 @@ class SharePartition:
         assert self.jobs is not None
         return self.jobs
 
-    async def _insist(self, operation: StateOperation) -> StateResult | None:
+    async def _retry_forever(self, operation: StateOperation) -> StateResult | None:
         """Ask the keeper until it has answered. Returns None if this broker must not go on."""
         pause_s = RETRY_S_MIN
         while self.leads:
@@ -186,9 +186,9 @@ class SharePartition:
         self.replica.unwatch(self)
         if self._timer is not None:
             self._timer.cancel()
-        for hungry in list(self._hungry):
-            hungry.ended(self, refused)
-        self._hungry.clear()
+        for waiter in list(self._waiter):
+            waiter.ended(self, refused)
+        self._waiter.clear()
         while self._promises:
             _, future = self._promises.popleft()
             if not future.done():
@@ -197,16 +197,16 @@ class SharePartition:
 
     # --- waiting requests --------------------------------------------------------------------------------------------
 
-    def await_jobs(self, hungry: FetchWaiter) -> None:
-        """Feed ``hungry`` when there is a job, after those that came before."""
-        if not self._hungry:
+    def add_waiter(self, waiter: FetchWaiter) -> None:
+        """Feed ``waiter`` when there is a job, after those that came before."""
+        if not self._waiter:
             self.replica.watch(self)
-        self._hungry[hungry] = None
+        self._waiter[waiter] = None
 
-    def forget(self, hungry: FetchWaiter) -> None:
+    def forget(self, waiter: FetchWaiter) -> None:
         """Feed a request no more."""
-        self._hungry.pop(hungry, None)
-        if not self._hungry:
+        self._waiter.pop(waiter, None)
+        if not self._waiter:
             self.replica.unwatch(self)
 
     def readable(self, replica: Replica) -> None:
@@ -214,17 +214,17 @@ class SharePartition:
         if not self.leads:
             self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
         else:
-            self._feed()
+            self._try_complete()
 
     def configs_changed(self) -> None:
         """Apply new configs to the requests that wait: the queue may go on after a pause, or give more locks."""
-        if self._hungry:
-            self._feed()
+        if self._waiter:
+            self._try_complete()
 
-    def _feed(self) -> None:
+    def _try_complete(self) -> None:
         """Give available jobs to the requests that wait, one after another."""
-        while self._hungry and self.leads and self.has_jobs():
-            next(iter(self._hungry)).feed(self)
+        while self._waiter and self.leads and self.has_jobs():
+            next(iter(self._waiter)).try_complete(self)
 
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
         """Look into the log if needed, and return whether there is a job. See ``ShareLogReader.look``."""
@@ -240,17 +240,17 @@ class SharePartition:
             more = self.stored.look(jobs, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
         except ApiError as refused:
             log.warning("queue.unreadable", partition=str(self.replica.name), problem=str(refused))
-            asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._feed)
+            asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._try_complete)
             return is_available
         if more:
-            asyncio.get_running_loop().call_soon(self._feed)
+            asyncio.get_running_loop().call_soon(self._try_complete)
         if jobs.delayed:
             self._arm()
         return jobs.has_available
 
     # --- taking and settling -----------------------------------------------------------------------------------------
 
-    def take(
+    def acquire(
         self, member: str, count: int, max_bytes: int, *, careful: bool = False, whole_batches: bool = False
     ) -> AcquiredRecords | None:
         """Take up to ``count`` jobs that are available now. Send them after ``committed``. Raises ApiError.
@@ -261,41 +261,41 @@ class SharePartition:
         self.used_s = self.clock.monotonic()
         while self.has_jobs(count, max_bytes):
             assert self.jobs is not None
-            taken = self.jobs.take(member, count, careful=careful, batch_end=batch_end)
+            acquired_ranges = self.jobs.acquire(member, count, careful=careful, batch_end=batch_end)
             try:
-                cut = self.stored.cut(taken, max_bytes)
+                cut = self.stored.cut(acquired_ranges, max_bytes)
             except ApiError:
-                self.jobs.untake(taken)
+                self.jobs.unacquire(acquired_ranges)
                 raise
-            self.jobs.untake(cut.surplus)
+            self.jobs.unacquire(cut.surplus)
             for offset in cut.gone:
                 self.jobs.removed(offset)
             self.settled()
-            if cut.taken:
-                return AcquiredRecords(self, cut.taken, cut.batches)
+            if cut.acquired_ranges:
+                return AcquiredRecords(self, cut.acquired_ranges, cut.batches)
         return None
 
     def settled(self) -> None:
         """Write what was decided, and give jobs to the requests that wait."""
         self._write_soon()
         self._arm()
-        if self._hungry:
-            self._feed()
+        if self._waiter:
+            self._try_complete()
 
-    def give_back(self, handful: AcquiredRecords) -> None:
+    def give_back(self, acquired: AcquiredRecords) -> None:
         """Make jobs available again that no worker has got."""
         if self.jobs is None or not self.leads:
             return
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
-        for each in handful.taken:
+        for each in acquired.acquired_ranges:
             for offset in map(Offset, range(each.first, each.last + 1)):
-                self.jobs.settle(offset, AcknowledgeType.GIVE_BACK, now_s, now_ms, taking=each.taking)
+                self.jobs.settle(offset, AcknowledgeType.GIVE_BACK, now_s, now_ms, acquisition=each.acquisition)
         self.settled()
 
-    def begin_locks(self, handful: AcquiredRecords) -> None:
+    def begin_locks(self, acquired: AcquiredRecords) -> None:
         """Begin the locks of jobs that are being sent."""
         assert self.jobs is not None
-        self.jobs.begin_locks(handful.taken, self.clock.monotonic())
+        self.jobs.begin_locks(acquired.acquired_ranges, self.clock.monotonic())
         self._arm()
 
     # --- writing -----------------------------------------------------------------------------------------------------
@@ -330,14 +330,14 @@ class SharePartition:
         assert jobs is not None
         try:
             while self.leads and jobs.is_changed:
-                dying = [offset for offset in jobs.dying if offset not in self._burying]
+                dying = [offset for offset in jobs.dying if offset not in self._dead_lettering]
                 change = jobs.write()
                 self._on_its_way = change.number
-                if await self._insist(WriteState(self.key, self.state_epoch, self.epoch, *change)) is None:
+                if await self._retry_forever(WriteState(self.key, self.state_epoch, self.epoch, *change)) is None:
                     return
                 self._on_its_way = 0
                 self.committed_start = change.start
-                self._bury(dying)
+                self._dead_letter(dying)
                 while self._promises and self._promises[0][0] <= change.number:
                     _, future = self._promises.popleft()
                     if not future.done():
@@ -349,19 +349,19 @@ class SharePartition:
 
     # --- dead letters ------------------------------------------------------------------------------------------------
 
-    def _bury(self, offsets: list[Offset]) -> None:
+    def _dead_letter(self, offsets: list[Offset]) -> None:
         for offset in offsets:
-            self._burying.add(offset)
-            self._parts.tasks.begin(self._bury_one(offset), f"dead-letter-{self.replica.name}")
+            self._dead_lettering.add(offset)
+            self._parts.tasks.begin(self._write_dead_letter(offset), f"dead-letter-{self.replica.name}")
 
-    async def _bury_one(self, offset: Offset) -> None:
+    async def _write_dead_letter(self, offset: Offset) -> None:
         try:
-            await self._parts.bury(self, offset)
+            await self._parts.dead_letter(self, offset)
             if self.leads and self.jobs is not None:
-                self.jobs.buried(offset)
+                self.jobs.dead_lettered(offset)
                 self.settled()
         finally:
-            self._burying.discard(offset)
+            self._dead_lettering.discard(offset)
 
     # --- time --------------------------------------------------------------------------------------------------------
 

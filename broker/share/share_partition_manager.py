@@ -42,17 +42,17 @@ Totals = dict[tuple[str, str], Counter[str]]
 
 
 class QueueMetrics:
-    """A collector for Prometheus. ``served`` returns the loaded partitions."""
+    """A collector for Prometheus. ``share_partition`` returns the loaded partitions."""
 
-    def __init__(self, served: Callable[[], list[SharePartition]], totals: Totals, clock: Clock) -> None:
-        self._served = served
+    def __init__(self, share_partition: Callable[[], list[SharePartition]], totals: Totals, clock: Clock) -> None:
+        self._share_partition = share_partition
         self._totals = totals
         self._clock = clock
 
     def collect(self) -> Iterable[Metric]:
         """Yield the metrics. The registry calls this at every scrape."""
         yield from self._gauges()
-        taken = CounterMetricFamily("ottla_queue_taken", "Jobs that workers have got", labels=LABELS)
+        acquired_ranges = CounterMetricFamily("ottla_queue_taken", "Jobs that workers have got", labels=LABELS)
         settled = CounterMetricFamily("ottla_queue_settled", "What workers have said of jobs", labels=[*LABELS, "how"])
         others = {
             "timeout": CounterMetricFamily("ottla_queue_lock_timeouts", "Jobs of silent workers", labels=LABELS),
@@ -62,12 +62,12 @@ class QueueMetrics:
             ),
         }
         for name, counts in list(self._totals.items())[:QUEUES_MAX]:
-            taken.add_metric(name, counts["taken"])
+            acquired_ranges.add_metric(name, counts["taken"])
             for how in SETTLED:
                 settled.add_metric([*name, how], counts[how])
             for what, family in others.items():
                 family.add_metric(name, counts[what])
-        yield taken
+        yield acquired_ranges
         yield settled
         yield from others.values()
 
@@ -76,14 +76,14 @@ class QueueMetrics:
         held: Counter[tuple[str, str]] = Counter()
         delayed: Counter[tuple[str, str]] = Counter()
         oldest_s: dict[tuple[str, str], float] = {}
-        for served in self._served():
-            jobs, name = served.jobs, (served.replica.name.topic, served.key.group)
+        for share_partition in self._share_partition():
+            jobs, name = share_partition.jobs, (share_partition.replica.name.topic, share_partition.key.group)
             if jobs is None or (name not in waiting and len(waiting) >= QUEUES_MAX):
                 continue
-            waiting[name] += jobs.count_waiting(served.replica.high_watermark)
+            waiting[name] += jobs.count_waiting(share_partition.replica.high_watermark)
             held[name] += jobs.held
             delayed[name] += jobs.delayed
-            oldest_s[name] = max(oldest_s.get(name, 0.0), self._age_s(served))
+            oldest_s[name] = max(oldest_s.get(name, 0.0), self._age_s(share_partition))
         for metric, about, values in (
             ("ottla_queue_waiting", "Jobs that workers can take now", waiting),
             ("ottla_queue_held", "Jobs that workers have", held),
@@ -95,10 +95,10 @@ class QueueMetrics:
                 family.add_metric(name, values[name])
             yield family
 
-    def _age_s(self, served: SharePartition) -> float:
-        assert served.jobs is not None
+    def _age_s(self, share_partition: SharePartition) -> float:
+        assert share_partition.jobs is not None
         try:
-            written_ms = served.stored.timestamp_ms(served.jobs.start)
+            written_ms = share_partition.stored.timestamp_ms(share_partition.jobs.start)
         except ApiError:  # the next worker reports it
             return 0.0
         return 0.0 if written_ms is None else max(0.0, (self._clock.now_ms() - written_ms) / 1000)
@@ -124,15 +124,15 @@ class SharePartitionManager:
         *,
         manager: ReplicaManager,
         carry_out: Callable[[StateOperation], Awaitable[StateResult]],
-        bury: Callable[[SharePartition, Offset], Awaitable[None]],
+        dead_letter: Callable[[SharePartition, Offset], Awaitable[None]],
         limits: Callable[[str], ShareLimits],
-        chance: RandomSource,
+        rng: RandomSource,
     ) -> None:
         self._manager = manager
         self.limits = limits
         self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
-        self._parts = SharePartitionContext(carry_out, bury, manager.clock, chance, self._tasks)
-        self._served: dict[SharePartitionKey, SharePartition] = {}
+        self._parts = SharePartitionContext(carry_out, dead_letter, manager.clock, rng, self._tasks)
+        self._share_partition: dict[SharePartitionKey, SharePartition] = {}
         self._waiting: dict[int, DelayedShareFetch] = {}
         self._anonymous = 0
         self._finishing = False
@@ -144,20 +144,20 @@ class SharePartitionManager:
         """The clock of all queues."""
         return self._manager.clock
 
-    def served(self, key: SharePartitionKey) -> SharePartition:
+    def share_partition(self, key: SharePartitionKey) -> SharePartition:
         """Return the jobs of a partition, perhaps not loaded yet. Raises ApiError if this broker does not lead it."""
         replica = self._manager.require(key.topic_id, key.partition)
         replica.require_leader()
-        found = self._served.get(key)
+        found = self._share_partition.get(key)
         if found is not None and (found.replica is not replica or not found.leads):
             found.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has another leader epoch now"))
             refused = found.closed
-            del self._served[key]
+            del self._share_partition[key]
             if refused is not None and refused.error is ErrorCode.GROUP_ID_NOT_FOUND:
                 raise refused  # the next request asks the keeper again
             found = None
         if found is None:
-            found = self._served[key] = SharePartition(
+            found = self._share_partition[key] = SharePartition(
                 key, replica, lambda: self.limits(key.group), self._parts, self._counts(replica.name.topic, key.group)
             )
         return found
@@ -171,9 +171,11 @@ class SharePartitionManager:
         replica.require_leader()
         if replica.leader_epoch < asked.leader_epoch:
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a newer leader")
-        served = self._served.get(asked.key)
-        if served is not None and served.state_epoch < asked.state_epoch:
-            served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{asked.key.group} begins anew in {replica.name}"))
+        share_partition = self._share_partition.get(asked.key)
+        if share_partition is not None and share_partition.state_epoch < asked.state_epoch:
+            share_partition.close(
+                ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{asked.key.group} begins anew in {replica.name}")
+            )
 
     def _counts(self, topic: str, group: str) -> Counter[str]:
         if len(self._totals) >= QUEUES_MAX:
@@ -182,10 +184,10 @@ class SharePartitionManager:
 
     # --- settling and taking -----------------------------------------------------------------------------------------
 
-    async def settle(self, said: Sequence[AcknowledgementBatch]) -> tuple[ErrorCode, ...]:
+    async def settle(self, acknowledgements: Sequence[AcknowledgementBatch]) -> tuple[ErrorCode, ...]:
         """Carry out what a worker says of its jobs. The result for each is returned when it is committed."""
-        results, touched = await self._decide(said)
-        return confirmed(said, results, await committed(touched))
+        results, touched = await self._decide(acknowledgements)
+        return confirmed(acknowledgements, results, await committed(touched))
 
     def left(self, keys: Sequence[SharePartitionKey], member: str) -> None:
         """Note that the connection of a member has ended. Its jobs stay locked, unless the group wants it otherwise."""
@@ -204,61 +206,65 @@ class SharePartitionManager:
     async def _settle_all(
         self, keys: Iterable[SharePartitionKey], member: str, how: AcknowledgeType, reason: str = ""
     ) -> None:
-        said = [
+        acknowledgements = [
             AcknowledgementBatch(key, offset, offset, how, member=member, reason=reason)
             for key in dict.fromkeys(keys)
-            if (served := self._served.get(key)) is not None and served.jobs is not None
-            for offset, job in served.jobs.in_hand()
+            if (share_partition := self._share_partition.get(key)) is not None and share_partition.jobs is not None
+            for offset, job in share_partition.jobs.acquired_records()
             if job.member == member
         ]
-        await self.settle(said)
+        await self.settle(acknowledgements)
 
-    async def _decide(self, said: Sequence[AcknowledgementBatch]) -> tuple[list[ErrorCode], list[SharePartition]]:
+    async def _decide(
+        self, acknowledgements: Sequence[AcknowledgementBatch]
+    ) -> tuple[list[ErrorCode], list[SharePartition]]:
         """Decide on everything, in one step unless a partition is being loaded. Returns the partitions concerned."""
         results: list[ErrorCode] = []
         touched: dict[SharePartition, None] = {}
-        for each in said:
+        for each in acknowledgements:
             try:
-                served = self.served(each.key)
-                if served.jobs is None:
+                share_partition = self.share_partition(each.key)
+                if share_partition.jobs is None:
                     async with asyncio.timeout(LOAD_S):
-                        await served.loaded()
-                results.append(acknowledge(served, each, self.clock))
-                touched[served] = None
+                        await share_partition.loaded()
+                results.append(acknowledge(share_partition, each, self.clock))
+                touched[share_partition] = None
             except ApiError as refused:
                 results.append(refused.error)
             except TimeoutError:
                 results.append(ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        for served in touched:
-            served.settled()
+        for share_partition in touched:
+            share_partition.settled()
         return results, list(touched)
 
-    async def take(self, order: ShareFetch, said: Sequence[AcknowledgementBatch] = ()) -> ShareFetchResult:
+    async def acquire(
+        self, fetch: ShareFetch, acknowledgements: Sequence[AcknowledgementBatch] = ()
+    ) -> ShareFetchResult:
         """Settle jobs, and return others whose taking is committed. If the caller is cancelled, they are given back.
 
         An order that brings words about jobs does not wait.
         """
-        results, touched = await self._decide(said)
-        found, refused = self._find(order.keys)
-        handfuls, available = acquire_now(order, found, refused)
-        if not handfuls and not available and found and order.wait_s and not touched and not self._finishing:
-            waiting = await self._wait(order, found)
-            handfuls, available = waiting.handfuls, waiting.available
+        results, touched = await self._decide(acknowledgements)
+        found, refused = self._find(fetch.keys)
+        acquired_records, available = acquire_now(fetch, found, refused)
+        if not acquired_records and not available and found and fetch.wait_s and not touched and not self._finishing:
+            waiting = await self._wait(fetch, found)
+            acquired_records, available = waiting.acquired_records, waiting.available
             refused |= waiting.refused
         try:
-            errors = await committed(dict.fromkeys((*touched, *(each.served for each in handfuls))))
+            errors = await committed(dict.fromkeys((*touched, *(each.share_partition for each in acquired_records))))
         except asyncio.CancelledError:
-            for each in handfuls:
-                each.served.give_back(each)
+            for each in acquired_records:
+                each.share_partition.give_back(each)
             raise
-        for each in handfuls:
-            if each.served not in errors:
-                each.served.begin_locks(each)
+        for each in acquired_records:
+            if each.share_partition not in errors:
+                each.share_partition.begin_locks(each)
             else:
-                moved = ApiError(errors[each.served], "the partition has moved")
-                refused[each.served.key] = each.served.closed or moved
-        sent = [each for each in handfuls if each.served.key not in refused]
-        return ShareFetchResult(sent, refused, available, confirmed(said, results, errors))
+                moved = ApiError(errors[each.share_partition], "the partition has moved")
+                refused[each.share_partition.key] = each.share_partition.closed or moved
+        sent = [each for each in acquired_records if each.share_partition.key not in refused]
+        return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors))
 
     def _find(
         self, keys: Iterable[SharePartitionKey]
@@ -266,24 +272,24 @@ class SharePartitionManager:
         found, refused = [], {}
         for key in keys:
             try:
-                found.append(self.served(key))
+                found.append(self.share_partition(key))
             except ApiError as error:
                 refused[key] = error
         return found, refused
 
-    async def _wait(self, order: ShareFetch, found: list[SharePartition]) -> DelayedShareFetch:
-        waiting = DelayedShareFetch(order, found)
+    async def _wait(self, fetch: ShareFetch, found: list[SharePartition]) -> DelayedShareFetch:
+        waiting = DelayedShareFetch(fetch, found)
         self._anonymous -= 1
-        number = order.wait_id or self._anonymous
+        number = fetch.wait_id or self._anonymous
         self._waiting[number] = waiting
         try:
-            async with asyncio.timeout(order.wait_s):
+            async with asyncio.timeout(fetch.wait_s):
                 await waiting.over
         except TimeoutError:
             pass
         except asyncio.CancelledError:  # the worker is gone; the jobs that it just got are for others
-            for each in waiting.handfuls:
-                each.served.give_back(each)
+            for each in waiting.acquired_records:
+                each.share_partition.give_back(each)
             raise
         finally:
             waiting.leave()
@@ -302,16 +308,16 @@ class SharePartitionManager:
         """Forget the jobs of partitions that nobody asks for, or that other brokers lead, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_S)
-            for key, served in list(self._served.items()):
-                quiet_s = self.clock.monotonic() - served.used_s
-                if not served.leads or (quiet_s > IDLE_S and served.is_idle):
-                    served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "nobody has asked for these jobs"))
-                    del self._served[key]
+            for key, share_partition in list(self._share_partition.items()):
+                quiet_s = self.clock.monotonic() - share_partition.used_s
+                if not share_partition.leads or (quiet_s > IDLE_S and share_partition.is_idle):
+                    share_partition.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "nobody has asked for these jobs"))
+                    del self._share_partition[key]
 
     def configs_changed(self) -> None:
         """Apply new configs of groups."""
-        for served in self._served.values():
-            served.configs_changed()
+        for share_partition in self._share_partition.values():
+            share_partition.configs_changed()
 
     def finish(self) -> None:
         """Answer all waiting requests, because the node stops."""
@@ -321,10 +327,14 @@ class SharePartitionManager:
 
     async def stop(self) -> None:
         """End everything."""
-        for served in self._served.values():
-            served.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this node is stopping"))
+        for share_partition in self._share_partition.values():
+            share_partition.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this node is stopping"))
         await self._tasks.stop()
 
     def all(self) -> list[SharePartition]:
         """Return the jobs of all partitions that are loaded here."""
-        return [served for served in self._served.values() if served.jobs is not None and served.leads]
+        return [
+            share_partition
+            for share_partition in self._share_partition.values()
+            if share_partition.jobs is not None and share_partition.leads
+        ]

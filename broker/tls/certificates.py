@@ -174,12 +174,12 @@ class Certificates:
         """Return the context for a new connection to a Kafka port."""
         return None if self.now is None else self.now.kafka
 
-    def when_ready(self, tell: Callable[[], None]) -> None:
-        """Call ``tell`` as soon as the node answers TLS, which may be now."""
+    def when_ready(self, on_done: Callable[[], None]) -> None:
+        """Call ``on_done`` as soon as the node answers TLS, which may be now."""
         if self.now is None:
-            self._when_ready.append(tell)
+            self._when_ready.append(on_done)
         else:
-            tell()
+            on_done()
 
     async def begin(self) -> None:
         """Let the node answer TLS from now on. Raises BadCertificate, and then ``run`` tries again."""
@@ -205,8 +205,8 @@ class Certificates:
         self.now, self.problem = found, ""
         log.info("tls.ready", names=found.names, expires_ms=found.expires_ms)
         tell_all, self._when_ready = self._when_ready, []
-        for tell in tell_all:
-            tell()
+        for on_done in tell_all:
+            on_done()
 
     def look_now(self) -> None:
         """Look for a newer certificate at once."""
@@ -257,8 +257,8 @@ def _ipv4() -> set[str]:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         for _, interface in socket.if_nameindex():
             with suppress(OSError):  # it has no address
-                answer = fcntl.ioctl(any_socket, SIOCGIFADDR, struct.pack("256s", interface.encode()[:15]))
-                found.add(socket.inet_ntoa(answer[20:24]))
+                response = fcntl.ioctl(any_socket, SIOCGIFADDR, struct.pack("256s", interface.encode()[:15]))
+                found.add(socket.inet_ntoa(response[20:24]))
     return found
 
 

@@ -86,8 +86,8 @@ def _server(files: CertificateFiles) -> ServerContext:
     try:
         server.load_cert_chain(files.certificate, files.key, password=lambda: b"")  # it would ask at the terminal
     except ssl.SSLError as error:
-        why = _why(error, files)
-        raise BadCertificate(why) from error
+        reason = _why(error, files)
+        raise BadCertificate(reason) from error
     except OSError as error:
         named = " or ".join(str(path) for path in (files.certificate, files.key) if path is not None)
         raise BadCertificate(f"{named} cannot be read: {error.strerror}.") from error

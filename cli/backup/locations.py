@@ -96,8 +96,8 @@ class DirectoryLocation:
             try:
                 folder.mkdir(0o700, parents=True, exist_ok=True)
             except OSError as error:
-                why = "Not a directory" if isinstance(error, FileExistsError) else error.strerror
-                message = f"the directory {folder} cannot be made: {why}."
+                reason = "Not a directory" if isinstance(error, FileExistsError) else error.strerror
+                message = f"the directory {folder} cannot be made: {reason}."
                 raise OttlaError(message, code="OTTLA-UNREADABLE") from error
         temporary = path.with_name(f".{path.name}.{os.getpid()}.{next(self._numbers)}")
         temporary.unlink(missing_ok=True)  # of an earlier process

@@ -189,7 +189,7 @@ class LogCopier:
             problem = "no node has the partition"
             for node in self._replicas(log):
                 try:
-                    answer, data = await self._nodes.ask(node, request, LogRead)
+                    response, data = await self._nodes.ask(node, request, LogRead)
                     batches = _checked(data)
                 except CorruptBatch as error:
                     problem = f"n{node} has a damaged batch: {error}"
@@ -199,7 +199,7 @@ class LogCopier:
                         raise
                     problem = str(error)
                     continue
-                if batches or answer.high_watermark >= log.end:
+                if batches or response.high_watermark >= log.end:
                     await self._pace.read(len(data))
                     return batches
                 problem = f"n{node} does not have all committed records yet"

@@ -85,8 +85,8 @@ class Nodes:
     async def ask_all(self, request: BackupRequest, kind: type[ResponseT]) -> dict[BrokerId, ResponseT]:
         """Return the answers of all nodes that take part. Raises OttlaError if one does not answer."""
         nodes = self.all
-        answers = await asyncio.gather(*(self.ask(node, request, kind) for node in nodes))
-        return {node: message for node, (message, _) in zip(nodes, answers, strict=True)}
+        responses = await asyncio.gather(*(self.ask(node, request, kind) for node in nodes))
+        return {node: message for node, (message, _) in zip(nodes, responses, strict=True)}
 
     def leader(self, place: TopicIdPartition) -> BrokerId | None:
         """Return the leader of a partition, as far as known."""

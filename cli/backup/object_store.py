@@ -100,7 +100,7 @@ class BucketLocation:
                 found.update((each["path"], each["size"]) for each in some)
             return found
 
-        return await self._insist(folder, read)
+        return await self._retry_forever(folder, read)
 
     async def read(self, name: str) -> bytes:
         """See Place.read."""
@@ -109,7 +109,7 @@ class BucketLocation:
         async def read() -> bytes:
             return bytes(await (await obstore.get_async(self._store, name)).bytes_async())
 
-        return await self._insist(name, read)
+        return await self._retry_forever(name, read)
 
     async def write(self, name: str, parts: Sequence[Buffer]) -> None:
         """See Place.write."""
@@ -120,7 +120,7 @@ class BucketLocation:
         async def write() -> None:
             await obstore.put_async(self._store, name, data, chunk_size=PART_BYTES, max_concurrency=4)
 
-        await self._insist(name, write)
+        await self._retry_forever(name, write)
 
     async def remove(self, name: str) -> None:
         """See Place.remove."""
@@ -130,12 +130,12 @@ class BucketLocation:
             await obstore.delete_async(self._store, name)
 
         with suppress(BackupDamaged):  # it is missing already
-            await self._insist(name, remove)
+            await self._retry_forever(name, remove)
 
     async def settle(self) -> None:
         """See Place.settle. A store confirms only what it will keep."""
 
-    async def _insist(self, name: str, call: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_forever(self, name: str, call: Callable[[], Awaitable[T]]) -> T:
         """Call again after errors that may pass. Raises BackupDamaged if there is no such object."""
         from obstore.exceptions import BaseError, NotFoundError, PermissionDeniedError, UnauthenticatedError
 
@@ -148,6 +148,6 @@ class BucketLocation:
                 raise BackupDamaged(f"{self}/{name} is missing.") from error
             except (BaseError, OSError) as error:
                 if attempt == ATTEMPTS or isinstance(error, PermissionDeniedError | UnauthenticatedError):
-                    why = (str(error).splitlines() or [type(error).__name__])[0][:300]
-                    raise OttlaError(f"{self}/{name}: {why}", code="OTTLA-UNREADABLE") from error
+                    reason = (str(error).splitlines() or [type(error).__name__])[0][:300]
+                    raise OttlaError(f"{self}/{name}: {reason}", code="OTTLA-UNREADABLE") from error
             await asyncio.sleep(PAUSE_S * attempt)

@@ -10,7 +10,7 @@ from ottla.broker.coordinator.record_format import BadCoordinatorRecord
 from ottla.broker.coordinator.share.coordinator import ShareCoordinatorContext
 from ottla.broker.coordinator.share.records import StateRecord, encode_record
 from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
-from ottla.client.administration.group_requests import ask, check_answer
+from ottla.client.administration.group_requests import ask, check_response
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
 from ottla.log.batch.markers import Marker
@@ -97,9 +97,9 @@ async def restore_offsets(
                     code="OTTLA-NON-EMPTY-GROUP",
                     hint="Stop them, and type the command again: it goes on from here.",
                 )
-            check_answer(response.error, response.message)
+            check_response(response.error, response.message)
             for result in response.partitions:
-                check_answer(result.error, f"{result.topic}-{result.partition}: {result.error.name}")
+                check_response(result.error, f"{result.topic}-{result.partition}: {result.error.name}")
         if partitions:
             groups.add(group)
     return groups
@@ -132,7 +132,7 @@ async def restore_queues(
         if (group, name) not in opened:
             request = OpenQueueRequest(group, (name,), EARLIEST)
             response = await ask(client.cluster, group, request, OpenQueueResponse)
-            check_answer(response.error, response.message)
+            check_response(response.error, response.message)
             opened.add((group, name))
         await nodes.ask_any(RestoreQueueRequest(group, new_id, partition, value), QueueRestored)
         groups.add(old)

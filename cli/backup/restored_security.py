@@ -41,24 +41,24 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     So no existing user gets anything, and ACLs and quotas are added before their users.
     """
     _, present = await nodes.read_metadata()
-    security, chance, now_ms = image.security, client.cluster.chance, client.cluster.clock.now_ms()
+    security, rng, now_ms = image.security, client.cluster.rng, client.cluster.clock.now_ms()
     _name_existing_users(image, present, now_ms)
     others = [name for name in present.topics if name not in restored and name not in INTERNAL_TOPICS]
     for entries in _pieces(_acls_to_add(security, present.security, others)):
         created = tuple(requests.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
-        await send_change(client, requests.CreateAclsRequest(created, new_id(chance)), ConfigsAltered)
+        await send_change(client, requests.CreateAclsRequest(created, new_id(rng)), ConfigsAltered)
     for entities in _pieces(_quotas_to_add(image.quotas, present.quotas, present.security.users)):
         changes = tuple(QuotaChange(entity, dict(image.quotas[entity])) for entity in entities)
         for problem in (await send_change(client, AlterQuotasRequest(changes), QuotasAltered)).failed:
             raise error_for(problem.error, problem.message)
     new = security.users.keys() - present.security.users.keys()
     for names in _pieces(sorted(new)):
-        request = AlterUsersRequest(tuple(_user(name, security.users[name]) for name in names), new_id(chance))
+        request = AlterUsersRequest(tuple(_user(name, security.users[name]) for name in names), new_id(rng))
         for failure in (await send_change(client, request, UsersAltered)).failed:
             raise error_for(failure.error, failure.message)
     for digest, token in sorted(security.tokens.items()):
         if token.user in new and token.expires_at_ms > now_ms:
-            added = AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(chance))
+            added = AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(rng))
             await send_change(client, added, ConfigsAltered)
     principals = {entry.principal for entry in present.security.acls - security.acls}
     if names := sorted(name for name in new if f"User:{name}" in principals):
@@ -101,12 +101,12 @@ def _acls_to_add(stored: Security, present: Security, topics: Collection[str]) -
     wanted = missing - skipped - shared
     denials = [entry for entry in shared if entry.permission == "deny"]  # those in `skipped` limit no entry in `wanted`
     limited = {entry for entry in wanted if any(_limits(denial, entry) for denial in denials)}
-    for entries, why in (
+    for entries, reason in (
         (shared, "they would apply to existing users or topics"),
         (limited, "a denial that limits them is not restored"),
     ):
         if entries:
-            talk("\n  ".join((f"These ACLs are not restored, because {why}:", *map(_shown, sorted(entries)))))
+            talk("\n  ".join((f"These ACLs are not restored, because {reason}:", *map(_shown, sorted(entries)))))
     return sorted(wanted - limited, key=lambda entry: (entry.permission != "deny", entry))
 
 

@@ -249,14 +249,14 @@ def _inherited_values(image: MetadataImage, topic: Topic) -> dict[str, set[str]]
 async def _configure(client: Client, configs: Mapping[str, str], *, group: str | None = None) -> None:
     """Set configs of the cluster, or all configs of a group."""
     changes = tuple(ConfigOp(key, "set", value) for key, value in sorted(configs.items()))
-    change_id = new_id(client.cluster.chance)
+    change_id = new_id(client.cluster.rng)
     request = AlterConfigsRequest(None, "", changes, replace=group is not None, change_id=change_id, group=group)
     await send_change(client, request, ConfigsAltered)
 
 
-async def send_change(client: Client, request: Request, answer: type[ResponseT]) -> ResponseT:
+async def send_change(client: Client, request: Request, reply: type[ResponseT]) -> ResponseT:
     """Send a change of the metadata, and return the response. Raises OttlaError."""
     response, _ = await client.cluster.ask_any(request, attempt_s=CHANGE_TIMEOUT_S)
-    if not isinstance(response, answer):
+    if not isinstance(response, reply):
         raise refusal(response)
     return response

@@ -285,15 +285,15 @@ PORTS = range(12_000, 32_000)
 """Ports for nodes. Outgoing connections use higher ones, so that a killed node finds its port free again."""
 
 
-def free_ports(count: int, chance: RandomSource | None = None) -> list[int]:
+def free_ports(count: int, rng: RandomSource | None = None) -> list[int]:
     """Return ports of the loopback interface that no process listens on now."""
-    return asyncio.run(_find_free_ports(count, chance or SystemRandomSource()))
+    return asyncio.run(_find_free_ports(count, rng or SystemRandomSource()))
 
 
-async def _find_free_ports(count: int, chance: RandomSource) -> list[int]:
+async def _find_free_ports(count: int, rng: RandomSource) -> list[int]:
     found: list[int] = []
     while len(found) < count:
-        port = PORTS[chance.randbelow(len(PORTS))]
+        port = PORTS[rng.randbelow(len(PORTS))]
         if port not in found and await _is_free(port):
             found.append(port)
     return found

@@ -20,7 +20,7 @@ from ..problems import EXIT_DONE, EXIT_FAILED
 from ..sdk import advise, describe_cluster, missing_permission, with_client
 from .kafka_probe import kafka_addresses, probe_kafka
 from .status import describe_stranger, is_behind, lost_voters, replaced_nodes, spare_voters, voters_of
-from .upgrade import answers_of, is_usable, mixed_for_s
+from .upgrade import is_usable, mixed_for_s, responses_of
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
@@ -198,7 +198,7 @@ async def _look(client: "Client") -> list[DoctorFinding]:
     found = certificate_problems(cluster, client.cluster.clock.now_ms())
     certificates = [DoctorFinding(ERROR if is_error else WARNING, what, then) for is_error, what, then in found]
     findings = [*examine(cluster, topics, told), *certificates, *overdue, *_hanging(hanging.transactions), *queues]
-    answering = dict(answers_of(cluster))  # the others have a finding already
+    answering = dict(responses_of(cluster))  # the others have a finding already
     for number, problem in sorted({**hanging.unanswered, **transactions.unanswered}.items()):
         if number in answering:
             findings.append(
@@ -300,10 +300,10 @@ def _nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
 
 
 def _releases(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
-    answers = answers_of(cluster)
-    versions = sorted({told.version for _, told in answers})
-    newest = max((told.levels for _, told in answers), default=None)
-    older = [f"n{number}" for number, told in answers if told.levels != newest]
+    responses = responses_of(cluster)
+    versions = sorted({told.version for _, told in responses})
+    newest = max((told.levels for _, told in responses), default=None)
+    older = [f"n{number}" for number, told in responses if told.levels != newest]
     if len(versions) > 1:
         yield DoctorFinding(
             WARNING, f"Nodes run different releases: {', '.join(versions)}.", "Update all to the newest one."
@@ -317,11 +317,11 @@ def _node(node: "NodeDescription") -> Iterator[DoctorFinding]:
     name, endpoint, details = f"n{node.endpoint.broker_id}", node.endpoint, node.details
     address = f"{endpoint.host}:{endpoint.port}"
     if details is None:
-        why = f": {node.problem.rstrip('.')}" if node.problem else ""
+        reason = f": {node.problem.rstrip('.')}" if node.problem else ""
         then = "Start it, or read its log."
         if endpoint.drained:
             then = f"Start it. If it is not to come back, move its replicas away: ottla node decommission {name[1:]}"
-        yield DoctorFinding(ERROR, f"{name} at {address} does not answer{why}.", then)
+        yield DoctorFinding(ERROR, f"{name} at {address} does not answer{reason}.", then)
     elif endpoint.fenced:
         then = "It leads nothing until its heartbeats reach the controller. Read its log, and check the network."
         yield DoctorFinding(ERROR, f"{name} answers, but is fenced.", then)

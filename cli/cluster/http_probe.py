@@ -27,8 +27,8 @@ def get(
         connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=tls)
     try:
         connection.request("GET", path, headers=dict(headers or {}))
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     except (OSError, http.client.HTTPException) as error:
         _explain(host, port, error)
         return None
@@ -60,8 +60,8 @@ def _explain(host: str, port: int, error: BaseException) -> None:
 
 def is_ready(host: str, port: int) -> bool:
     """Return whether the node serves clients."""
-    answer = get(host, port, "/health/ready")
-    return answer is not None and answer[0] == 200
+    response = get(host, port, "/health/ready")
+    return response is not None and response[0] == 200
 
 
 def _login(host: str, port: int) -> dict[str, str] | None:
@@ -98,25 +98,25 @@ def describe(host: str, port: int) -> dict[str, Any] | None:
 
     Raises OttlaError if this is the node's Kafka port, or if the node refuses the login or the request.
     """
-    answer = get(host, port, "/v1/node")
-    if answer is not None and answer[0] == 401:
+    response = get(host, port, "/v1/node")
+    if response is not None and response[0] == 401:
         headers = _login(host, port)
-        answer = None if headers is None else get(host, port, "/v1/node", headers=headers)
-    if answer is not None and answer[1].startswith(WRONG_PORT):
+        response = None if headers is None else get(host, port, "/v1/node", headers=headers)
+    if response is not None and response[1].startswith(WRONG_PORT):
         from ottla.client.errors import OttlaError
 
-        problem = answer[1].decode(errors="replace").partition(": ")[2].strip()
+        problem = response[1].decode(errors="replace").partition(": ")[2].strip()
         raise OttlaError(f"{host}:{port}: {problem}", code=WRONG_PORT.decode())
-    if answer is not None and TLS_REQUIRED in answer[1]:
+    if response is not None and TLS_REQUIRED in response[1]:
         from ottla.client.errors import ConnectFailed
 
         raise ConnectFailed([(f"{host}:{port}", "this cluster accepts only TLS from other machines")])
-    if answer is not None and answer[0] in (401, 403):
-        _raise_refusal(host, port, *answer)
-    if answer is None or answer[0] != 200:
+    if response is not None and response[0] in (401, 403):
+        _raise_refusal(host, port, *response)
+    if response is None or response[0] != 200:
         return None
     try:
-        document = json.loads(answer[1])
+        document = json.loads(response[1])
     except ValueError:
         return None
     return document if isinstance(document, dict) else None

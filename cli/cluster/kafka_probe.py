@@ -64,20 +64,20 @@ async def _ask(host: str, port: int, tls: "ssl.SSLContext | None", api: int, ver
         writer.close()
 
 
-def _read_cluster_id(answer: bytes) -> str:
+def _read_cluster_id(response: bytes) -> str:
     """Read the cluster id from a SchemaMetadata response.
 
     | correlation id: i32 | throttle: i32 | brokers: array of | id: i32 | host | port: i32 | rack | | cluster id |
     """
-    correlation_id, _, brokers = struct.unpack_from(">iii", answer)
+    correlation_id, _, brokers = struct.unpack_from(">iii", response)
     if correlation_id != 1 or not 0 <= brokers <= 10_000:
         raise ValueError("no answer of this protocol")
     position = 12
     for _ in range(brokers):
-        position = _behind_string(answer, position + 4) + 4
-        position = _behind_string(answer, position)
-    end = _behind_string(answer, position)
-    return answer[position + 2 : end].decode()
+        position = _behind_string(response, position + 4) + 4
+        position = _behind_string(response, position)
+    end = _behind_string(response, position)
+    return response[position + 2 : end].decode()
 
 
 def _behind_string(data: bytes, position: int) -> int:

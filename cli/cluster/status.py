@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..output import Output, counted, show_bytes, show_document, show_rows, show_table
 from ..sdk import describe_cluster, missing_permission, with_client
-from .upgrade import answer_of, answers_of
+from .upgrade import response_of, responses_of
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
@@ -105,7 +105,7 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
 def voters_of(cluster: "ClusterDescription") -> dict[int, str]:
     """Return the addresses of the quorum's voters by node id, as its leader or another node reports them."""
     told: dict[int | None, tuple[tuple[int, str, int], ...]] = {
-        number: each.voters for number, each in answers_of(cluster)
+        number: each.voters for number, each in responses_of(cluster)
     }
     known = told.get(cluster.quorum_leader) or next(iter(told.values()), ())
     return {number: f"{host}:{port}" for number, host, port in known}
@@ -113,7 +113,7 @@ def voters_of(cluster: "ClusterDescription") -> dict[int, str]:
 
 def idle_voters(cluster: "ClusterDescription") -> list[int]:
     """Return the voters that take no part: they do not answer, are fenced, or another node is at their address."""
-    active = {number for number, _ in answers_of(cluster)}
+    active = {number for number, _ in responses_of(cluster)}
     active -= {int(node.endpoint.broker_id) for node in cluster.nodes if node.endpoint.fenced}
     return sorted(voters_of(cluster).keys() - active)
 
@@ -133,7 +133,7 @@ def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
     found = {}
     for node in cluster.nodes:
         number, address = int(node.endpoint.broker_id), f"{node.endpoint.host}:{node.endpoint.port}"
-        if answer_of(node) is not None and number not in places.values() and address in places:
+        if response_of(node) is not None and number not in places.values() and address in places:
             found[places[address]] = number
     return found
 
@@ -177,7 +177,7 @@ def _quorum_role(number: int, cluster: "ClusterDescription") -> str | None:
 
 def describe_node(node: "NodeDescription", cluster: "ClusterDescription") -> dict[str, Any]:
     """Return a node as a row: what the cluster has registered, and what the node itself reports if it answers."""
-    endpoint, details = node.endpoint, answer_of(node)
+    endpoint, details = node.endpoint, response_of(node)
     fenced = (
         "fenced" if endpoint.fenced else "draining" if endpoint.draining else "drained" if endpoint.drained else None
     )

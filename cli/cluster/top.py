@@ -66,13 +66,13 @@ class TopSample(NamedTuple):
 
     at_s: float
     status: Mapping[str, Any]
-    figures: Mapping[int, NodeCounters]
+    metrics: Mapping[int, NodeCounters]
     topics: Mapping[str, TopicCounters]
     groups: Mapping[str, GroupCounters]
     unseen: int = 0
 
 
-def read_figures(exposition: str) -> NodeCounters:
+def read_metrics(exposition: str) -> NodeCounters:
     """Read the needed counters from a page of Prometheus metrics. Other lines are ignored."""
     found: dict[str, float] = {}
     for line in exposition.splitlines():
@@ -108,40 +108,40 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
 
 
 def _node(row: Mapping[str, Any], before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
-    figures = now.figures.get(row["node"], NodeCounters())
-    earlier = NodeCounters() if before is None else before.figures.get(row["node"], NodeCounters())
+    metrics = now.metrics.get(row["node"], NodeCounters())
+    earlier = NodeCounters() if before is None else before.metrics.get(row["node"], NodeCounters())
     return {
         "machine": row.get("machine"),
         **{
             name: row[name] for name in ("node", "address", "state", "quorum", "leads", "holds", "log_bytes", "problem")
         },
-        "cpu_percent": _rate(earlier.cpu_s, figures.cpu_s, seconds, 100.0),
-        "memory_bytes": None if figures.memory_bytes is None else int(figures.memory_bytes),
-        "in_bytes_per_s": _rate(earlier.bytes_in, figures.bytes_in, seconds),
-        "out_bytes_per_s": _rate(earlier.bytes_out, figures.bytes_out, seconds),
-        "replica_bytes_per_s": _rate(earlier.bytes_to_replicas, figures.bytes_to_replicas, seconds),
-        "requests_per_s": _rate(earlier.requests, figures.requests, seconds),
+        "cpu_percent": _rate(earlier.cpu_s, metrics.cpu_s, seconds, 100.0),
+        "memory_bytes": None if metrics.memory_bytes is None else int(metrics.memory_bytes),
+        "in_bytes_per_s": _rate(earlier.bytes_in, metrics.bytes_in, seconds),
+        "out_bytes_per_s": _rate(earlier.bytes_out, metrics.bytes_out, seconds),
+        "replica_bytes_per_s": _rate(earlier.bytes_to_replicas, metrics.bytes_to_replicas, seconds),
+        "requests_per_s": _rate(earlier.requests, metrics.requests, seconds),
     }
 
 
 def _topic(name: str, before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
-    figures = now.topics[name]
+    metrics = now.topics[name]
     earlier = None if before is None or name not in before.topics else before.topics[name].ends
     return {
         "topic": name,
-        "partitions": figures.partitions,
-        "records_per_s": _rate(earlier, figures.ends, seconds),
-        "ends": figures.ends,
+        "partitions": metrics.partitions,
+        "records_per_s": _rate(earlier, metrics.ends, seconds),
+        "ends": metrics.ends,
     }
 
 
 def _group(name: str, before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
-    figures = now.groups[name]
+    metrics = now.groups[name]
     earlier = None if before is None or name not in before.groups else before.groups[name].lag
     change = None
-    if seconds is not None and earlier is not None and figures.lag is not None:
-        change = round((figures.lag - earlier) / seconds, 1)
-    return {"group": name, **figures._asdict(), "lag_change_per_s": change}
+    if seconds is not None and earlier is not None and metrics.lag is not None:
+        change = round((metrics.lag - earlier) / seconds, 1)
+    return {"group": name, **metrics._asdict(), "lag_change_per_s": change}
 
 
 def _rate(earlier: float | None, now: float | None, seconds: float | None, scale: float = 1.0) -> float | None:
@@ -340,13 +340,13 @@ async def _look(client: "Client", session: "aiohttp.ClientSession") -> TopSample
     """
     cluster, topics = await asyncio.gather(describe_cluster(client), client.admin.list_topics())
     named = sorted((topic for topic in topics if not topic.name.startswith("__")), key=lambda topic: topic.name)
-    figures, ends, (groups, unseen) = await asyncio.gather(
+    metrics, ends, (groups, unseen) = await asyncio.gather(
         _scrape_all(client, session, cluster), _ends(client, named[:TOPICS_MAX]), _groups(client.admin)
     )
     return TopSample(
         client.cluster.clock.monotonic(),
         describe_all(cluster, topics, sees_all=await missing_permission(client, "describe", "topic") is None),
-        figures,
+        metrics,
         ends,
         groups,
         unseen + max(0, len(named) - TOPICS_MAX),
@@ -364,7 +364,7 @@ async def _scrape_all(
     headers = await client.cluster.authorization(Address(nodes[0].host, nodes[0].port)) if nodes else {}
     urls = [f"{scheme}://{Address(node.host, node.port)}/metrics" for node in nodes]
     pages = await _few_at_once(urls, lambda url: _scrape(session, url, headers))
-    return {node.broker_id: figures for node, figures in zip(nodes, pages, strict=True) if figures is not None}
+    return {node.broker_id: metrics for node, metrics in zip(nodes, pages, strict=True) if metrics is not None}
 
 
 async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str, str]) -> NodeCounters | None:
@@ -372,7 +372,7 @@ async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str,
 
     try:
         async with session.get(url, headers=headers) as response:
-            return read_figures(await response.text()) if response.status == 200 else None
+            return read_metrics(await response.text()) if response.status == 200 else None
     except (aiohttp.ClientError, TimeoutError, UnicodeDecodeError):
         return None
 
@@ -387,8 +387,8 @@ async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, To
     async def ask(topic: "TopicMetadata") -> TopicCounters:
         numbers = [state.partition for state in topic.partitions]
         assert topic.topic_id is not None
-        answers = await list_offsets(client.cluster, topic.topic_id, numbers, LATEST, timeout_s=OFFSETS_TIMEOUT_S)
-        told = [answer.offset for answer in answers.values() if isinstance(answer, OffsetResult)]
+        responses = await list_offsets(client.cluster, topic.topic_id, numbers, LATEST, timeout_s=OFFSETS_TIMEOUT_S)
+        told = [response.offset for response in responses.values() if isinstance(response, OffsetResult)]
         known = [offset for offset in told if offset is not None]
         return TopicCounters(len(numbers), sum(known) if len(known) == len(numbers) else None)
 
@@ -412,10 +412,10 @@ async def _groups(admin: "Admin") -> tuple[dict[str, GroupCounters], int]:
 
     asked = listed[:GROUPS_MAX]
     lags = await _few_at_once([group.group_id for group in asked], ask)
-    figures = {
+    metrics = {
         group.group_id: GroupCounters(group.state, group.members, lag) for group, lag in zip(asked, lags, strict=True)
     }
-    return figures, len(listed) - len(asked)
+    return metrics, len(listed) - len(asked)
 
 
 async def _few_at_once(of: Iterable[T], ask: "Callable[[T], Awaitable[R]]") -> list[R]:

@@ -46,39 +46,39 @@ def describe_upgrade(cluster: "ClusterDescription") -> dict[str, Any]:
     }
 
 
-def answer_of(node: "NodeDescription") -> "DescribeNodeResponse | None":
+def response_of(node: "NodeDescription") -> "DescribeNodeResponse | None":
     """Return what a node tells of itself. None if it is silent, or another node answers at its address."""
     told = node.details
     return told if told is not None and told.node_id == node.endpoint.broker_id else None
 
 
-def answers_of(cluster: "ClusterDescription") -> "list[tuple[int, DescribeNodeResponse]]":
+def responses_of(cluster: "ClusterDescription") -> "list[tuple[int, DescribeNodeResponse]]":
     """Return what the nodes tell of themselves, by their numbers."""
-    answers = ((int(node.endpoint.broker_id), answer_of(node)) for node in cluster.nodes)
-    return [(number, told) for number, told in answers if told is not None]
+    responses = ((int(node.endpoint.broker_id), response_of(node)) for node in cluster.nodes)
+    return [(number, told) for number, told in responses if told is not None]
 
 
 def level_of(cluster: "ClusterDescription") -> int:
     """Return the cluster's level. A node that lags behind may still report the one before."""
-    return max((told.cluster_level for _, told in answers_of(cluster)), default=1)
+    return max((told.cluster_level for _, told in responses_of(cluster)), default=1)
 
 
 def is_usable(cluster: "ClusterDescription", level: int) -> bool:
     """Return whether every node that answers accepts what this level brings."""
-    return all(told.open_level >= level for _, told in answers_of(cluster))
+    return all(told.open_level >= level for _, told in responses_of(cluster))
 
 
 def next_level(cluster: "ClusterDescription") -> int | None:
     """Return the level to which the cluster can be raised, or None if no node knows a higher one."""
     level = level_of(cluster)
-    return level + 1 if any(told.levels[1] > level for _, told in answers_of(cluster)) else None
+    return level + 1 if any(told.levels[1] > level for _, told in responses_of(cluster)) else None
 
 
 def hindrances(cluster: "ClusterDescription", level: int, without: Collection[int] = ()) -> list[str]:
     """Return a sentence for each node that prevents ``level``. Nodes in ``without`` never come back."""
     found = []
     for node in cluster.nodes:
-        number, told = int(node.endpoint.broker_id), answer_of(node)
+        number, told = int(node.endpoint.broker_id), response_of(node)
         if number in without:
             continue
         if told is None:
@@ -90,15 +90,15 @@ def hindrances(cluster: "ClusterDescription", level: int, without: Collection[in
 
 def mixed_for_s(cluster: "ClusterDescription") -> float | None:
     """Return for how long nodes have run different releases, at least, or None if they do not."""
-    answers = [told for _, told in answers_of(cluster)]
-    newest = max((told.levels for told in answers), default=None)
-    if all(told.levels == newest for told in answers):
+    responses = [told for _, told in responses_of(cluster)]
+    newest = max((told.levels for told in responses), default=None)
+    if all(told.levels == newest for told in responses):
         return None
-    return max(told.uptime_s for told in answers if told.levels == newest)
+    return max(told.uptime_s for told in responses if told.levels == newest)
 
 
 def _row(node: "NodeDescription") -> dict[str, Any]:
-    told = answer_of(node)
+    told = response_of(node)
     return {
         "node": node.endpoint.broker_id,
         "release": told and told.version,

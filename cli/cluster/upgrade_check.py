@@ -16,7 +16,7 @@ from ..problems import EXIT_DONE, EXIT_FAILED, NotFound
 from ..sdk import describe_cluster, require_permission, with_client
 from .start import CONFIG_FILE, read_config
 from .status import idle_voters, summarize, voters_of
-from .upgrade import answers_of, hindrances, is_usable, level_of, next_level
+from .upgrade import hindrances, is_usable, level_of, next_level, responses_of
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
@@ -58,7 +58,7 @@ async def _ask(
 
     cluster = await describe_cluster(client)
     await require_permission(client, "describe", "topic")
-    settings = {number: await client.admin.broker_config(BrokerId(number)) for number, _ in answers_of(cluster)}
+    settings = {number: await client.admin.broker_config(BrokerId(number)) for number, _ in responses_of(cluster)}
     return cluster, await client.admin.list_topics(), settings
 
 
@@ -66,11 +66,11 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     """Yield the conditions that the cluster itself shows."""
     from ottla.raft.peers.feature_levels import KNOWN
 
-    level, answers = level_of(cluster), dict(answers_of(cluster))
+    level, responses = level_of(cluster), dict(responses_of(cluster))
     unfit = KNOWN.why_unfit(level)
     known = f"this release knows levels {KNOWN}, and the cluster is at level {level}"
     yield UpgradeCheck("levels", unfit is None, known if unfit is None else f"This release does not fit: {unfit}.")
-    silent = [f"n{node.endpoint.broker_id}" for node in cluster.nodes if node.endpoint.broker_id not in answers]
+    silent = [f"n{node.endpoint.broker_id}" for node in cluster.nodes if node.endpoint.broker_id not in responses]
     then = "Start them, or finish the upgrade with --without if they are gone for good"
     yield UpgradeCheck("nodes", not silent, f"{', '.join(silent)} do not answer. {then}." if silent else "all answer")
     behind = sum(row["under_replicated"] + row["leaderless"] for row in map(summarize, topics))
@@ -78,7 +78,7 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     trouble = f"{counted(behind, 'partition')} with replicas that are not in sync. {then}"
     yield UpgradeCheck("replicas", not behind, trouble if behind else "all are in sync")
     yield _quorum(len(voters_of(cluster)), len(voters_of(cluster)) - len(idle_voters(cluster)))
-    full = [f"n{number}" for number, told in answers.items() if (told.room_bytes or told.free_bytes) < BACKUP_BYTES]
+    full = [f"n{number}" for number, told in responses.items() if (told.room_bytes or told.free_bytes) < BACKUP_BYTES]
     trouble = f"{', '.join(full)} have less than {BACKUP_BYTES >> 20} MiB of room for a copy. Free some disk space."
     yield UpgradeCheck("backup", not full, trouble if full else "all nodes have room for a copy of the metadata")
 
@@ -143,7 +143,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     gone = f" The cluster forgets {_named(without)}: they can never come back." if without else ""
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
-    if all(told.levels[1] > target for _, told in answers_of(cluster)):
+    if all(told.levels[1] > target for _, told in responses_of(cluster)):
         talk(f"Levels rise one at a time. For level {target + 1}, type again: ottla upgrade finalize")
 
 
@@ -152,7 +152,7 @@ def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) ->
     known = {int(node.endpoint.broker_id) for node in cluster.nodes}
     if unknown := sorted({*without} - known):
         raise NotFound(f"there is no node {unknown[0]}", hint="List all nodes: ottla node ls")
-    if alive := [number for number, _ in answers_of(cluster) if number in without]:
+    if alive := [number for number, _ in responses_of(cluster) if number in without]:
         raise OttlaError(f"{_named(alive)} still runs.", code="OTTLA-INVALID-REQUEST", hint="Stop it first.")
     if missing := hindrances(cluster, target, without):
         raise OttlaError(

@@ -34,10 +34,10 @@ from ..sdk import advised, run_async, with_client
 # --- held back --------------------------------------------------------------------------------------------------------
 # Says how much another system keeps for a source, such as the log behind a replication slot.
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 
 
-def tell_held_back(name: str, properties: Properties, servers: str | None = None, offsets: str = OFFSETS) -> None:
+def report_retained(name: str, properties: Properties, servers: str | None = None, offsets: str = OFFSETS) -> None:
     """Print how much it is, if there is anything. Connectors that are not installed are not asked."""
     use = use_of(properties)
     if is_sink(properties) or use not in installed_connectors():
@@ -61,7 +61,7 @@ def tell_held_back(name: str, properties: Properties, servers: str | None = None
 
 
 async def _ask(source: Any) -> int | None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         found: int | None = await call(source.held_back)
         return found
 
@@ -105,7 +105,7 @@ def show(name: str, servers: str, group: str, output: Output, watch: bool) -> No
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         _print(found.connectors[name], lag, output)
-        tell_held_back(name, found.connectors[name].properties, servers, group_of(group).offsets)
+        report_retained(name, found.connectors[name].properties, servers, group_of(group).offsets)
         if not watch:
             return
         sys.stdout.flush()
@@ -240,7 +240,7 @@ def set_target(name: str, target: str, servers: str, group: str) -> None:
     """Start, pause or stop a connector."""
     properties = _change(name, lambda _: targeted(name, TargetState(target)), servers, group)
     if target == TargetState.STOPPED:
-        tell_held_back(name, properties, servers, group_of(group).offsets)
+        report_retained(name, properties, servers, group_of(group).offsets)
 
 
 def restart(name: str, servers: str, group: str) -> None:

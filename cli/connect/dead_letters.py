@@ -9,9 +9,9 @@ from ottla.connect.dead_letters import (
     REFUSED_AGAIN,
     SUPERSEDED,
     DeadLetter,
-    expired_letters,
+    expired_dead_letters,
     retry,
-    waiting_letters,
+    waiting_dead_letters,
 )
 from ottla.connect.tasks.dead_letters import dead_letters_of
 
@@ -26,10 +26,10 @@ KEYS_MAX = 5
 
 def show_dead(name: str, servers: str, output: Output) -> None:
     """Print the dead letters of a connector that were not retried yet."""
-    letters = with_client(servers, lambda client: waiting_letters(client, name))
+    dead_letters = with_client(servers, lambda client: waiting_dead_letters(client, name))
     rows = [
         {"topic": each.topic, "key": _text(each.record.key), "value": _text(each.record.value), "error": each.error}
-        for each in letters
+        for each in dead_letters
     ]
     if output is Output.table:
         rows = [{**row, "value": (row["value"] or "")[:VALUE_MAX]} for row in rows]
@@ -38,7 +38,7 @@ def show_dead(name: str, servers: str, output: Output) -> None:
 
 
 def _report_expired(name: str, servers: str) -> None:
-    if count := with_client(servers, lambda client: expired_letters(client, name)):
+    if count := with_client(servers, lambda client: expired_dead_letters(client, name)):
         talk(
             f"Up to {counted(count, 'dead letter')} expired without a retry. To keep them longer, run: "
             f"ottla topic set {dead_letters_of(name)} retention.ms=-1"
@@ -54,21 +54,21 @@ def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -
     source = None if file is None else next((each for each in read_file(Path(file)) if each.name == name), None)
     if file is not None and source is None:
         raise ConfigError(f"{file} has no connector {name}.")
-    letters: list[DeadLetter] = with_client(servers, lambda client: waiting_letters(client, name))
+    dead_letters: list[DeadLetter] = with_client(servers, lambda client: waiting_dead_letters(client, name))
     _report_expired(name, servers)
-    if not letters:
+    if not dead_letters:
         talk(f"{name} has no dead letters.")
         return
-    topics = ", ".join(sorted({each.topic for each in letters}))
-    confirm(f"Write {counted(len(letters), 'record')} into {topics} again, for all readers?", yes)
-    written, skipped = with_client(servers, lambda client: retry(client, name, letters, source))
+    topics = ", ".join(sorted({each.topic for each in dead_letters}))
+    confirm(f"Write {counted(len(dead_letters), 'record')} into {topics} again, for all readers?", yes)
+    written, skipped = with_client(servers, lambda client: retry(client, name, dead_letters, source))
     talk(f"Wrote {counted(written, 'record')}.")
     for reason in dict.fromkeys(reason for _, reason in skipped):
-        keys = [(_text(each.record.key) or "-")[:VALUE_MAX] for each, why in skipped if why == reason]
+        keys = [(_text(each.record.key) or "-")[:VALUE_MAX] for each, cause in skipped if cause == reason]
         shown = ", ".join(keys[:KEYS_MAX]) + (", ..." if len(keys) > KEYS_MAX else "")
         talk(visible(f"Skipped {counted(len(keys), 'record')}, because {reason}. Keys: {shown}"))
     if lost := sum(reason not in (*SUPERSEDED, DROPPED) for _, reason in skipped):
-        hint = f"Send them again from their origin. The topic {letters[0].record.topic} still has the letters."
+        hint = f"Send them again from their origin. The topic {dead_letters[0].record.topic} still has the letters."
         if lost == sum(reason == REFUSED_AGAIN for _, reason in skipped):
             hint = "Correct the transforms or the schema, and retry again."
         raise incomplete(f"{lost} of them are left out, and may still be missing.", hint)

@@ -10,7 +10,7 @@ from ottla.client.errors import OttlaError
 from ottla.protocol.features import RETIRE_NODE_LEVEL
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
-from ..cluster.upgrade import answer_of, answers_of, is_usable
+from ..cluster.upgrade import is_usable, response_of, responses_of
 from ..options import confirm
 from ..output import Output, counted, show_rows, talk
 from ..problems import NotFound
@@ -60,7 +60,7 @@ def _state(node: "NodeDescription", behind: int) -> str | None:
     """Say why a node is not in service. ``behind`` of its replicas are not in sync."""
     endpoint = node.endpoint
     name = f"n{endpoint.broker_id}"
-    if answer_of(node) is None or endpoint.fenced or endpoint.draining:
+    if response_of(node) is None or endpoint.fenced or endpoint.draining:
         return f"{name} is away"
     if behind:
         return f"{name} has {counted(behind, 'replica')} out of sync"
@@ -206,7 +206,7 @@ def why_it_stays(cluster: "ClusterDescription", node: int, name: str = "") -> st
             f"The cluster will still list {name}, because it is not at level {RETIRE_NODE_LEVEL} yet. "
             "To see what is missing: ottla upgrade status"
         )
-    if node in dict(answers_of(cluster)):
+    if node in dict(responses_of(cluster)):
         return f"When {name} is stopped, repeat this command to remove it from the cluster."
     return None
 
@@ -232,9 +232,9 @@ async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPla
     if by is not None:
         await _choose(client, str(by))
         if by not in racks:
-            why = "it is the same node" if by in nodes else "it is drained, or does not run"
+            cause = "it is the same node" if by in nodes else "it is drained, or does not run"
             hint = "" if by in nodes else f"Start it, or bring it back: ottla node undrain {by}"
-            raise OttlaError(f"n{by} cannot take over from {name}: {why}.", code="OTTLA-NODE-AWAY", hint=hint)
+            raise OttlaError(f"n{by} cannot take over from {name}: {cause}.", code="OTTLA-NODE-AWAY", hint=hint)
     await require_permission(client, "describe", "topic")
     topics = await client.admin.list_topics(current=True)
     partitions = replicas_of(topics)

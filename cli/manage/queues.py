@@ -191,10 +191,10 @@ async def _letters(client: "Client", topic: str, group: str) -> list[QueueDeadLe
     found: dict[tuple[int, int], QueueDeadLetter] = {}
     async with client.consumer(place) as consumer:
         async for record in consumer.read_to_end():
-            letter = _letter(record, topic, group)
-            if letter is not None:
-                found[letter.partition, letter.offset] = letter
-    return sorted(found.values(), key=lambda letter: letter.died_ms)
+            dead_letter = _letter(record, topic, group)
+            if dead_letter is not None:
+                found[dead_letter.partition, dead_letter.offset] = dead_letter
+    return sorted(found.values(), key=lambda dead_letter: dead_letter.died_ms)
 
 
 async def _is_missing(client: "Client", topic: str) -> bool:
@@ -222,20 +222,20 @@ def _letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> Q
 
 def list_dead(servers: str, topic: str, group: str, output: Output) -> None:
     """Print the dead letters of a queue, the oldest first."""
-    letters = with_client(servers, lambda client: _letters(client, topic, group))
-    show_rows([_row(letter) for letter in letters], DEAD_LETTER_COLUMNS, output, ("died",))
+    dead_letters = with_client(servers, lambda client: _letters(client, topic, group))
+    show_rows([_row(dead_letter) for dead_letter in dead_letters], DEAD_LETTER_COLUMNS, output, ("died",))
 
 
-def _row(letter: QueueDeadLetter) -> dict[str, Any]:
+def _row(dead_letter: QueueDeadLetter) -> dict[str, Any]:
     from datetime import UTC, datetime
 
-    value = None if letter.value is None else letter.value.decode(errors="replace")
+    value = None if dead_letter.value is None else dead_letter.value.decode(errors="replace")
     return {
-        "partition": letter.partition,
-        "offset": letter.offset,
-        "attempts": letter.attempts,
-        "died": datetime.fromtimestamp(letter.died_ms / 1000, UTC).isoformat(timespec="seconds"),
-        "reason": letter.reason,
+        "partition": dead_letter.partition,
+        "offset": dead_letter.offset,
+        "attempts": dead_letter.attempts,
+        "died": datetime.fromtimestamp(dead_letter.died_ms / 1000, UTC).isoformat(timespec="seconds"),
+        "reason": dead_letter.reason,
         "value": value if value is None or len(value) <= VALUE_MAX else value[: VALUE_MAX - 3] + "...",
     }
 
@@ -243,18 +243,18 @@ def _row(letter: QueueDeadLetter) -> dict[str, Any]:
 def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     """Give dead jobs back to the group's workers. Those that are not dead any more stay as they are."""
 
-    async def revive(client: "Client", letters: list[QueueDeadLetter]) -> Counter[ErrorCode]:
+    async def revive(client: "Client", dead_letters: list[QueueDeadLetter]) -> Counter[ErrorCode]:
         from ottla.client.administration.queues import revive_jobs
 
-        jobs = [DeadJob(letter.partition, letter.offset, letter.taking) for letter in letters]
+        jobs = [DeadJob(dead_letter.partition, dead_letter.offset, dead_letter.taking) for dead_letter in dead_letters]
         return Counter((await revive_jobs(client.cluster, topic, group, jobs)).values())
 
-    letters = with_client(servers, lambda client: _letters(client, topic, group))
-    if not letters:
+    dead_letters = with_client(servers, lambda client: _letters(client, topic, group))
+    if not dead_letters:
         talk(f"{topic} has no dead letters of {group}.")
         return
-    confirm(f"Give {counted(len(letters), 'dead job')} back to the workers of {group}?", yes)
-    results = with_client(servers, lambda client: revive(client, letters))
+    confirm(f"Give {counted(len(dead_letters), 'dead job')} back to the workers of {group}?", yes)
+    results = with_client(servers, lambda client: revive(client, dead_letters))
     talk(f"{counted(results[ErrorCode.NONE], 'job')} can be taken again.")
     if others := results[ErrorCode.INVALID_RECORD_STATE]:
         talk(f"{counted(others, 'job')} had been given back before.")

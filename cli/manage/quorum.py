@@ -10,7 +10,7 @@ import typer
 from ottla.client.errors import ConnectFailed, OttlaError
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
-from ..cluster.upgrade import answers_of
+from ..cluster.upgrade import responses_of
 from ..output import Output, counted, show_rows, talk
 from ..problems import EXIT_FAILED, NotFound
 from ..sdk import describe_cluster, run_async, with_client
@@ -37,7 +37,7 @@ def list_voters(servers: str, output: Output) -> None:
 def rows_of(cluster: "ClusterDescription") -> list[dict[str, Any]]:
     """Return the voters as rows. ``behind`` is the number of changes that a node has not applied yet."""
     nodes = {int(node.endpoint.broker_id): node for node in cluster.nodes}
-    details = dict(answers_of(cluster))
+    details = dict(responses_of(cluster))
     newest = max((each.commit_index for each in details.values()), default=0)
     return [
         {
@@ -69,7 +69,7 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
     found = run_async(_survey(servers, secret))
     survivors = newest_generation(found)
     if not survivors:
-        failed = ConnectFailed([(address, str(why)) for address, why in found.items()])
+        failed = ConnectFailed([(address, str(reason)) for address, reason in found.items()])
         failed.hint = "Start the nodes that are left. A cluster with a secret needs --secret-file FILE."
         raise failed
     if chosen is None:
@@ -86,10 +86,10 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
 
 def newest_generation(found: Survivors) -> "dict[str, Survivor]":
     """Return the nodes that answered, without those that still follow an older quorum, each once."""
-    answers = {address: each for address, each in found.items() if not isinstance(each, str)}
-    newest = max((each.generation.number for each in answers.values()), default=0)
-    by_id = {each.node_id: address for address, each in answers.items() if each.generation.number == newest}
-    return {address: answers[address] for _, address in sorted(by_id.items())}
+    responses = {address: each for address, each in found.items() if not isinstance(each, str)}
+    newest = max((each.generation.number for each in responses.values()), default=0)
+    by_id = {each.node_id: address for address, each in responses.items() if each.generation.number == newest}
+    return {address: responses[address] for _, address in sorted(by_id.items())}
 
 
 def best_of(survivors: "Mapping[str, Survivor]") -> "Survivor":
@@ -172,9 +172,9 @@ async def _survey(servers: str, secret: bytes | None) -> Survivors:
     left = [str(address) for address in parse_servers(servers)]
     async with aiohttp.ClientSession() as session:
         while left:
-            answers = await asyncio.gather(*(_look(session, address, secret) for address in left))
-            found.update(zip(left, answers, strict=True))
-            known = [place for each in answers if not isinstance(each, str) for place in each.members]
+            responses = await asyncio.gather(*(_look(session, address, secret) for address in left))
+            found.update(zip(left, responses, strict=True))
+            known = [place for each in responses if not isinstance(each, str) for place in each.members]
             left = [place for place in dict.fromkeys(known) if place not in found]
     return found
 

@@ -271,13 +271,13 @@ def _at(ends: dict[int, int], consumer: "Consumer") -> bool:
 
 def _ended_early(topic: str, count: int, wanted: int) -> None:
     """Report that fewer records than expected were read. Raises OttlaError if there was none at all."""
-    why = (
+    reason = (
         f"No more records of {topic} arrived for {IDLE_S:g} s. "
         "Other members of the group read them, or compaction has removed them."
     )
     if not count:
-        raise OttlaError(why, code="OTTLA-NOTHING-CAME")
-    talk(f"{why} Read {count:,} of {wanted:,}.")
+        raise OttlaError(reason, code="OTTLA-NOTHING-CAME")
+    talk(f"{reason} Read {count:,} of {wanted:,}.")
 
 
 async def next_within(iterator: AsyncIterator[T], seconds: float) -> T | None:
@@ -342,7 +342,7 @@ class _Sender:
         self._client = client
         self._clock = clock
         self._options = options
-        self._first = client.cluster.chance.randbelow(1 << 63)
+        self._first = client.cluster.rng.randbelow(1 << 63)
         self._failure: BaseException | None = None
         self.on_their_way: dict[bytes, float] = {}
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 BATCH_RECORDS = 500
 BATCH_WAIT_S = 0.02
 LOOK_S = 0.05
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 """A member usually gets its partitions sooner."""
 
 
@@ -86,7 +86,7 @@ async def read_as_member(
 
 async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
     """Say why nothing is read, if the group has assigned no partitions after a while."""
-    await asyncio.sleep(PATIENCE_S)
+    await asyncio.sleep(TIMEOUT_S)
     if not consumer.assignment:
         talk(
             f"Waiting for partitions of {group}. Other members have them, or one has ended without leaving the group: "

@@ -14,7 +14,7 @@ from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.formats import KINDS
 from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
 from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
-from ottla.schemas.subprocess_runner import do_here_or_aside
+from ottla.schemas.subprocess_runner import run_here_or_in_subprocess
 
 from ..problems import UsageProblem
 
@@ -74,7 +74,7 @@ def _of_class(module: str, name: str, kind: str) -> RegisteredSchema:
 def check(file: Path, schema: RegisteredSchema) -> None:
     """Raise UsageProblem unless the schema is valid without any others."""
     try:
-        do_here_or_aside(Normalize(schema), StoredSchema)
+        run_here_or_in_subprocess(Normalize(schema), StoredSchema)
     except InvalidSchema as error:
         hint = "If it is a schema of another type, add --type."
         raise UsageProblem(f"{file} has no valid schema: {error}", hint=hint) from error
@@ -86,7 +86,7 @@ def breaks(old: Path, new: Path, kind: str) -> list[str]:
     for file, schema in zip((old, new), schemas, strict=True):
         check(file, schema)
     job = Compare("BACKWARD", False, schemas[1], ((1, schemas[0]),))
-    found: list[CompatibilityResult] = do_here_or_aside(job, list[CompatibilityResult])
+    found: list[CompatibilityResult] = run_here_or_in_subprocess(job, list[CompatibilityResult])
     return [str(each) for verdict in found for each in verdict.breaks]
 
 

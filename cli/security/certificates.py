@@ -64,12 +64,12 @@ class _WrongPort(Exception):
 def _get_ca(connection: http.client.HTTPConnection) -> str | None:
     try:
         connection.request("GET", "/v1/ca")
-        answer = connection.getresponse()
-        content = answer.read()
-        if answer.status == 400 and (problem := answer.getheader("Ottla-Problem")):
+        response = connection.getresponse()
+        content = response.read()
+        if response.status == 400 and (problem := response.getheader("Ottla-Problem")):
             raise _WrongPort(problem)
         text = content.decode("ascii", "replace")
-        return text if answer.status == 200 and fingerprints(text) else None
+        return text if response.status == 200 and fingerprints(text) else None
     finally:
         connection.close()
 

@@ -86,5 +86,5 @@ def _asked(question: str, *, hidden: bool = False) -> str:
     if not sys.stdin.isatty():
         hint = "Use --user and --password-file."
         raise OttlaError("there is no terminal to ask for the login.", code="OTTLA-USAGE", hint=hint)
-    answer: str = typer.prompt(question, hide_input=hidden, err=True)
-    return answer
+    response: str = typer.prompt(question, hide_input=hidden, err=True)
+    return response

@@ -104,8 +104,8 @@ def _asked(name: str) -> str:
 
     if not sys.stdin.isatty():
         raise UsageProblem("there is no terminal to ask for the password", hint="Use --password-file or --generate.")
-    answer: str = typer.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)
-    return answer
+    response: str = typer.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)
+    return response
 
 
 def list_users(servers: str, output: Output) -> None:

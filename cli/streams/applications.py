@@ -10,7 +10,7 @@ from ottla.client import OttlaError
 from ottla.streams.registry.entries import STANDBY
 from ottla.streams.registry.reader import Application, application, applications
 from ottla.streams.tools.checks import REFUSALS, PlannedChange, plan as plan_release
-from ottla.streams.tools.dead_letters import StepDeadLetter, retry, waiting_letters
+from ottla.streams.tools.dead_letters import StepDeadLetter, retry, waiting_dead_letters
 from ottla.streams.tools.reset import reset as reset_application
 
 from ..cluster.status import CLEAR, REDRAW_S
@@ -97,10 +97,12 @@ def dead(program: str, servers: str, step: str | None, *, again: bool, output: O
     app = load_app(program)
 
     async def look(client: "Client") -> list[StepDeadLetter]:
-        return [letter for letter in await waiting_letters(client, app) if step in (None, letter.step)]
+        return [
+            dead_letter for dead_letter in await waiting_dead_letters(client, app) if step in (None, dead_letter.step)
+        ]
 
     if not again:
-        show_rows([_dead_letter_row(letter) for letter in with_client(servers, look)], COLUMNS, output)
+        show_rows([_dead_letter_row(dead_letter) for dead_letter in with_client(servers, look)], COLUMNS, output)
         return EXIT_DONE
     if step is not None and f"\n{step}\n" not in str(app.graph).replace("  ", ""):
         raise NotFound(f"{app.name} has no step {step}", hint=f"See all steps: ottla streams show {program}")
@@ -109,10 +111,10 @@ def dead(program: str, servers: str, step: str | None, *, again: bool, output: O
     return EXIT_FAILED if done.failed else EXIT_DONE
 
 
-def _dead_letter_row(letter: StepDeadLetter) -> dict[str, object]:
-    topic, partition, offset = letter.record[:3]
+def _dead_letter_row(dead_letter: StepDeadLetter) -> dict[str, object]:
+    topic, partition, offset = dead_letter.record[:3]
     place = f"{topic}:{partition}:{offset}"
-    return {"step": letter.step, "record": place, "error": letter.error, "attempts": letter.attempts}
+    return {"step": dead_letter.step, "record": place, "error": dead_letter.error, "attempts": dead_letter.attempts}
 
 
 def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> None:

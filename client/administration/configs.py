@@ -52,7 +52,7 @@ async def alter_configs(
         for key, value in checked_configs(changes).items()
     )
     name = "" if broker is None else str(broker)
-    change_id = new_id(cluster.chance)
+    change_id = new_id(cluster.rng)
     request = AlterConfigsRequest(topic, name, ops, validate_only=validate_only, change_id=change_id)
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
     if not isinstance(response, ConfigsAltered):
@@ -68,7 +68,7 @@ async def alter_group_configs(cluster: Cluster, group: str, changes: Mapping[str
         ConfigOp(key, "delete") if value is None else ConfigOp(key, "set", text_of(value))
         for key, value in checked_configs(changes).items()
     )
-    request = AlterConfigsRequest(None, "", ops, change_id=new_id(cluster.chance), group=group)
+    request = AlterConfigsRequest(None, "", ops, change_id=new_id(cluster.rng), group=group)
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
     if not isinstance(response, ConfigsAltered):
         raise refusal(response)

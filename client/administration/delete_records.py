@@ -18,7 +18,7 @@ from ..cluster.metadata import Cluster
 from ..consume.offsets import ask_leaders
 from ..errors import OttlaError, error_for
 
-ANSWER_SLACK_S = 5.0
+RESPONSE_SLACK_S = 5.0
 """How long to wait for the response after the broker's own timeout for its followers."""
 
 DeletionResults = dict[int, DeleteRecordsResult | OttlaError]
@@ -49,7 +49,7 @@ async def delete_records(
 async def _ask(cluster: Cluster, broker: BrokerId, request: DeleteRecordsRequest) -> DeletionResults:
     try:
         connection = await cluster.connection(broker, "main")
-        timeout_s = request.timeout_ms / 1000 + ANSWER_SLACK_S
+        timeout_s = request.timeout_ms / 1000 + RESPONSE_SLACK_S
         response = (await connection.request(request, timeout_s=timeout_s)).message
     except ConnectionLost as lost:
         return {target.partition: lost for target in request.partitions}
@@ -68,7 +68,7 @@ def _checked(result: DeleteRecordsResult) -> DeleteRecordsResult | OttlaError:
     return error
 
 
-def start_of(answer: DeleteRecordsResult) -> Offset:
+def start_of(response: DeleteRecordsResult) -> Offset:
     """Return the first offset that is still available."""
-    assert answer.low_watermark is not None
-    return answer.low_watermark
+    assert response.low_watermark is not None
+    return response.low_watermark

@@ -20,7 +20,7 @@ from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 
 from ..errors import ConfigError, RequestFailed
 from .group_descriptions import OffsetChange
-from .group_requests import ask, check_answer, check_group
+from .group_requests import ask, check_group, check_response
 from .group_views import GroupViews, no_group
 from .offset_targets import OffsetTarget, SetTo, changes, check_place, check_to, partitions_of
 from .share_groups import begin_anew, remove_progress, share_progress
@@ -89,7 +89,7 @@ class GroupAdmin(GroupViews):
             response = await ask(self._cluster, group, request, OffsetCommitResponse)
             if response.error is ErrorCode.UNKNOWN_MEMBER_ID:
                 raise _has_members(group)
-            check_answer(response.error, response.message)
+            check_response(response.error, response.message)
             _check_partitions(response.partitions)
 
     async def _begin_anew(
@@ -134,7 +134,7 @@ class GroupAdmin(GroupViews):
                 raise _has_members(group)
             if response.error is ErrorCode.GROUP_ID_NOT_FOUND:
                 raise no_group(group)
-            check_answer(response.error, response.message)
+            check_response(response.error, response.message)
             _check_partitions(response.partitions)
 
     async def delete_group(self, group: str, *, validate_only: bool = False) -> None:
@@ -148,7 +148,7 @@ class GroupAdmin(GroupViews):
             raise _has_members(group)
         if deleted.error is ErrorCode.GROUP_ID_NOT_FOUND:
             raise no_group(group)
-        check_answer(deleted.error, deleted.error.name)
+        check_response(deleted.error, deleted.error.name)
 
 
 def _topics(topics: str | Iterable[str]) -> list[str]:
@@ -184,6 +184,6 @@ def _in_words_about_members(group: str) -> Iterator[None]:
 def _check_partitions(results: Iterable[CommittedPartition]) -> None:
     for result in results:
         subscribed = result.error is ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
-        why = "a member of the group may be subscribed to it." if subscribed else result.error.name
+        reason = "a member of the group may be subscribed to it." if subscribed else result.error.name
         hint = "Stop the members first." if subscribed else ""
-        check_answer(result.error, f"{result.topic}-{result.partition}: {why}", hint=hint)
+        check_response(result.error, f"{result.topic}-{result.partition}: {reason}", hint=hint)

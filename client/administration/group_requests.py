@@ -49,7 +49,7 @@ async def ask(cluster: Cluster, group: str, request: GroupRequest, kind: type[R]
             problem: OttlaError = error_for(error, message)
         except ConnectionLost as lost:
             problem = lost
-        pause_s = backoff_s(attempt, cluster.chance)
+        pause_s = backoff_s(attempt, cluster.rng)
         if cluster.clock.monotonic() + pause_s > deadline_s:
             raise problem
         await asyncio.sleep(pause_s)
@@ -84,7 +84,7 @@ def _error_in(response: GroupResponse) -> tuple[ErrorCode, str]:
     return getattr(holder, "error", ErrorCode.NONE), getattr(holder, "message", "")
 
 
-def check_answer(error: ErrorCode, message: str, *, hint: str = "") -> None:
+def check_response(error: ErrorCode, message: str, *, hint: str = "") -> None:
     """Raise the exception for an error in a response, if there is one."""
     if error is not ErrorCode.NONE:
         refused = error_for(error, message)

@@ -28,7 +28,7 @@ from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets
 from ..errors import OttlaError, RequestFailed, TopicNotFound, error_for
 from .group_descriptions import GroupDescription, GroupList, GroupMember, GroupPartition, without_coordinator
-from .group_requests import ask, check_answer
+from .group_requests import ask, check_response
 from .share_groups import describe_share_group
 
 LIST_TIMEOUT_S = 15.0
@@ -52,9 +52,9 @@ class GroupViews:
         """
         await self._cluster.refresh()
         brokers = [broker.broker_id for broker in self._cluster.brokers.values() if not broker.fenced]
-        answers = await asyncio.gather(*(self._list(broker) for broker in brokers))
-        groups = sorted((group for found, _ in answers for group in found), key=lambda group: group.group_id)
-        problems = {broker: problem for _, some in answers for broker, problem in some.items()}
+        responses = await asyncio.gather(*(self._list(broker) for broker in brokers))
+        groups = sorted((group for found, _ in responses for group in found), key=lambda group: group.group_id)
+        problems = {broker: problem for _, some in responses for broker, problem in some.items()}
         return GroupList(tuple(groups), problems)
 
     async def _list(self, broker: BrokerId) -> tuple[tuple[ListedGroup, ...], dict[BrokerId, str]]:
@@ -73,7 +73,7 @@ class GroupViews:
                 return response.groups, without_coordinator("__consumer_offsets", response.leaderless)
             if self._cluster.clock.monotonic() > deadline_s:
                 return response.groups, {broker: "it is still loading its groups."}
-            await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
+            await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
             attempt += 1
 
     # --- describing --------------------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ class GroupViews:
         (found,) = (await ask(self._cluster, group, request, ConsumerGroupDescribeResponse)).groups
         if found.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
-        check_answer(found.error, found.message)
+        check_response(found.error, found.message)
         await self._cluster.refresh()
         topics = await self._visible_topics() if any(member.assignment for member in found.members) else ()
         names = {topic.topic_id: topic.name for topic in topics}
@@ -141,7 +141,7 @@ class GroupViews:
         (found,) = (await ask(self._cluster, group, request, DescribeGroupsResponse)).groups
         if found.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
-        check_answer(found.error, found.message)
+        check_response(found.error, found.message)
         are_consumers = found.protocol_type == CONSUMER
         topics = await self._visible_topics() if are_consumers and found.members else ()
         sizes = {topic.name: len(topic.partitions) for topic in topics}
@@ -172,7 +172,7 @@ class GroupViews:
     async def _describe_streams(self, group: str) -> GroupDescription:
         request = StreamsGroupDescribeRequest((group,))
         (found,) = (await ask(self._cluster, group, request, StreamsGroupDescribeResponse)).groups
-        check_answer(found.error, found.message)
+        check_response(found.error, found.message)
         members = tuple(
             GroupMember(
                 member.member_id,
@@ -198,7 +198,7 @@ class GroupViews:
     async def _fetched(self, group: str, *, with_pending: bool = False) -> OffsetFetchResponse:
         request = OffsetFetchRequest(group, None, with_pending=with_pending)
         response = await ask(self._cluster, group, request, OffsetFetchResponse)
-        check_answer(response.error, response.message)
+        check_response(response.error, response.message)
         return response
 
     async def _committed(self, group: str) -> dict[TopicPartitionKey, Offset]:
@@ -223,9 +223,9 @@ class GroupViews:
             except TopicNotFound:
                 continue
             if topic_id is not None:
-                answers = await list_offsets(self._cluster, topic_id, numbers, position, timeout_s=ENDS_TIMEOUT_S)
-                for number, answer in answers.items():
-                    found[topic, number] = answer.offset if isinstance(answer, OffsetResult) else None
+                responses = await list_offsets(self._cluster, topic_id, numbers, position, timeout_s=ENDS_TIMEOUT_S)
+                for number, response in responses.items():
+                    found[topic, number] = response.offset if isinstance(response, OffsetResult) else None
         return found
 
 

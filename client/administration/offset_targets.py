@@ -148,13 +148,13 @@ async def _offsets(
     cluster: Cluster, topic: str, topic_id: TopicId, numbers: Iterable[int], position: str
 ) -> dict[int, Offset]:
     found = {}
-    answers = await list_offsets(cluster, topic_id, numbers, position, timeout_s=TIMEOUT_S)
-    for number, answer in answers.items():
-        if isinstance(answer, OttlaError):
-            raise answer
-        assert isinstance(answer, OffsetResult)
-        assert answer.offset is not None, f"{topic}-{number} has a beginning and an end"
-        found[number] = answer.offset
+    responses = await list_offsets(cluster, topic_id, numbers, position, timeout_s=TIMEOUT_S)
+    for number, response in responses.items():
+        if isinstance(response, OttlaError):
+            raise response
+        assert isinstance(response, OffsetResult)
+        assert response.offset is not None, f"{topic}-{number} has a beginning and an end"
+        found[number] = response.offset
     return found
 
 

@@ -88,11 +88,11 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
         return await _describe(cluster, broker, DescribeJobsRequest(group, topic_id, tuple(numbers)))
 
     numbers = [state.partition for state in known.partitions]
-    answers = await ask_leaders(cluster, topic_id, numbers, ask, timeout_s=TIMEOUT_S)
+    responses = await ask_leaders(cluster, topic_id, numbers, ask, timeout_s=TIMEOUT_S)
     missing = ErrorCode.GROUP_ID_NOT_FOUND.stable_code
-    if all(isinstance(answer, OttlaError) and answer.code == missing for answer in answers.values()):
+    if all(isinstance(response, OttlaError) and response.code == missing for response in responses.values()):
         raise RequestFailed(ErrorCode.GROUP_ID_NOT_FOUND, f"no workers of {group} have used {topic} as a queue")
-    return QueueDescription(topic, group, tuple(_partition(number, answers[number]) for number in numbers))
+    return QueueDescription(topic, group, tuple(_partition(number, responses[number]) for number in numbers))
 
 
 async def _describe(
@@ -149,12 +149,12 @@ async def revive_jobs(
         found = {number: [next(errors) for _ in by_partition[number]] for number in numbers}
         return {number: _retriable(each) or each for number, each in found.items()}
 
-    answers = await ask_leaders(cluster, topic_id, sorted(by_partition), ask, timeout_s=TIMEOUT_S)
+    responses = await ask_leaders(cluster, topic_id, sorted(by_partition), ask, timeout_s=TIMEOUT_S)
     results: dict[tuple[int, int], ErrorCode] = {}
-    for number, answer in answers.items():
-        if isinstance(answer, OttlaError):
-            raise answer
-        results.update({(number, job.offset): error for job, error in zip(by_partition[number], answer, strict=True)})
+    for number, reply in responses.items():
+        if isinstance(reply, OttlaError):
+            raise reply
+        results.update({(number, job.offset): error for job, error in zip(by_partition[number], reply, strict=True)})
     return results
 
 

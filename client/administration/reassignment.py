@@ -87,7 +87,7 @@ async def move(
     ]
     kind = ValidateReassignmentsRequest if validate_only else AlterPartitionReassignmentsRequest
     parts = [
-        kind(tuple(asked[first : first + MAX_PLACES]), new_id(cluster.chance))
+        kind(tuple(asked[first : first + MAX_PLACES]), new_id(cluster.rng))
         for first in range(0, len(asked), MAX_PLACES)
     ]
     return await _change(cluster, parts)
@@ -105,7 +105,7 @@ async def elect(
     names = [PartitionName(topic, partition) for topic, partition in partitions]
     kind = ValidateElectionsRequest if validate_only else ElectLeadersRequest
     parts = [
-        kind(tuple(names[first : first + MAX_PLACES]), unclean, leader, new_id(cluster.chance))
+        kind(tuple(names[first : first + MAX_PLACES]), unclean, leader, new_id(cluster.rng))
         for first in range(0, len(names), MAX_PLACES)
     ]
     return await _change(cluster, parts)
@@ -113,7 +113,7 @@ async def elect(
 
 async def drain(cluster: Cluster, broker: BrokerId, *, drained: bool, validate_only: bool = False) -> None:
     """Set or clear a broker's drained state. A drained broker leads no partitions. Raises RequestFailed."""
-    request = (ValidateDrainRequest if validate_only else DrainBrokerRequest)(broker, drained, new_id(cluster.chance))
+    request = (ValidateDrainRequest if validate_only else DrainBrokerRequest)(broker, drained, new_id(cluster.rng))
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
     if not isinstance(response, ConfigsAltered):
         raise refusal(response)
@@ -130,12 +130,12 @@ async def replica_states(
         for state in topic.partitions:
             if state.leader is not None and topic.topic_id is not None:
                 by_leader.setdefault(state.leader, []).append((topic.topic_id, state.partition))
-    answers: dict[tuple[TopicId, int], ReplicasResult] = {}
+    responses: dict[tuple[TopicId, int], ReplicasResult] = {}
     for part in await asyncio.gather(*(_ask_leader(cluster, *asked) for asked in by_leader.items())):
-        answers.update({(result.topic_id, result.partition): result for result in part})
+        responses.update({(result.topic_id, result.partition): result for result in part})
     return {
         (topic.name, state.partition): [
-            _state(broker, broker in state.isr, answers.get((topic.topic_id, state.partition)))
+            _state(broker, broker in state.isr, responses.get((topic.topic_id, state.partition)))
             for broker in state.replicas
         ]
         for topic in topics
@@ -226,14 +226,14 @@ def _checked(topic: str, partition: int, directory: object) -> ReplicaDirectory:
     raise ConfigError(f"the directory is {directory!r:.100}.", hint="Give a path of the node's log.dirs, or None.")
 
 
-async def _ask(cluster: Cluster, node: BrokerId, request: Request, answer: type[Answer], timeout_s: float) -> Answer:
+async def _ask(cluster: Cluster, node: BrokerId, request: Request, reply: type[Answer], timeout_s: float) -> Answer:
     if node not in cluster.brokers:
         await cluster.refresh()
     if node not in cluster.brokers:
         raise RequestFailed(ErrorCode.BROKER_ID_NOT_REGISTERED, f"there is no node {node}")
     connection = await cluster.connection(node, "main")
     response = (await connection.request(request, timeout_s=timeout_s)).message
-    if not isinstance(response, answer):
+    if not isinstance(response, reply):
         raise refusal(response)
     return response
 
@@ -252,7 +252,7 @@ async def set_level(cluster: Cluster, level: int, without: Collection[BrokerId])
 
 async def retire(cluster: Cluster, node: BrokerId) -> None:
     """Remove a stopped node from the cluster."""
-    await _change_cluster(cluster, RetireNodeRequest(node, new_id(cluster.chance)))
+    await _change_cluster(cluster, RetireNodeRequest(node, new_id(cluster.rng)))
 
 
 async def _save(cluster: Cluster, broker: BrokerId) -> str:

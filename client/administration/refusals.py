@@ -29,16 +29,16 @@ async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
     """Ask all live nodes. Raises ConnectFailed."""
     await cluster.refresh()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
-    answers = await asyncio.gather(*(_list(cluster, broker, forget) for broker in brokers))
+    responses = await asyncio.gather(*(_list(cluster, broker, forget) for broker in brokers))
     found: dict[tuple[str, ...], Refusal] = {}
     unanswered: dict[BrokerId, str] = {}
     left_out = 0
-    for broker, answer in zip(brokers, answers, strict=True):
-        if isinstance(answer, str):
-            unanswered[broker] = answer
+    for broker, response in zip(brokers, responses, strict=True):
+        if isinstance(response, str):
+            unanswered[broker] = response
             continue
-        left_out += answer.left_out
-        for each in answer.refusals:
+        left_out += response.left_out
+        for each in response.refusals:
             key = (each.principal, each.program, each.host, each.operation, each.resource_type, each.name)
             before = found.get(key)
             count, last_ms = (0, 0) if before is None else (before.count, before.last_ms)

@@ -111,7 +111,7 @@ def change_of(
         if limit is not None and not 0 < limit < math.inf:
             raise ConfigError(f"the quota {name} is {limit:g}.", hint="Use a number above 0, or remove the quota.")
         named[NAMES.get(name, name)] = None if limit is None else float(limit)
-    return AlterQuotasRequest((QuotaChange(entity, named),), new_id(cluster.chance))
+    return AlterQuotasRequest((QuotaChange(entity, named),), new_id(cluster.rng))
 
 
 # --- security admin ---------------------------------------------------------------------------------------------------
@@ -176,22 +176,22 @@ class SecurityAdmin:
 
         Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
         """
-        await _change(self._cluster, RemoveUserRequest(_user(name), new_id(self._cluster.chance)), ConfigsAltered)
+        await _change(self._cluster, RemoveUserRequest(_user(name), new_id(self._cluster.rng)), ConfigsAltered)
 
     async def list_users(self) -> tuple[UserDescription, ...]:
         """List all users by name. Raises RequestFailed."""
         return (await _ask(self._cluster, ListUsersRequest(), ListUsersResponse)).users
 
     async def _alter_user(self, change: UserChange) -> None:
-        altered = await _change(self._cluster, AlterUsersRequest((change,), new_id(self._cluster.chance)), UsersAltered)
+        altered = await _change(self._cluster, AlterUsersRequest((change,), new_id(self._cluster.rng)), UsersAltered)
         for failure in altered.failed:
             raise error_for(failure.error, failure.message)
 
     def _credentials(self, password: str) -> tuple[ScramCredential, ...]:
         if not password:
             raise ConfigError("the password is empty.")
-        chance = self._cluster.chance
-        return tuple(credential_for(mechanism, password, chance.token_bytes(SALT_BYTES)) for mechanism in MECHANISMS)
+        rng = self._cluster.rng
+        return tuple(credential_for(mechanism, password, rng.token_bytes(SALT_BYTES)) for mechanism in MECHANISMS)
 
     # --- logins ------------------------------------------------------------------------------------------------------
 
@@ -206,7 +206,7 @@ class SecurityAdmin:
         Raises RequestFailed if there is no super user, if the nodes do not prove a secret to each other, or if they
         cannot answer TLS.
         """
-        request = SetModeRequest(mode, new_id(self._cluster.chance), plain_text)
+        request = SetModeRequest(mode, new_id(self._cluster.rng), plain_text)
         # A second attempt could fail because the first one has succeeded, and the client must log in now.
         await _change(self._cluster, request, ConfigsAltered, timeout_s=MODE_S, attempt_s=MODE_S)
 
@@ -222,10 +222,10 @@ class SecurityAdmin:
 
         Nobody can find out the token later. Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
         """
-        chance, now_ms = self._cluster.chance, self._cluster.clock.now_ms()
-        raw = chance.token_bytes(TOKEN_BYTES)
+        rng, now_ms = self._cluster.rng, self._cluster.clock.now_ms()
+        raw = rng.token_bytes(TOKEN_BYTES)
         until_ms = now_ms + int(expires_s * 1000)
-        request = AddTokenRequest(hashlib.sha256(raw).digest(), _user(user), until_ms, new_id(chance))
+        request = AddTokenRequest(hashlib.sha256(raw).digest(), _user(user), until_ms, new_id(rng))
         await _change(self._cluster, request, ConfigsAltered)
         return urlsafe_b64encode(raw).decode().rstrip("=")
 
@@ -238,7 +238,7 @@ class SecurityAdmin:
         found = tuple(token.digest for token in await self.list_tokens() if token.token_id == token_id)
         if not found:
             raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"there is no token {token_id}")
-        await _change(self._cluster, RemoveTokensRequest(found, new_id(self._cluster.chance)), ConfigsAltered)
+        await _change(self._cluster, RemoveTokensRequest(found, new_id(self._cluster.rng)), ConfigsAltered)
 
     # --- quotas ------------------------------------------------------------------------------------------------------
 
@@ -287,7 +287,7 @@ class SecurityAdmin:
         entries = entries_for(who, operations, _texts(resources), _texts(groups), host, "deny" if deny else "allow")
         check_topics(entries)
         for start in range(0, len(entries), AT_ONCE):
-            request = CreateAclsRequest(entries[start : start + AT_ONCE], new_id(self._cluster.chance))
+            request = CreateAclsRequest(entries[start : start + AT_ONCE], new_id(self._cluster.rng))
             await _change(self._cluster, request, ConfigsAltered)
         return entries
 
@@ -312,7 +312,7 @@ class SecurityAdmin:
             filters = [AclFilter(*msgspec.structs.astuple(entry)) for entry in entries]
         removed: list[AclEntry] = []
         for start in range(0, len(filters), AT_ONCE):
-            request = DeleteAclsRequest(tuple(filters[start : start + AT_ONCE]), new_id(self._cluster.chance))
+            request = DeleteAclsRequest(tuple(filters[start : start + AT_ONCE]), new_id(self._cluster.rng))
             removed += (await _change(self._cluster, request, DeleteAclsResponse)).entries
         return tuple(removed)
 
@@ -333,9 +333,9 @@ class SecurityAdmin:
         return AclDecision(response.allowed, response.entry)
 
 
-async def _ask(cluster: Cluster, request: Request, answer: type[ResponseT]) -> ResponseT:
+async def _ask(cluster: Cluster, request: Request, reply: type[ResponseT]) -> ResponseT:
     response = (await cluster.ask_any(request, timeout_s=TIMEOUT_S)).response
-    if not isinstance(response, answer):
+    if not isinstance(response, reply):
         raise refusal(response)
     return response
 
@@ -343,12 +343,12 @@ async def _ask(cluster: Cluster, request: Request, answer: type[ResponseT]) -> R
 async def _change(
     cluster: Cluster,
     request: Request,
-    answer: type[ResponseT],
+    reply: type[ResponseT],
     timeout_s: float = TIMEOUT_S,
     attempt_s: float = CHANGE_TIMEOUT_S,
 ) -> ResponseT:
     response, _ = await cluster.ask_any(request, timeout_s=timeout_s, attempt_s=attempt_s)
-    if not isinstance(response, answer):
+    if not isinstance(response, reply):
         raise refusal(response)
     assert isinstance(response, ConfigsAltered | UsersAltered | DeleteAclsResponse | QuotasAltered)
     cluster.saw_index(response.metadata_index)

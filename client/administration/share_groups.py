@@ -22,13 +22,13 @@ from ottla.protocol.share_groups import (
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError
 from .group_descriptions import GroupDescription, GroupMember, GroupPartition, OffsetChange
-from .group_requests import ask, check_answer
+from .group_requests import ask, check_response
 
 
 async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription:
     """Return a share group with its progress. Raises RequestFailed with GROUP_ID_NOT_FOUND."""
     (found,) = (await ask(cluster, group, ShareGroupDescribeRequest((group,)), ShareGroupDescribeResponse)).groups
-    check_answer(found.error, found.message)
+    check_response(found.error, found.message)
     members = tuple(
         GroupMember(
             member.member_id,
@@ -47,7 +47,7 @@ async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription
 
 async def _progress(cluster: Cluster, group: str) -> tuple[GroupPartition, ...]:
     response = await ask(cluster, group, DescribeShareOffsetsRequest(group), DescribeShareOffsetsResponse)
-    check_answer(response.error, response.message)
+    check_response(response.error, response.message)
     return tuple(
         GroupPartition(each.topic, each.partition, each.start, each.end, each.lag, None)
         for each in response.partitions
@@ -72,9 +72,9 @@ async def begin_anew(cluster: Cluster, group: str, changes: Iterable[OffsetChang
     starts = tuple(ShareStart(change.topic, change.partition, change.after) for change in changes)
     request = AlterShareOffsetsRequest(group, starts, validate_only)
     response = await ask(cluster, group, request, AlterShareOffsetsResponse)
-    check_answer(response.error, response.message)
+    check_response(response.error, response.message)
     for each in response.partitions:
-        check_answer(each.error, f"{each.topic}-{each.partition}: {each.error.name}")
+        check_response(each.error, f"{each.topic}-{each.partition}: {each.error.name}")
 
 
 async def remove_progress(
@@ -93,4 +93,4 @@ async def remove_progress(
         )
     request = DeleteShareOffsetsRequest(group, tuple(sorted(topics)), validate_only)
     response = await ask(cluster, group, request, DeleteShareOffsetsResponse)
-    check_answer(response.error, response.message)
+    check_response(response.error, response.message)

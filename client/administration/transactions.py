@@ -37,9 +37,9 @@ async def list_transactions(cluster: Cluster) -> TransactionList:
     """Ask all live brokers. Raises ConnectFailed."""
     await cluster.refresh()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
-    answers = await asyncio.gather(*(_list(cluster, broker) for broker in brokers))
-    found = sorted((each for some, _ in answers for each in some), key=lambda each: each.transactional_id)
-    problems = {broker: problem for _, some in answers for broker, problem in some.items()}
+    responses = await asyncio.gather(*(_list(cluster, broker) for broker in brokers))
+    found = sorted((each for some, _ in responses for each in some), key=lambda each: each.transactional_id)
+    problems = {broker: problem for _, some in responses for broker, problem in some.items()}
     return TransactionList(tuple(found), problems)
 
 
@@ -80,11 +80,12 @@ async def list_hanging(cluster: Cluster) -> HangingTransactionList:
     """Ask all live brokers. Raises ConnectFailed."""
     await cluster.refresh()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
-    answers = await asyncio.gather(*(_list_hanging(cluster, broker) for broker in brokers))
+    responses = await asyncio.gather(*(_list_hanging(cluster, broker) for broker in brokers))
     found = sorted(
-        (each for some, _ in answers for each in some), key=lambda each: (each.topic, each.partition, each.first_offset)
+        (each for some, _ in responses for each in some),
+        key=lambda each: (each.topic, each.partition, each.first_offset),
     )
-    problems = {broker: problem for broker, (_, problem) in zip(brokers, answers, strict=True) if problem}
+    problems = {broker: problem for broker, (_, problem) in zip(brokers, responses, strict=True) if problem}
     return HangingTransactionList(tuple(found), problems)
 
 
@@ -102,7 +103,7 @@ async def _list_hanging(cluster: Cluster, broker: BrokerId) -> tuple[tuple[Hangi
         loading = isinstance(response, ErrorResponse) and response.error is ErrorCode.COORDINATOR_NOT_AVAILABLE
         if not loading or cluster.clock.monotonic() > deadline_s:
             return (), str(refusal(response))
-        await asyncio.sleep(backoff_s(attempt, cluster.chance))
+        await asyncio.sleep(backoff_s(attempt, cluster.rng))
         attempt += 1
 
 
@@ -124,11 +125,11 @@ async def abort_hanging(
             return {partition: lost}
         return {partition: response.aborted if isinstance(response, AbortHangingResponse) else refusal(response)}
 
-    answers = await ask_leaders(cluster, found.topic_id, [partition], ask, timeout_s=ABORT_TIMEOUT_S)
-    answer = answers[partition]
-    if isinstance(answer, OttlaError):
-        raise answer
-    return answer
+    responses = await ask_leaders(cluster, found.topic_id, [partition], ask, timeout_s=ABORT_TIMEOUT_S)
+    reply = responses[partition]
+    if isinstance(reply, OttlaError):
+        raise reply
+    return reply
 
 
 # --- transaction documents --------------------------------------------------------------------------------------------

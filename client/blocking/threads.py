@@ -169,8 +169,8 @@ class CallbackThread:
         """Wrap a function as an async one that runs in the thread. If it returns an awaitable, the loop awaits it."""
 
         async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
-            answer = await self._call(functools.partial(function, *args, **kwargs))
-            return await answer if inspect.isawaitable(answer) else answer
+            response = await self._call(functools.partial(function, *args, **kwargs))
+            return await response if inspect.isawaitable(response) else response
 
         return call
 
@@ -187,10 +187,10 @@ class CallbackThread:
             except BaseException:
                 self._running = None
                 raise
-            answer, error = await asyncio.shield(running)
+            response, error = await asyncio.shield(running)
         if error is not None:
             raise error
-        return answer
+        return response
 
     def _work(self, function: Callable[[], Any], running: "asyncio.Future[_Outcome]") -> None:
         outcome: _Outcome = None, None

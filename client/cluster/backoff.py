@@ -7,11 +7,11 @@ LONGEST_S = 1.0
 JITTER = 0.2
 
 
-def backoff_s(attempt: int, chance: RandomSource) -> float:
+def backoff_s(attempt: int, rng: RandomSource) -> float:
     """Return the seconds to wait after attempt number ``attempt``, counted from 0.
 
     The pause doubles from 20 ms up to 1 s. It varies by a fifth at random, so that clients that failed together do not
     retry together (KIP-580).
     """
     pause_s = min(LONGEST_S, FIRST_S * 2.0 ** min(attempt, 16))
-    return pause_s * (1 - JITTER + 2 * JITTER * chance.random())
+    return pause_s * (1 - JITTER + 2 * JITTER * rng.random())

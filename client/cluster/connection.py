@@ -115,7 +115,7 @@ class Connection:
         session: aiohttp.ClientSession,
         host: str,
         port: int,
-        chance: RandomSource,
+        rng: RandomSource,
         login: Login | None = None,
         dial: Dial | None = None,
         scheme: str = "http",
@@ -130,7 +130,7 @@ class Connection:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 stream = None if dial is None else await dial(address)
             if stream is None:
-                stream = await _open_stream(session, f"{scheme}://{address}{STREAM_PATH}", address, chance, login)
+                stream = await _open_stream(session, f"{scheme}://{address}{STREAM_PATH}", address, rng, login)
         except AuthenticationFailed as failed:
             raise LoginRefused(str(failed.args[0]), hint=failed.hint) from failed
         except LoginTimeout as error:
@@ -289,18 +289,18 @@ class Connection:
 
 
 async def _open_stream(
-    session: aiohttp.ClientSession, url: str, address: Address, chance: RandomSource, login: Login | None
+    session: aiohttp.ClientSession, url: str, address: Address, rng: RandomSource, login: Login | None
 ) -> WebSocketStream:
     """Open a stream, after a login if there is a user. A token that has expired is replaced once."""
     for is_last in (False, True):
-        token = "" if login is None else await login.token(session, address, chance)
+        token = "" if login is None else await login.token(session, address, rng)
         headers = {SDK_HEADER: PROGRAM, **({"Authorization": f"Bearer {token}"} if token else {})}
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 return await open_stream(
                     session,
                     url,
-                    chance,
+                    rng,
                     message_bytes_max=RESPONSE_FRAME_BYTES_MAX,
                     ping_interval_s=PING_INTERVAL_S,
                     pong_wait_s=PONG_WAIT_S,

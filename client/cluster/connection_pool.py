@@ -36,7 +36,7 @@ class ConnectionPool:
     def __init__(
         self,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         on_open: Callable[[], None] = lambda: None,
         login: Login | None = None,
         dial: Dial | None = None,
@@ -47,7 +47,7 @@ class ConnectionPool:
         self._dial = dial
         self._clock = clock
         self._on_open = on_open
-        self._chance = chance
+        self._rng = rng
         self._session: aiohttp.ClientSession | None = None
         self._connections: dict[tuple[Address, ConnectionPurpose], Connection] = {}
         self._opening: dict[tuple[Address, ConnectionPurpose], asyncio.Task[Connection]] = {}
@@ -95,7 +95,7 @@ class ConnectionPool:
             await old.close()
         try:
             connection = await Connection.open(
-                self._session, *address, self._chance, self._login, self._dial, scheme_of(self._tls)
+                self._session, *address, self._rng, self._login, self._dial, scheme_of(self._tls)
             )
         except ConnectionLost:
             self.failed(address)
@@ -110,7 +110,7 @@ class ConnectionPool:
         if self._login is None:
             return {}
         assert self._session is not None
-        return {"Authorization": f"Bearer {await self._login.token(self._session, address, self._chance)}"}
+        return {"Authorization": f"Bearer {await self._login.token(self._session, address, self._rng)}"}
 
     async def move(self, old: Address, new: Address) -> None:
         """Open the ``main`` connection to another node, and then close the one to ``old`` if no request waits there."""
@@ -152,7 +152,7 @@ def retrieve(task: "asyncio.Task[Any]") -> None:
 # --- outage -----------------------------------------------------------------------------------------------------------
 # Logs that no node of the cluster answers, and that one does again. Producers and consumers retry silently.
 
-PATIENCE_S = 2.0
+TIMEOUT_S = 2.0
 """An outage is logged once attempts have failed for this long. A restart or failover is shorter."""
 
 
@@ -169,7 +169,7 @@ class Outage:
         now_s = self._clock.monotonic()
         if self._since_s is None:
             self._since_s = now_s
-        elif not self._logged and now_s - self._since_s >= PATIENCE_S:
+        elif not self._logged and now_s - self._since_s >= TIMEOUT_S:
             self._logged = True
             log.warning("%s: %s The client keeps trying.", error.code, error.args[0])
 

@@ -31,7 +31,7 @@ class CoordinatorConnection:
         self._broker: BrokerId | None = None
 
     async def ask(
-        self, request: GroupRequest | TransactionRequest, answer_type: type[ResponseT], *, timeout_s: float
+        self, request: GroupRequest | TransactionRequest, response_type: type[ResponseT], *, timeout_s: float
     ) -> ResponseT:
         """Send a request once. The response carries errors such as an unknown member.
 
@@ -48,15 +48,15 @@ class CoordinatorConnection:
             raise
         if isinstance(response, ErrorResponse):
             raise self._refusal(response.error, response.message)
-        if not isinstance(response, answer_type):
+        if not isinstance(response, response_type):
             raise ConnectionLost("the broker's response does not match the request.")
         error = getattr(response, "error", ErrorCode.NONE)
         if error in _NOT_NOW:
             raise self._refusal(error, getattr(response, "message", ""))
         return response
 
-    async def insist(
-        self, request: GroupRequest | TransactionRequest, answer_type: type[ResponseT], *, timeout_s: float
+    async def retry_forever(
+        self, request: GroupRequest | TransactionRequest, response_type: type[ResponseT], *, timeout_s: float
     ) -> ResponseT:
         """Call ``ask`` until the coordinator answers, without a limit on the attempts.
 
@@ -65,11 +65,11 @@ class CoordinatorConnection:
         attempt = 0
         while True:
             try:
-                return await self.ask(request, answer_type, timeout_s=timeout_s)
+                return await self.ask(request, response_type, timeout_s=timeout_s)
             except OttlaError as error:
                 if not error.retriable:
                     raise
-            await asyncio.sleep(backoff_s(attempt, self.cluster.chance))
+            await asyncio.sleep(backoff_s(attempt, self.cluster.rng))
             attempt += 1
 
     def _refusal(self, error: ErrorCode, message: str) -> OttlaError:

@@ -124,14 +124,14 @@ class Login:
         self._renewed_at_s = math.inf
         self._turn = asyncio.Lock()
 
-    async def token(self, session: aiohttp.ClientSession, address: Address, chance: RandomSource) -> str:
+    async def token(self, session: aiohttp.ClientSession, address: Address, rng: RandomSource) -> str:
         """Return a token, from the node at this address if necessary. Raises AuthenticationFailed or LoginTimeout."""
         async with self._turn:
             now_s = asyncio.get_running_loop().time()
             if self._credentials.new_token is not None:
                 return await _called(self._credentials.new_token)
             if not self._token or now_s >= self._renewed_at_s:
-                self._token = await _log_in(_Node(session, self._scheme, address), chance, self._credentials)
+                self._token = await _log_in(_Node(session, self._scheme, address), rng, self._credentials)
                 self._renewed_at_s = now_s + RENEWED_S
             return self._token
 
@@ -168,8 +168,8 @@ class _Node(NamedTuple):
     address: Address
 
 
-async def _log_in(node: _Node, chance: RandomSource, known: Credentials) -> str:
-    nonce = b64encode(chance.token_bytes(NONCE_BYTES)).decode()
+async def _log_in(node: _Node, rng: RandomSource, known: Credentials) -> str:
+    nonce = b64encode(rng.token_bytes(NONCE_BYTES)).decode()
     bare = f"n={known.user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
     first = f"n,,{bare}"
     begun = await _ask(node, {"first": first})
@@ -206,18 +206,18 @@ async def _ask(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
     url, timeout = f"{scheme}://{address}{LOGIN_PATH}", aiohttp.ClientTimeout(total=LOGIN_S)
     try:
         async with session.post(url, json=message, timeout=timeout, allow_redirects=False) as response:
-            status, answer = response.status, await response.json(content_type=None)
+            status, reply = response.status, await response.json(content_type=None)
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
         raise LoginTimeout(f"{address}: {tls_problem(cause_of(error)) or error or 'no answer in time'}.") from error
-    answer = answer if isinstance(answer, dict) else {}
+    reply = reply if isinstance(reply, dict) else {}
     if status == 200:
-        return answer
-    why = str(answer.get("detail") or f"HTTP status {status}")
+        return reply
+    reason = str(reply.get("detail") or f"HTTP status {status}")
     if status == 401:
-        raise AuthenticationFailed(f"{why}.", hint="Check the user's name and the password.")
+        raise AuthenticationFailed(f"{reason}.", hint="Check the user's name and the password.")
     if status in (404, 405):
         raise AuthenticationFailed(f"{address} runs a release without users.", hint="Leave the user out.")
-    raise LoginTimeout(f"{address}: {why}.")
+    raise LoginTimeout(f"{address}: {reason}.")
 
 
 # --- saved logins -----------------------------------------------------------------------------------------------------

@@ -122,11 +122,11 @@ class TopicCache:
 METADATA_TIMEOUT_S = 2.5
 CREATE_TIMEOUT_S = 12.0
 """The timeout of metadata requests that may create a topic. They wait for the quorum."""
-ASK_TIMEOUT_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 """The timeout for one node, if any node can answer the request and repeating it is harmless.
 
 It is longer than a controller failover, but short enough to give up a node that lost power."""
-NOT_FOUND_PATIENCE_S = 1.0
+NOT_FOUND_TIMEOUT_S = 1.0
 """How long to retry an unknown topic. Not every node may know a topic that another client has just created."""
 TOPIC_NAME_MAX = 1024
 """The longest topic name that a node decodes, in characters. Valid names have at most 249."""
@@ -169,14 +169,14 @@ class Cluster:
         servers: Iterable[Address],
         *,
         clock: Clock | None = None,
-        chance: RandomSource | None = None,
+        rng: RandomSource | None = None,
         login: Login | None = None,
         dial: Dial | None = None,
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.tls = tls
         self.clock: Clock = clock or SystemClock()
-        self.chance: RandomSource = chance or SystemRandomSource()
+        self.rng: RandomSource = rng or SystemRandomSource()
         self.metadata_index = 0
         self.changes = 0  # rises with each change of brokers, topics or leaders; for those that keep what follows
         self.brokers: dict[BrokerId, BrokerEndpoint] = {}
@@ -184,7 +184,7 @@ class Cluster:
         self._servers = tuple(servers)
         self._topics = TopicCache()
         self._outage = Outage(self.clock)
-        self._streams = ConnectionPool(self.clock, self.chance, self._outage.is_over, login, dial, tls)
+        self._streams = ConnectionPool(self.clock, self.rng, self._outage.is_over, login, dial, tls)
         self._refreshing: _Refresh | None = None
         self._moving: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # the first to use the client; it owns all streams
@@ -247,12 +247,12 @@ class Cluster:
                 await self.refresh((name,), auto_create=auto_create)
                 return self._require(name)
             except TopicNotFound:
-                if self.clock.monotonic() - started_s > min(NOT_FOUND_PATIENCE_S, timeout_s):
+                if self.clock.monotonic() - started_s > min(NOT_FOUND_TIMEOUT_S, timeout_s):
                     raise
             except OttlaError as error:
                 if not error.retriable or self.clock.monotonic() - started_s > timeout_s:
                     raise
-            await asyncio.sleep(backoff_s(attempt, self.chance))
+            await asyncio.sleep(backoff_s(attempt, self.rng))
             attempt += 1
 
     async def current_topic(self, name: str, *, timeout_s: float = 30.0) -> TopicMetadata:
@@ -300,7 +300,7 @@ class Cluster:
         Raises ConnectFailed, BadPattern.
         """
         response = (
-            await self.ask_any(MetadataRequest(None, False, self.metadata_index), timeout_s=ASK_TIMEOUT_S)
+            await self.ask_any(MetadataRequest(None, False, self.metadata_index), timeout_s=REQUEST_TIMEOUT_S)
         ).response
         if isinstance(response, ErrorResponse):
             raise error_for(response.error, response.message)
@@ -340,7 +340,7 @@ class Cluster:
         If all clients name the same node, it would otherwise have a connection from each of them for ever.
         """
         nodes = [Address(broker.host, broker.port) for broker in self.brokers.values() if not broker.fenced]
-        chosen = nodes[self.chance.randbelow(len(nodes))] if len(nodes) > 1 else named
+        chosen = nodes[self.rng.randbelow(len(nodes))] if len(nodes) > 1 else named
         if chosen != named:
             self._moving = asyncio.create_task(self._streams.move(named, chosen), name="leave-named-node")
 
@@ -376,7 +376,7 @@ class Cluster:
             for address in self._addresses():
                 left_s = max(0.1, deadline_s - self.clock.monotonic())
                 try:
-                    response = await self._ask_address(address, request, min(left_s, attempt_s or ASK_TIMEOUT_S))
+                    response = await self._ask_address(address, request, min(left_s, attempt_s or REQUEST_TIMEOUT_S))
                 except LoginRefused as refused:
                     raise _login_failed(refused) from refused
                 except OttlaError as error:
@@ -394,7 +394,7 @@ class Cluster:
                 return NodeResponse(too_old, unsure)
             if failure is None:
                 self._outage.goes_on(ConnectFailed(problems))
-            pause_s = backoff_s(attempt, self.chance)
+            pause_s = backoff_s(attempt, self.rng)
             hopeless = failure is None and self.latest is None and not unsure
             if hopeless or self.clock.monotonic() + pause_s > deadline_s:
                 raise failure or ConnectFailed(problems)
@@ -434,7 +434,7 @@ class Cluster:
         candidates += self._servers
         unique = list(dict.fromkeys(candidates))
         for index in range(len(unique) - 1, 0, -1):  # spread clients over nodes
-            other = self.chance.randbelow(index + 1)
+            other = self.rng.randbelow(index + 1)
             unique[index], unique[other] = unique[other], unique[index]
         return sorted(unique, key=self._reluctance)
 
@@ -526,7 +526,7 @@ def begin(sending: Coroutine[Any, Any, "asyncio.Future[ReceivedResponse]"]) -> W
     return asyncio.ensure_future(sending)
 
 
-async def answer_from_leader(
+async def response_from_leader(
     cluster: Cluster,
     broker: BrokerId,
     connection: Connection,

@@ -87,8 +87,8 @@ def awaited(what: str, function: Callable[P, Any]) -> Callable[P, Awaitable[Any]
 
     async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
         try:
-            answer = function(*args, **kwargs)
-            return await answer if inspect.isawaitable(answer) else answer
+            response = function(*args, **kwargs)
+            return await response if inspect.isawaitable(response) else response
         except Exception as error:
             raise failed(what, error) from error
 

@@ -20,7 +20,7 @@ from .metadata import Cluster
 from .tls import scheme_of, tls_problem
 
 SESSION_PATH = "/v1/session"
-ANSWER = aiohttp.ClientTimeout(total=5.0)
+RESPONSE = aiohttp.ClientTimeout(total=5.0)
 REMEMBERED_S = 1.0
 OPEN_REMEMBERED_S = 10.0
 """In mode ``open`` there is no permission to lose."""
@@ -77,26 +77,26 @@ class HttpAuthenticator:
         """
         is_private = has_tls or is_loopback(host)
         if _is_password(authorization) and not is_private:
-            why = "a password is accepted only from this machine, or over TLS."
-            raise AuthenticationFailed(why, hint="Use https.")
+            reason = "a password is accepted only from this machine, or over TLS."
+            raise AuthenticationFailed(reason, hint="Use https.")
         key = hashlib.sha256((authorization or "").encode(errors="replace")).digest(), host, operation, resource
         async with self._asking.setdefault(key, asyncio.Lock()):  # requests of one caller share a question
             clock = asyncio.get_running_loop().time
-            until_s, visit = self._known.get(key, (0.0, None))
-            if visit is None or clock() >= until_s:
-                visit = await self._ask(authorization, {"operation": operation, "resource": resource, "host": host})
+            until_s, caller = self._known.get(key, (0.0, None))
+            if caller is None or clock() >= until_s:
+                caller = await self._ask(authorization, {"operation": operation, "resource": resource, "host": host})
                 if len(self._known) >= REMEMBERED_MAX:
                     self._known.clear()
-                self._known[key] = clock() + (OPEN_REMEMBERED_S if visit.mode == "open" else REMEMBERED_S), visit
+                self._known[key] = clock() + (OPEN_REMEMBERED_S if caller.mode == "open" else REMEMBERED_S), caller
         if self.is_tls_required and not is_private:
             hint = "Use https, and the cluster's CA: ottla cert ca"
             raise OttlaError(
                 "this cluster accepts logins from other machines only over TLS.", code=TLS_REQUIRED, hint=hint
             )
-        if not visit.allowed and (is_strict or visit.mode != "trial"):
-            why = f"User:{visit.user} may not {operation} {resource}"
-            raise error_for(_REFUSALS.get(resource.partition(":")[0], ErrorCode.CLUSTER_AUTHORIZATION_FAILED), why)
-        return visit
+        if not caller.allowed and (is_strict or caller.mode != "trial"):
+            reason = f"User:{caller.user} may not {operation} {resource}"
+            raise error_for(_REFUSALS.get(resource.partition(":")[0], ErrorCode.CLUSTER_AUTHORIZATION_FAILED), reason)
+        return caller
 
     async def headers(self) -> dict[str, str]:
         """Return the headers with which this program logs in at the ports of others like it."""
@@ -114,7 +114,7 @@ class HttpAuthenticator:
     ) -> tuple[int, dict[str, Any]]:
         """Send an HTTP request to some node, and return status and document. Raises ConnectFailed."""
         problems: list[tuple[str, str]] = []
-        async with aiohttp.ClientSession(timeout=ANSWER) as session:
+        async with aiohttp.ClientSession(timeout=RESPONSE) as session:
             for broker in list(self._cluster.brokers.values()):
                 address = str(Address(broker.host, broker.port))
                 if _is_password(headers.get("Authorization")) and self.tls is None and not is_loopback(broker.host):
@@ -124,10 +124,10 @@ class HttpAuthenticator:
                 try:
                     async with session.request(
                         method, url, headers=headers, ssl=self.tls or True, allow_redirects=False, **options
-                    ) as answer:
-                        if answer.status < 500:
-                            return answer.status, await answer.json(content_type=None)
-                        problems.append((address, f"HTTP status {answer.status}"))
+                    ) as response:
+                        if response.status < 500:
+                            return response.status, await response.json(content_type=None)
+                        problems.append((address, f"HTTP status {response.status}"))
                 except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
                     problems.append((address, tls_problem(cause_of(error)) or str(error) or "no answer in time"))
         raise ConnectFailed(problems)

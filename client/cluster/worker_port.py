@@ -63,8 +63,10 @@ class Peer(NamedTuple):
 class WorkerTls:
     """The certificate of one worker of ``group``, whose port listens on ``host``."""
 
-    def __init__(self, visitors: HttpAuthenticator, group: str, host: str, options: TlsOptions | None = None) -> None:
-        self._visitors = visitors
+    def __init__(
+        self, authenticator: HttpAuthenticator, group: str, host: str, options: TlsOptions | None = None
+    ) -> None:
+        self._authenticator = authenticator
         self._group = group
         self._options = options or TlsOptions()
         self._names = [socket.gethostname() if host in WILDCARDS else host, *self._options.names]
@@ -85,13 +87,13 @@ class WorkerTls:
             try:
                 if self._options.cert is not None:
                     await asyncio.to_thread(self._read_files, self._options.cert)
-                elif await self._visitors.mode() != "open":
+                elif await self._authenticator.mode() != "open":
                     await self._have_issued()
                     pause_s = RENEW_S
             except OttlaError as error:
                 if self._options.cert is not None and self.context is None:
                     raise
-                if str(error) != self._problem and (self._visitors.is_secured or self.context is not None):
+                if str(error) != self._problem and (self._authenticator.is_secured or self.context is not None):
                     self._problem = str(error)
                     then = "answers no TLS" if self.context is None else "keeps its old certificate"
                     log.warning("The port of this worker %s: %s %s", then, error.args[0], error.hint)
@@ -110,16 +112,18 @@ class WorkerTls:
             if seen != self._seen:
                 self.context, self._seen = _server_context(cert, key), seen
         except OSError as error:  # also those of ssl
-            why = error.strerror if error.filename else "they are no PEM files of a certificate and its key"
+            reason = error.strerror if error.filename else "they are no PEM files of a certificate and its key"
             named = f"{cert} and {key}" if key else cert
-            raise ConfigError(f"{named} cannot be used: {why}.") from error
-        self._to_peers = self._to_peers or self._visitors.tls or ssl.create_default_context()
+            raise ConfigError(f"{named} cannot be used: {reason}.") from error
+        self._to_peers = self._to_peers or self._authenticator.tls or ssl.create_default_context()
 
     async def _have_issued(self) -> None:
         private, public = await asyncio.to_thread(_new_key)
         wanted = {"group": self._group, "public_key": public, "names": self._names}
-        headers = await self._visitors.headers()
-        status, found = await self._visitors.request("POST", CERTIFICATES_PATH, headers, json=wanted, timeout=ISSUE)
+        headers = await self._authenticator.headers()
+        status, found = await self._authenticator.request(
+            "POST", CERTIFICATES_PATH, headers, json=wanted, timeout=ISSUE
+        )
         if status != 200:
             hint = "Upgrade the nodes." if found.get("code") == "OTTLA-NO-SUCH-PATH" else found.get("hint", "")
             raise OttlaError(f"{found.get('detail', status)}.", code=found.get("code", ""), hint=hint)
@@ -129,8 +133,8 @@ class WorkerTls:
             context = _server_context(f"/proc/self/fd/{file.fileno()}", None)
         if self.context is None:
             log.info("The port of this worker answers TLS as %s.", ", ".join(found["names"]))
-            for name, why in found["refused"].items():
-                log.warning("The certificate of this worker lacks the name %s: %s.", name, why)
+            for name, reason in found["refused"].items():
+                log.warning("The certificate of this worker lacks the name %s: %s.", name, reason)
         self.context, self._to_peers, self._problem = context, _peer_context(found["ca"], found["uri"]), ""
 
     async def peer(self, address: str, *, has_tls: bool) -> Peer:
@@ -139,7 +143,7 @@ class WorkerTls:
             await self.refresh()
         if has_tls and self._to_peers is not None:
             return Peer(f"https://{address}", self._to_peers)
-        if self._visitors.is_tls_required and not is_loopback(address.rpartition(":")[0]):
+        if self._authenticator.is_tls_required and not is_loopback(address.rpartition(":")[0]):
             raise ConnectionError(f"the cluster requires TLS, and {'this' if has_tls else 'that'} worker has none")
         return Peer(f"http://{address}")
 
@@ -179,7 +183,7 @@ async def serving(runner: web.AppRunner, tls: WorkerTls | None) -> AsyncIterator
     await runner.setup()
     assert runner.server is not None
     port = Port(runner.server)
-    port.answer_tls(lambda: None if tls is None else tls.context)
+    port.accept_tls(lambda: None if tls is None else tls.context)
     renewing = None if tls is None else asyncio.create_task(tls.run(), name="worker-certificate")
     try:
         yield port

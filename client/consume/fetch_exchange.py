@@ -14,7 +14,7 @@ from ottla.protocol.frames import split_batches
 from ottla.protocol.offsets import EARLIEST
 
 from ..cluster.connection import ConnectionLost, ReceivedResponse
-from ..cluster.metadata import Cluster, answer_from_leader, begin
+from ..cluster.metadata import Cluster, begin, response_from_leader
 from ..errors import CorruptBatchError, OttlaError, error_for
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState
 
@@ -147,7 +147,7 @@ class FetchExchange:
         )
         connection = await self._cluster.connection(source.broker, "fetch")
         writing = begin(connection.send(request))
-        return await answer_from_leader(
+        return await response_from_leader(
             self._cluster,
             source.broker,
             connection,
@@ -182,15 +182,15 @@ class FetchExchange:
         partition.back_to_leader(self._cluster.clock.monotonic() + METADATA_AGE_S)
         return True
 
-    def accept(self, source: FetchTarget, asked: RequestedPartitions, answer: ReceivedResponse) -> OttlaError | None:
+    def accept(self, source: FetchTarget, asked: RequestedPartitions, reply: ReceivedResponse) -> OttlaError | None:
         """Apply a response to its partitions. Returns an error that a metadata refresh may resolve, or None.
 
         Raises ConnectionLost, BadFrame.
         """
-        response = answer.message
+        response = reply.message
         if not isinstance(response, FetchResponse) or len(response.partitions) != len(asked):
             raise ConnectionLost("the broker's response does not match the request.")
-        parts = split_batches(answer.body, [result.size for result in response.partitions])
+        parts = split_batches(reply.body, [result.size for result in response.partitions])
         problem: OttlaError | None = None
         for (partition, generation), result, part in zip(asked, response.partitions, parts, strict=True):
             if partition.generation == generation:

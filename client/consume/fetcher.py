@@ -305,7 +305,7 @@ class Fetcher:
 
     async def _refresh(self) -> None:
         await self._try_refresh()
-        await asyncio.sleep(backoff_s(2, self._cluster.chance))
+        await asyncio.sleep(backoff_s(2, self._cluster.rng))
 
     async def _try_refresh(self) -> None:
         topics = {*self.growing, *(key.topic for key in self.partitions)}
@@ -364,7 +364,7 @@ class Fetcher:
         for (topic_id, position), partitions in wanted.items():
             generations = [partition.generation for partition in partitions]
             numbers = [partition.number for partition in partitions]
-            answers = await list_offsets(
+            responses = await list_offsets(
                 self._cluster,
                 topic_id,
                 numbers,
@@ -374,22 +374,22 @@ class Fetcher:
             )
             for partition, generation in zip(partitions, generations, strict=True):
                 if partition.generation == generation:
-                    self._looked_up(partition, answers[partition.number])
+                    self._looked_up(partition, responses[partition.number])
         self.read_ahead.news.set()
 
-    def _looked_up(self, partition: PartitionState, answer: OffsetResult | OttlaError) -> None:
-        if isinstance(answer, OffsetResult):
-            partition.looked_up(answer.offset)
+    def _looked_up(self, partition: PartitionState, response: OffsetResult | OttlaError) -> None:
+        if isinstance(response, OffsetResult):
+            partition.looked_up(response.offset)
             return
-        self._exchange.last_problem = answer
-        if answer.retriable:
+        self._exchange.last_problem = response
+        if response.retriable:
             self._mute(partition, None)
         else:
-            self.fail(partition, answer)
+            self.fail(partition, response)
 
     def _mute(self, partition: PartitionState, pause_s: float | None) -> None:
         if pause_s is None:
-            pause_s = backoff_s(partition.failures, self._cluster.chance)
+            pause_s = backoff_s(partition.failures, self._cluster.rng)
             partition.failures += 1
         partition.muted_until_s = self._cluster.clock.monotonic() + pause_s
 
@@ -411,8 +411,8 @@ class Fetcher:
 
     async def _fetch(self, source: FetchTarget, asked: list[tuple[PartitionState, int]], max_bytes: int) -> None:
         try:
-            answer = await self._exchange.ask(source, asked, max_bytes)
-            problem = self._exchange.accept(source, asked, answer)
+            response = await self._exchange.ask(source, asked, max_bytes)
+            problem = self._exchange.accept(source, asked, response)
         except (ConnectionLost, BadFrame) as error:
             problem = error if isinstance(error, OttlaError) else ConnectionLost(str(error))
             self._exchange.lost(source, asked)

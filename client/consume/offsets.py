@@ -75,12 +75,12 @@ async def offsets_for_time(
     return {number: _first_of(found[number], ends[number]) for number in numbers}
 
 
-def _first_of(*answers: OffsetResult | OttlaError) -> int:
-    for answer in answers:
-        if isinstance(answer, OttlaError):
-            raise answer
-        if answer.offset is not None:
-            return answer.offset
+def _first_of(*responses: OffsetResult | OttlaError) -> int:
+    for response in responses:
+        if isinstance(response, OttlaError):
+            raise response
+        if response.offset is not None:
+            return response.offset
     raise AssertionError("a partition has an end")
 
 
@@ -97,13 +97,13 @@ async def ask_leaders(
     Partitions with retriable errors are retried for ``timeout_s``.
     """
     deadline_s = cluster.clock.monotonic() + timeout_s
-    answers: dict[int, Result | OttlaError] = {}
+    responses: dict[int, Result | OttlaError] = {}
     missing = set(partitions)
     attempt = 0
     while missing:
-        answers.update(await _ask_once(cluster, topic_id, missing, ask))
-        missing = {number for number in missing if _may_pass(answers[number])}
-        pause_s = backoff_s(attempt, cluster.chance)
+        responses.update(await _ask_once(cluster, topic_id, missing, ask))
+        missing = {number for number in missing if _may_pass(responses[number])}
+        pause_s = backoff_s(attempt, cluster.rng)
         if not missing or cluster.clock.monotonic() + pause_s > deadline_s:
             break
         await asyncio.sleep(pause_s)
@@ -112,11 +112,11 @@ async def ask_leaders(
             await cluster.refresh()
         except OttlaError:
             continue
-    return answers
+    return responses
 
 
-def _may_pass(answer: object) -> bool:
-    return isinstance(answer, OttlaError) and answer.retriable
+def _may_pass(response: object) -> bool:
+    return isinstance(response, OttlaError) and response.retriable
 
 
 async def _ask_once(
@@ -125,19 +125,19 @@ async def _ask_once(
     partitions: Iterable[int],
     ask: Callable[[BrokerId, list[int]], Awaitable[dict[int, Result | OttlaError]]],
 ) -> dict[int, Result | OttlaError]:
-    answers: dict[int, Result | OttlaError] = {}
+    responses: dict[int, Result | OttlaError] = {}
     by_leader: dict[BrokerId, list[int]] = {}
     for number in partitions:
         leader = cluster.leader(topic_id, number)
         if leader is None:
-            answers[number] = OttlaError(
+            responses[number] = OttlaError(
                 f"partition {number} has no leader.", code="OTTLA-LEADER-NOT-AVAILABLE", retriable=True
             )
         else:
             by_leader.setdefault(leader.broker, []).append(number)
     for part in await asyncio.gather(*(ask(*asked) for asked in by_leader.items())):
-        answers.update(part)
-    return answers
+        responses.update(part)
+    return responses
 
 
 async def _ask(cluster: Cluster, broker: BrokerId, queries: list[OffsetQuery], committed: bool) -> OffsetResults:
@@ -181,14 +181,14 @@ async def look_up(
     found: dict[TopicPartition, int | None] = {}
     for topic_id, members in _by_topic(partitions).items():
         numbers = [member.number for member in members]
-        answers = await list_offsets(
+        responses = await list_offsets(
             cluster, topic_id, numbers, position, timeout_s=timeout_s, timestamp_ms=timestamp_ms, committed=committed
         )
         for member in members:
-            answer = answers[member.number]
-            if isinstance(answer, OttlaError):
-                raise answer
-            found[member.key] = answer.offset
+            response = responses[member.number]
+            if isinstance(response, OttlaError):
+                raise response
+            found[member.key] = response.offset
     return found
 
 
@@ -197,11 +197,11 @@ async def learn_ends(cluster: Cluster, partitions: Iterable[PartitionState], com
     idle = [partition for partition in partitions if not partition.fetching and partition.failure is None]
     for topic_id, members in _by_topic(idle).items():
         numbers = [member.number for member in members]
-        answers = await list_offsets(cluster, topic_id, numbers, LATEST, timeout_s=0.0, committed=committed)
+        responses = await list_offsets(cluster, topic_id, numbers, LATEST, timeout_s=0.0, committed=committed)
         for member in members:
-            answer = answers[member.number]
-            if isinstance(answer, OffsetResult) and not member.fetching:
-                member.high_watermark = answer.offset
+            response = responses[member.number]
+            if isinstance(response, OffsetResult) and not member.fetching:
+                member.high_watermark = response.offset
 
 
 def _by_topic(partitions: Iterable[PartitionState]) -> dict[TopicId, list[PartitionState]]:

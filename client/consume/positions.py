@@ -116,7 +116,7 @@ class ConsumerPositions(ABC):
             by_time.setdefault(timestamp_ms, []).append(number)
         offsets: dict[int, int | None] = {}
         for timestamp_ms, numbers in by_time.items():
-            answers = await list_offsets(
+            responses = await list_offsets(
                 self._cluster,
                 topic_id,
                 numbers,
@@ -125,10 +125,10 @@ class ConsumerPositions(ABC):
                 timestamp_ms=timestamp_ms,
                 committed=self._options.committed,
             )
-            for number, answer in answers.items():
-                if isinstance(answer, OttlaError):
-                    raise answer
-                offsets[number] = answer.offset
+            for number, response in responses.items():
+                if isinstance(response, OttlaError):
+                    raise response
+                offsets[number] = response.offset
         return offsets
 
     async def seek_to_time(self, timestamp_ms: int) -> None:
@@ -155,7 +155,7 @@ class ConsumerPositions(ABC):
             raise ConfigError(f"offset is {position!r}.", hint='Give a number, "earliest" or "latest".')
         topic_id = await self._found()
         numbers = tuple(partitions) or self.partitions
-        answers = await list_offsets(
+        responses = await list_offsets(
             self._cluster,
             topic_id,
             numbers,
@@ -164,12 +164,12 @@ class ConsumerPositions(ABC):
             committed=self._options.committed,
         )
         offsets: dict[int, int] = {}
-        for number, answer in answers.items():
-            if isinstance(answer, OttlaError):
-                raise answer
-            assert isinstance(answer, OffsetResult)
-            assert answer.offset is not None
-            offsets[number] = answer.offset
+        for number, response in responses.items():
+            if isinstance(response, OttlaError):
+                raise response
+            assert isinstance(response, OffsetResult)
+            assert response.offset is not None
+            offsets[number] = response.offset
         return offsets
 
     def _partition(self, number: int) -> PartitionState:

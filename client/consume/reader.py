@@ -389,11 +389,13 @@ def _has_right_crc(batch: RecordBatch) -> bool:
     return True
 
 
-def corrupt(topic: str, partition: int, offset: int, why: object, next_offset: int | None = None) -> CorruptBatchError:
+def corrupt(
+    topic: str, partition: int, offset: int, reason: object, next_offset: int | None = None
+) -> CorruptBatchError:
     """Build the error for a batch whose records cannot be decoded, with the ways past it."""
     after = "NEXT" if next_offset is None else next_offset
     return CorruptBatchError(
-        f"{topic}-{partition}: the batch at offset {offset} cannot be read: {why}.",
+        f"{topic}-{partition}: the batch at offset {offset} cannot be read: {reason}.",
         hint=f"To go on without it, seek to offset {after}, or skip such batches: skip_unreadable=True in "
         "the SDK and over HTTP, ottla consume --skip-unreadable. To move a group: "
         f"ottla group seek GROUP --to {topic}:{partition}:{after}",

@@ -32,7 +32,7 @@ from ottla.protocol.subscriptions import (
 
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
-from ..cluster.metadata import NOT_FOUND_PATIENCE_S
+from ..cluster.metadata import NOT_FOUND_TIMEOUT_S
 from ..cluster.tasks import CallbackFailed, failed
 from ..consume.arguments import Subscribed
 from ..consume.fetch_exchange import METADATA_AGE_S
@@ -146,7 +146,7 @@ class ClassicMembership:
         request = LeaveGroupRequest(self._about.group, (LeavingMember(self._member_id, self._about.instance_id),))
         with contextlib.suppress(OttlaError, TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT_S):
-                await self._coordinator.insist(request, LeaveGroupResponse, timeout_s=LEAVE_TIMEOUT_S)
+                await self._coordinator.retry_forever(request, LeaveGroupResponse, timeout_s=LEAVE_TIMEOUT_S)
 
     async def _guarded(self) -> None:
         try:
@@ -211,12 +211,12 @@ class ClassicMembership:
             self._owned |= begun
             self._beginning = NOTHING
             if not begun:
-                await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
+                await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
                 await self._ask_whether_still_a_member()
                 attempt += 1
                 with contextlib.suppress(OttlaError):
                     await self._subscribed.look()
-                    if self._cluster.clock.monotonic() - began_s > NOT_FOUND_PATIENCE_S:
+                    if self._cluster.clock.monotonic() - began_s > NOT_FOUND_TIMEOUT_S:
                         # Partitions of a deleted topic never start, and a rebalance would wait for this member.
                         assigned = frozenset(key for key in assigned if self._cluster.known_topic(key.topic))
 
@@ -256,10 +256,10 @@ class ClassicMembership:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(usual_s, EXPECTANT_HEARTBEAT_S) if is_expectant else usual_s):
                     await self._news.wait()
-            answer = await self._beat()
-            if answer.error is ErrorCode.REBALANCE_IN_PROGRESS and through_rebalances:
+            response = await self._beat()
+            if response.error is ErrorCode.REBALANCE_IN_PROGRESS and through_rebalances:
                 continue
-            self._check(answer.error, answer.message)
+            self._check(response.error, response.message)
             if through_rebalances:
                 continue
             if self._assignor_says("wants_rebalance"):
@@ -271,13 +271,13 @@ class ClassicMembership:
     async def _beat(self) -> HeartbeatResponse:
         assert self._generation is not None
         request = HeartbeatRequest(self._about.group, self._generation, self._member_id, self._about.instance_id)
-        return await self._coordinator.insist(request, HeartbeatResponse, timeout_s=HEARTBEAT_TIMEOUT_S)
+        return await self._coordinator.retry_forever(request, HeartbeatResponse, timeout_s=HEARTBEAT_TIMEOUT_S)
 
     async def _ask_whether_still_a_member(self) -> None:
         """Check the membership before partitions are started late. Raises _Rejoin if the group removed the member."""
-        answer = await self._beat()
-        if answer.error is not ErrorCode.REBALANCE_IN_PROGRESS:
-            self._check(answer.error, answer.message)
+        response = await self._beat()
+        if response.error is not ErrorCode.REBALANCE_IN_PROGRESS:
+            self._check(response.error, response.message)
 
     def _assignor_says(self, method: str) -> bool:
         return any(getattr(assignor, method, bool)() for assignor in self._about.assignors)
@@ -321,8 +321,8 @@ class ClassicMembership:
         half_a_session_s = self._about.session_timeout_ms / 1000 / 2
         if self._cluster.clock.monotonic() - asked_s > half_a_session_s:
             # If the process was suspended meanwhile, the response may be older than its session.
-            answer = await self._beat()
-            self._check(answer.error, answer.message)
+            response = await self._beat()
+            self._check(response.error, response.message)
         try:
             return decode_assignment(synced.assignment)
         except ValueError as error:
@@ -349,9 +349,9 @@ class ClassicMembership:
         )
         return await self._ask_long(request, JoinGroupResponse)
 
-    async def _ask_long(self, request: JoinGroupRequest | SyncGroupRequest, answer_type: type[T]) -> T:
+    async def _ask_long(self, request: JoinGroupRequest | SyncGroupRequest, response_type: type[T]) -> T:
         timeout_s = self._about.rebalance_timeout_ms / 1000 + WAIT_MARGIN_S
-        return await self._coordinator.insist(request, answer_type, timeout_s=timeout_s)
+        return await self._coordinator.retry_forever(request, response_type, timeout_s=timeout_s)
 
     async def _assign(self, joined: JoinGroupResponse) -> tuple[MemberAssignment, ...]:
         """Assign partitions to all members, because this member is the group's leader."""
@@ -365,8 +365,8 @@ class ClassicMembership:
         partitions = await self._count({topic for member in members.values() for topic in member.topics})
         self._subscribed.note()
         try:
-            answer: Any = assignor.assign(members, partitions)
-            assignment: Assignment = await answer if inspect.isawaitable(answer) else answer
+            response: Any = assignor.assign(members, partitions)
+            assignment: Assignment = await response if inspect.isawaitable(response) else response
             return tuple(MemberAssignment(name, encode_assignment(assignment.get(name, NOTHING))) for name in members)
         except Exception as error:  # also if the result is not an assignment
             self._generation = None

@@ -130,7 +130,7 @@ class Commits:
                     self.latencies_s.append(self._cluster.clock.monotonic() - began_s)
                     return
                 except OttlaError as error:
-                    pause_s = backoff_s(attempt, self._cluster.chance)
+                    pause_s = backoff_s(attempt, self._cluster.rng)
                     if not error.retriable or self._cluster.clock.monotonic() + pause_s > deadline_s:
                         raise
                 await asyncio.sleep(pause_s)
@@ -235,18 +235,18 @@ async def commit_in_transaction(
     places: Mapping[TopicPartition, OffsetAndMetadata],
     member: Callable[[], MemberIdentity] = lambda: MemberIdentity("", None),
     *,
-    patience_s: float,
+    timeout_s: float,
 ) -> None:
     """Commit these positions. ``member`` returns the present identity of the committing member, if there is one.
 
-    Raises OttlaError if the group refuses them, or if its coordinator does not answer within ``patience_s``.
+    Raises OttlaError if the group refuses them, or if its coordinator does not answer within ``timeout_s``.
     """
     partitions = tuple(
         CommitPartition(key.topic, key.partition, place.offset, place.leader_epoch, "", place.topic_id)
         for key, place in places.items()
     )
-    clock, chance = coordinator.cluster.clock, coordinator.cluster.chance
-    deadline_s = clock.monotonic() + patience_s
+    clock, rng = coordinator.cluster.clock, coordinator.cluster.rng
+    deadline_s = clock.monotonic() + timeout_s
     for attempt in itertools.count():
         who = member()
         request = OffsetCommitRequest(
@@ -261,7 +261,7 @@ async def commit_in_transaction(
             _check(coordinator.group, await coordinator.ask(request, OffsetCommitResponse, timeout_s=ATTEMPT_S))
             return
         except OttlaError as error:
-            pause_s = backoff_s(attempt, chance)
+            pause_s = backoff_s(attempt, rng)
             if not error.retriable or clock.monotonic() + pause_s > deadline_s:
                 raise
         await asyncio.sleep(pause_s)

@@ -40,7 +40,7 @@ class ConsumerMembership:
         self._cluster = coordinator.cluster
         self._subscription = subscription
         self._reader = reader
-        self._member = MemberStateMachine(new_id(self._cluster.chance), subscription, self._cluster.clock.monotonic())
+        self._member = MemberStateMachine(new_id(self._cluster.rng), subscription, self._cluster.clock.monotonic())
         self._names: dict[TopicId, str] = {}
         self._news = asyncio.Event()  # wakes the heartbeats
         self._work = asyncio.Event()  # wakes the task for partitions
@@ -78,7 +78,9 @@ class ConsumerMembership:
         if request is not None:
             with contextlib.suppress(OttlaError, TimeoutError):
                 async with asyncio.timeout(LEAVE_TIMEOUT_S):
-                    await self._coordinator.insist(request, ConsumerGroupHeartbeatResponse, timeout_s=LEAVE_TIMEOUT_S)
+                    await self._coordinator.retry_forever(
+                        request, ConsumerGroupHeartbeatResponse, timeout_s=LEAVE_TIMEOUT_S
+                    )
 
     async def _guarded(self, work: Coroutine[Any, Any, None]) -> None:
         try:
@@ -102,10 +104,10 @@ class ConsumerMembership:
             if member.due_s is None or member.due_s > clock.monotonic():
                 await self._wait(member.due_s)
                 continue
-            pause_s = backoff_s(attempt, self._cluster.chance)
+            pause_s = backoff_s(attempt, self._cluster.rng)
             attempt += 1
             try:
-                answer = await self._coordinator.ask(
+                response = await self._coordinator.ask(
                     member.heartbeat(), ConsumerGroupHeartbeatResponse, timeout_s=HEARTBEAT_TIMEOUT_S
                 )
             except OttlaError as error:
@@ -113,8 +115,8 @@ class ConsumerMembership:
                     raise
                 member.unanswered(clock.monotonic(), pause_s)
                 continue
-            member.accept(answer, clock.monotonic(), pause_s)
-            attempt = attempt if answer.error else 0
+            member.accept(response, clock.monotonic(), pause_s)
+            attempt = attempt if response.error else 0
             self._work.set()
         self._reader.end(member.failure)
 
@@ -159,7 +161,7 @@ class ConsumerMembership:
             begun = await self._reader.assign(frozenset(named))
             if begun:
                 return frozenset(named[key] for key in begun)
-            await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
+            await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
             attempt += 1
         return frozenset()
 

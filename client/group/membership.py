@@ -125,7 +125,7 @@ class StandaloneMembership:
             except OttlaError as error:
                 if not error.retriable:
                     raise
-                await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
+                await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
                 attempt += 1
                 continue
             attempt = 0

@@ -59,9 +59,9 @@ class Consumed:
                 self._places[key] = OffsetAndMetadata(offset, partition.trail.before(offset), partition.target.topic_id)
         return bool(self._places)
 
-    async def commit(self, transaction: TransactionOf, *, patience_s: float) -> None:
+    async def commit(self, transaction: TransactionOf, *, timeout_s: float) -> None:
         """Commit these positions as part of the transaction. Raises OttlaError."""
-        await commit_in_transaction(self._coordinator, transaction, self._places, self._member, patience_s=patience_s)
+        await commit_in_transaction(self._coordinator, transaction, self._places, self._member, timeout_s=timeout_s)
 
     def _member(self) -> MemberIdentity:
         member = self._parts.membership.identity()
@@ -96,13 +96,13 @@ class Consumed:
                 parts.hand.mark()  # see ``GroupPartitions.take_part``
         self._end()
 
-    def lose_track(self, why: BaseException) -> None:
+    def lose_track(self, reason: BaseException) -> None:
         """End the consumer, because it is unknown whether its positions are committed."""
         ended = CommitUnknown(
             "the transaction of the last records is either committed or aborted.",
             hint="Make a new consumer, which begins after the last commit.",
         )
-        ended.__cause__ = why
+        ended.__cause__ = reason
         self._parts.end(ended)
         self._end()
 
@@ -379,8 +379,8 @@ class GroupPartitions:
             return
         before = in_callback.set(True)
         try:
-            answer = callback(keys)
-            if inspect.isawaitable(answer):
-                await answer
+            response = callback(keys)
+            if inspect.isawaitable(response):
+                await response
         finally:
             in_callback.reset(before)

@@ -234,6 +234,6 @@ def _checked_bounds(times: list[int]) -> tuple[int, int]:
         if bounds[0] >= TEN_DIGITS.stop and bounds[1] < 1 << 63:
             return bounds
     for time in times:
-        if why := why_no_timestamp(time):
-            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"a timestamp is {time!r:.100}, {why}.")
+        if reason := why_no_timestamp(time):
+            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"a timestamp is {time!r:.100}, {reason}.")
     return min(times, default=0), max(times, default=0)

@@ -25,7 +25,7 @@ from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import Connection, ConnectionLost
-from ..cluster.metadata import Cluster, Writing, answer_from_leader, begin
+from ..cluster.metadata import Cluster, Writing, begin, response_from_leader
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, DeliveryTimeout, OttlaError, TopicNotFound, error_for
 from .accumulator import Accumulator, PendingBatch, SendWaiter
@@ -34,7 +34,7 @@ from .open_transaction import CurrentTransaction
 log = logging.getLogger("ottla.client")
 
 REQUEST_BYTES_MAX = 4 << 20
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 """A problem is logged if a batch waits for longer. A failover is shorter."""
 GRACE_S = 2.0
 """How long to wait for a response after the broker's own timeout has passed."""
@@ -153,11 +153,11 @@ class Sender:
     def _expired(self, batch: ProducerBatch) -> OttlaError:
         after_s = self._accumulator.limits.delivery_timeout_s
         fate = "may or may not be stored" if batch.attempts else "was never sent"
-        why = self._problems.get(batch.target)
-        last = f" The last error was {why}." if why is not None else ""
+        reason = self._problems.get(batch.target)
+        last = f" The last error was {reason}." if reason is not None else ""
         return DeliveryTimeout(
             f"{self._shown(batch.target)}: no acknowledgement within {after_s:g} s; the record {fate}.{last}",
-            hint="" if why is not None else "Is the partition's leader up, with enough in-sync replicas?",
+            hint="" if reason is not None else "Is the partition's leader up, with enough in-sync replicas?",
         )
 
     def _shown(self, target: TopicIdPartition) -> str:
@@ -167,7 +167,7 @@ class Sender:
 
     async def _refresh(self) -> None:
         await self._try_refresh()
-        await asyncio.sleep(backoff_s(2, self._cluster.chance))
+        await asyncio.sleep(backoff_s(2, self._cluster.rng))
 
     async def _try_refresh(self) -> bool:
         try:
@@ -183,19 +183,21 @@ class Sender:
 
     async def _get_identity(self) -> None:
         try:
-            answer = await self._cluster.ask_any(InitProducerIdRequest(), timeout_s=self._request_timeout_s)
+            response = await self._cluster.ask_any(InitProducerIdRequest(), timeout_s=self._request_timeout_s)
         except AuthenticationFailed as error:
             self._refuse_all(error)
             return
         except OttlaError:
-            await asyncio.sleep(backoff_s(3, self._cluster.chance))
+            await asyncio.sleep(backoff_s(3, self._cluster.rng))
             return
-        if isinstance(answer.response, InitProducerIdResponse):
-            self._accumulator.identity = ProducerIdAndEpoch(answer.response.producer_id, answer.response.producer_epoch)
-        elif isinstance(answer.response, ErrorResponse) and not answer.response.error.retriable:
-            self._refuse_all(error_for(answer.response.error, answer.response.message))
+        if isinstance(response.response, InitProducerIdResponse):
+            self._accumulator.identity = ProducerIdAndEpoch(
+                response.response.producer_id, response.response.producer_epoch
+            )
+        elif isinstance(response.response, ErrorResponse) and not response.response.error.retriable:
+            self._refuse_all(error_for(response.response.error, response.response.message))
         else:
-            await asyncio.sleep(backoff_s(3, self._cluster.chance))
+            await asyncio.sleep(backoff_s(3, self._cluster.rng))
 
     def _refuse_all(self, error: OttlaError) -> None:
         """Fail all waiting records, because the cluster refuses this client."""
@@ -293,12 +295,12 @@ class Sender:
         self, broker: BrokerId, connection: Connection, batches: list[ProducerBatch], writing: Writing
     ) -> None:
         try:
-            await self._answer(broker, connection, batches, writing)
+            await self._handle(broker, connection, batches, writing)
         except Exception as bug:
             self._fail_for_bug(batches, bug)
             raise
 
-    async def _answer(
+    async def _handle(
         self,
         broker: BrokerId,
         connection: Connection,
@@ -306,7 +308,7 @@ class Sender:
         writing: Writing,
     ) -> None:
         try:
-            answer = await answer_from_leader(
+            reply = await response_from_leader(
                 self._cluster,
                 broker,
                 connection,
@@ -315,7 +317,7 @@ class Sender:
                 due_s=0.0,
                 timeout_s=self._request_timeout_s + GRACE_S,
             )
-            response = answer.message
+            response = reply.message
         except ConnectionLost as lost:
             self._failed(batches, ErrorCode.REQUEST_TIMED_OUT, str(lost))
             await self._try_refresh()
@@ -355,7 +357,7 @@ class Sender:
 
     def _failed_one(self, batch: ProducerBatch, error: ErrorCode, message: str, *, hinted: bool) -> None:
         accumulator = self._accumulator
-        pause_s = 0.0 if hinted else backoff_s(accumulator.failures(batch.target), self._cluster.chance)
+        pause_s = 0.0 if hinted else backoff_s(accumulator.failures(batch.target), self._cluster.rng)
         until_s = self._cluster.clock.monotonic() + pause_s
         self._note_problem(batch, f"{error.stable_code}: {message.rstrip('.') or error.name}")
         is_full = error is ErrorCode.KAFKA_STORAGE_ERROR and message.endswith(
@@ -377,7 +379,7 @@ class Sender:
         """Log why a batch waits, once in a series of failures, because the delivery timeout may be long."""
         self._logged = self._logged and bool(self._problems)
         self._problems[batch.target] = problem
-        if not self._logged and self._cluster.clock.monotonic() - batch.begun_s > PATIENCE_S:
+        if not self._logged and self._cluster.clock.monotonic() - batch.begun_s > TIMEOUT_S:
             self._logged = True
             log.warning("%s: %s. The producer keeps trying.", self._shown(batch.target), problem)
 

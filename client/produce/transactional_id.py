@@ -64,18 +64,18 @@ class TransactionalId:
         """True if the client may forget this id. It must remember a fenced id, or it would fence the new owner."""
         return not self.is_busy and self._unfinished is None and not self._is_fenced
 
-    async def begin(self, timeout_ms: int, *, patience_s: float) -> ProducerIdAndEpoch:
+    async def begin(self, timeout_ms: int, *, timeout_s: float) -> ProducerIdAndEpoch:
         """Return the identity for a new transaction. The first call fences whoever else uses the id.
 
         The coordinator aborts the transaction after ``timeout_ms``. Raises Fenced, or another OttlaError if no
-        coordinator answers within ``patience_s``.
+        coordinator answers within ``timeout_s``.
         """
         if self._is_fenced:
             raise self._fenced()
         if self._unfinished is not None:
-            await self._find_out(self._unfinished, patience_s)
+            await self._find_out(self._unfinished, timeout_s)
         if self._identity is None or timeout_ms != self._timeout_ms:
-            self._accept(await self._ask(self._init(timeout_ms), patience_s))
+            self._accept(await self._ask(self._init(timeout_ms), timeout_s))
             self._timeout_ms = timeout_ms
         assert self._identity is not None
         self._unfinished = EndTransactionRequest(self.name, *self._identity, False, RAISES_EPOCH)
@@ -85,10 +85,10 @@ class TransactionalId:
         """Note that nothing was sent in the transaction, so that it needs no end."""
         self._unfinished = None
 
-    async def commit(self, *, patience_s: float) -> None:
-        """Commit the transaction. Raises TransactionAborted, Fenced, or CommitUnknown after ``patience_s``."""
+    async def commit(self, *, timeout_s: float) -> None:
+        """Commit the transaction. Raises TransactionAborted, Fenced, or CommitUnknown after ``timeout_s``."""
         try:
-            response = await self._end(commits=True, patience_s=patience_s)
+            response = await self._end(commits=True, timeout_s=timeout_s)
             if response.error in (ErrorCode.NONE, ErrorCode.PRODUCER_FENCED):
                 self._accept(response)
                 return
@@ -112,7 +112,7 @@ class TransactionalId:
         aborts it.
         """
         try:
-            response = await self._end(commits=False, patience_s=ABORT_S)
+            response = await self._end(commits=False, timeout_s=ABORT_S)
             if response.error is ErrorCode.INVALID_PRODUCER_ID_MAPPING:
                 # The coordinator has forgotten the id after a week without use, or another producer has it now.
                 response = await self._ask(self._init(self._timeout_ms), ABORT_S)
@@ -136,21 +136,21 @@ class TransactionalId:
             hint="Run it again, or raise timeout_s.",
         )
 
-    async def _end(self, *, commits: bool, patience_s: float) -> TransactionResponse:
+    async def _end(self, *, commits: bool, timeout_s: float) -> TransactionResponse:
         assert self._identity is not None
         request = EndTransactionRequest(self.name, *self._identity, commits, RAISES_EPOCH)
         self._unfinished = request
-        return await self._ask(request, patience_s)
+        return await self._ask(request, timeout_s)
 
-    async def _find_out(self, ended: EndTransactionRequest, patience_s: float) -> None:
+    async def _find_out(self, ended: EndTransactionRequest, timeout_s: float) -> None:
         """Learn the producer's identity after an end without an answer. A transaction that is still open is aborted."""
-        response = await self._ask(self._init(self._timeout_ms), patience_s)
+        response = await self._ask(self._init(self._timeout_ms), timeout_s)
         if response.error is ErrorCode.PRODUCER_FENCED:
             # This end, the timeout or another producer has raised the epoch. The same request can end nothing now, and
             # its answer says which of them it was.
-            response = await self._ask(ended, patience_s)
+            response = await self._ask(ended, timeout_s)
             if ended.commits and response.error is ErrorCode.TRANSACTION_ABORTABLE:
-                response = await self._ask(replace(ended, commits=False), patience_s)
+                response = await self._ask(replace(ended, commits=False), timeout_s)
         self._accept(response)
 
     def _init(self, timeout_ms: int) -> InitTransactionsRequest:
@@ -175,10 +175,10 @@ class TransactionalId:
             hint="Give each process an id of its own. To take this one back, connect again.",
         )
 
-    async def _ask(self, request: TransactionRequest, patience_s: float) -> TransactionResponse:
-        """Return the coordinator's decision. Raises the last OttlaError if there is none within ``patience_s``."""
+    async def _ask(self, request: TransactionRequest, timeout_s: float) -> TransactionResponse:
+        """Return the coordinator's decision. Raises the last OttlaError if there is none within ``timeout_s``."""
         clock = self._cluster.clock
-        deadline_s = clock.monotonic() + patience_s
+        deadline_s = clock.monotonic() + timeout_s
         self._is_unsure = False
         for attempt in itertools.count():
             left_s = max(0.1, deadline_s - clock.monotonic())
@@ -193,7 +193,7 @@ class TransactionalId:
                 if not error.retriable:
                     raise
                 failure = error
-            pause_s = backoff_s(attempt, self._cluster.chance)
+            pause_s = backoff_s(attempt, self._cluster.rng)
             if clock.monotonic() + pause_s > deadline_s:
                 raise failure
             await asyncio.sleep(pause_s)
@@ -227,7 +227,7 @@ class TransactionalIds:
 # --- abandoned transaction --------------------------------------------------------------------------------------------
 # Aborts a transaction that its producer does not end.
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 async def abort_abandoned(cluster: Cluster, known: ListedTransaction, *, validate_only: bool = False) -> None:
@@ -236,7 +236,7 @@ async def abort_abandoned(cluster: Cluster, known: ListedTransaction, *, validat
     Raises OttlaError if the transaction is not open, or if its end is already decided.
     """
     if known.state != "Ongoing":
-        why = "is being committed" if known.state == "PrepareCommit" else "is not open"
-        raise error_for(ErrorCode.INVALID_TXN_STATE, f"the transaction of {known.transactional_id} {why}")
+        reason = "is being committed" if known.state == "PrepareCommit" else "is not open"
+        raise error_for(ErrorCode.INVALID_TXN_STATE, f"the transaction of {known.transactional_id} {reason}")
     if not validate_only:
-        await TransactionalId(cluster, known.transactional_id).begin(known.timeout_ms, patience_s=PATIENCE_S)
+        await TransactionalId(cluster, known.transactional_id).begin(known.timeout_ms, timeout_s=TIMEOUT_S)

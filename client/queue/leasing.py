@@ -37,7 +37,7 @@ class LeaseManager:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._opened: dict[tuple[str, TopicId], None] = {}
-        self._member = f"lease-{new_id(cluster.chance)}"
+        self._member = f"lease-{new_id(cluster.rng)}"
 
     async def take(self, topic: str, group: str, limit: int, wait_s: float) -> list[AcquiredJob]:
         """Return up to ``limit`` jobs. If there are none, wait up to ``wait_s`` for some. Raises OttlaError."""
@@ -87,7 +87,7 @@ class LeaseManager:
         if (group, known.topic_id) not in self._opened:
             request = OpenQueueRequest(group, (topic,))
             coordinator = GroupCoordinatorClient(self._cluster, group)
-            response = await coordinator.insist(request, OpenQueueResponse, timeout_s=OPEN_TIMEOUT_S)
+            response = await coordinator.retry_forever(request, OpenQueueResponse, timeout_s=OPEN_TIMEOUT_S)
             if response.error:
                 raise error_for(response.error, response.message)
             self._opened[group, known.topic_id] = None
@@ -95,13 +95,13 @@ class LeaseManager:
                 del self._opened[next(iter(self._opened))]
         return known.topic_id
 
-    async def settle(self, topic: str, group: str, words: Sequence[LeaseAcknowledgement]) -> list[Lock]:
+    async def settle(self, topic: str, group: str, acknowledgements: Sequence[LeaseAcknowledgement]) -> list[Lock]:
         """Settle jobs, and return the locks that had ended before. Raises OttlaError if it is not known for all."""
         known = await self._cluster.topic(topic, timeout_s=OPEN_TIMEOUT_S)
         assert known.topic_id is not None
         sending = _Sending(self._cluster, group, QueueTopic(topic, known.topic_id))
         try:
-            return await sending.send(words)
+            return await sending.send(acknowledgements)
         finally:
             await sending.jobs.close()
 
@@ -112,7 +112,7 @@ class _Sending:
     def __init__(self, cluster: Cluster, group: str, topic: QueueTopic) -> None:
         self._scheduled = False
         self.jobs = TaskSupervisor(self._wake)
-        self._settling = AcknowledgementSender(cluster, group, topic, self._wake, self.jobs)
+        self._ack_sender = AcknowledgementSender(cluster, group, topic, self._wake, self.jobs)
 
     def _wake(self) -> None:
         if not self._scheduled:
@@ -121,14 +121,20 @@ class _Sending:
 
     def _flush(self) -> None:
         self._scheduled = False
-        self._settling.flush()
+        self._ack_sender.flush()
 
-    async def send(self, words: Iterable[LeaseAcknowledgement]) -> list[Lock]:
-        said = [
-            (word.lock, self._settling.ask(*word[:2], delay_ms=word.delay_ms, reason=word.reason)) for word in words
+    async def send(self, acknowledgements: Iterable[LeaseAcknowledgement]) -> list[Lock]:
+        pending = [
+            (
+                acknowledgement.lock,
+                self._ack_sender.ask(
+                    *acknowledgement[:2], delay_ms=acknowledgement.delay_ms, reason=acknowledgement.reason
+                ),
+            )
+            for acknowledgement in acknowledgements
         ]
-        answers = await asyncio.gather(*(answer for _, answer in said), return_exceptions=True)
-        for answer in answers:
-            if answer is not None and not isinstance(answer, LockLost):
-                raise answer
-        return [lock for (lock, _), answer in zip(said, answers, strict=True) if answer is not None]
+        responses = await asyncio.gather(*(response for _, response in pending), return_exceptions=True)
+        for response in responses:
+            if response is not None and not isinstance(response, LockLost):
+                raise response
+        return [lock for (lock, _), response in zip(pending, responses, strict=True) if response is not None]

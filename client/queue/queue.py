@@ -55,7 +55,7 @@ class Queue(Generic[K, V]):
     def __init__(
         self,
         cluster: Cluster,
-        crews: SharedFetchers,
+        fetchers: SharedFetchers,
         topics: tuple[str, ...],
         group: str,
         start: GroupStart | None,
@@ -65,15 +65,15 @@ class Queue(Generic[K, V]):
         self.topics = topics
         self.group = group
         self._cluster = cluster
-        self._crews = crews
+        self._fetchers = fetchers
         self._start = None if start is None else start_of(start)
         self._decoding = decoding
         self._learning: set[asyncio.Task[None]] = set()
         self._coordinator = GroupCoordinatorClient(cluster, group)
-        self._crew: SharedFetcher | None = None  # None until the queue is open
+        self._fetcher: SharedFetcher | None = None  # None until the queue is open
         self._ready: deque[Job[K, V]] = deque()
         self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
-        self._in_hand: dict[Job[K, V], float] = {}  # and since when
+        self._in_progress: dict[Job[K, V], float] = {}  # and since when
         self._current: Job[K, V] | None = None  # of an ``async for`` loop
         self._failure: OttlaError | None = None
         self._renewing: asyncio.Task[None] | None = None
@@ -90,7 +90,9 @@ class Queue(Generic[K, V]):
         self._recalling: asyncio.Task[None] | None = None
         self._runners: set[Runner] = set()
         self.outcomes = Outcomes()  # of all calls of ``run``
-        self._source = JobSource(self._next_job, self._finish, partial(self._say, how=GIVE_BACK), {}, self.outcomes)
+        self._source = JobSource(
+            self._next_job, self._finish, partial(self._acknowledge, how=GIVE_BACK), {}, self.outcomes
+        )
 
     @property
     def closed(self) -> bool:
@@ -106,9 +108,9 @@ class Queue(Generic[K, V]):
         found = [await self._find(topic) for topic in self.topics]
         await self._open()
         self._worker = QueueCallbacks(
-            self._idle_hands, self._wanted, self._arrived, self._fail, self._open_again, self._jobs, self._may_block
+            self._free_slots, self._wanted, self._arrived, self._fail, self._open_again, self._jobs, self._may_block
         )
-        self._crew = self._crews.join(found, self.group, self._worker)
+        self._fetcher = self._fetchers.join(found, self.group, self._worker)
         self._renewing = asyncio.create_task(self._renew_forever(), name="ottla-renew-jobs")
         return self
 
@@ -124,25 +126,25 @@ class Queue(Generic[K, V]):
         """Have the group and its progress in all partitions created."""
         request = OpenQueueRequest(self.group, self.topics, self._start)
         async with asyncio.timeout(OPEN_TIMEOUT_S):
-            response = await self._coordinator.insist(request, OpenQueueResponse, timeout_s=10.0)
+            response = await self._coordinator.retry_forever(request, OpenQueueResponse, timeout_s=10.0)
         if response.error:
             raise error_for(response.error, response.message)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._closed or self._crew is None:
+        if self._closed or self._fetcher is None:
             return
         self._closed = True
         if (
             self._current is not None
-            and self._current in self._in_hand
+            and self._current in self._in_progress
             and (kind is None or issubclass(kind, Exception))
         ):
             how = ACK if kind is None else RETRY
-            self._say(self._current, how, None, "" if error is None else describe(error))
+            self._acknowledge(self._current, how, None, "" if error is None else describe(error))
         for job in self._jobs():
-            self._say(job, GIVE_BACK)
+            self._acknowledge(job, GIVE_BACK)
         self._ready.clear()
         for waiting in self._waiting:
             waiting.cancel()
@@ -151,7 +153,7 @@ class Queue(Generic[K, V]):
         for task in (self._renewing, self._opening, self._recalling, *self._learning):
             if task is not None:
                 task.cancel()
-        await self._crew.leave(self._worker, RECALL_S if self._has_waited else None)
+        await self._fetcher.leave(self._worker, RECALL_S if self._has_waited else None)
         if self._unconfirmed:
             self.outcomes.unconfirmed += self._unconfirmed
             log.warning("Jobs that are done may run again, because the cluster did not respond: %d.", self._unconfirmed)
@@ -173,25 +175,25 @@ class Queue(Generic[K, V]):
         except (OttlaError, TimeoutError) as error:
             if not getattr(error, "retriable", True):
                 self._fail(error)  # type: ignore[arg-type]
-        if self._crew is not None:
-            self._crew.taking.wake()
+        if self._fetcher is not None:
+            self._fetcher.taking.wake()
 
     # --- taking ------------------------------------------------------------------------------------------------------
 
     def _jobs(self) -> list[Job[K, V]]:
-        return [*self._in_hand, *self._ready]
+        return [*self._in_progress, *self._ready]
 
-    def _idle_hands(self) -> int:
+    def _free_slots(self) -> int:
         return min(self._wanted(), len(self._waiting) - len(self._ready))
 
     def _wanted(self) -> int:
         """Return how many more jobs are needed: one for each free hand, and what the hands finish in a moment."""
-        if self._closed or self._stopped or not (self._waiting or self._in_hand):
+        if self._closed or self._stopped or not (self._waiting or self._in_progress):
             return 0
-        if self._suspects or (self._drains_to is not None and len(self._in_hand) > self._drains_to):
+        if self._suspects or (self._drains_to is not None and len(self._in_progress) > self._drains_to):
             return 0
-        hands = len(self._waiting) + len(self._in_hand)
-        ahead = int(hands * AHEAD_S / self._job_s) if self._job_s < AHEAD_S and self._reads_ahead else 0
+        slots = len(self._waiting) + len(self._in_progress)
+        ahead = int(slots * AHEAD_S / self._job_s) if self._job_s < AHEAD_S and self._reads_ahead else 0
         return len(self._waiting) + min(ahead, AHEAD_MAX) - len(self._ready)
 
     def _arrived(self, found: Sequence[AcquiredJob]) -> None:
@@ -209,7 +211,7 @@ class Queue(Generic[K, V]):
         except OttlaError as error:
             log.warning("Jobs are given back, because their schemas are not known: %s", error)
             for rank, lock, record, attempt, is_last, until_s, _ in found:
-                self._say(Job(self, record, lock, attempt, is_last, until_s, rank), GIVE_BACK)
+                self._acknowledge(Job(self, record, lock, attempt, is_last, until_s, rank), GIVE_BACK)
         else:
             self._accept(found)
 
@@ -220,10 +222,10 @@ class Queue(Generic[K, V]):
                 made = decoded(self._decoding, record)
             except UndecodableRecord as error:
                 log.warning("A job is rejected: %s", error)
-                self._say(job, REJECT, None, str(error))
+                self._acknowledge(job, REJECT, None, str(error))
                 continue
             if made is None:  # the user wants to skip such records
-                self._say(job, ACK)
+                self._acknowledge(job, ACK)
                 continue
             job.record = made
             self._ready.append(job)
@@ -243,11 +245,11 @@ class Queue(Generic[K, V]):
         worker then takes nothing until enough have ended. If that takes too long, it lets the suspect wait instead.
         """
         now_s, ready = self._cluster.clock.monotonic(), sorted(self._ready, key=lambda job: job.together or inf)
-        running = [job.together for job in self._suspects if job in self._in_hand]
+        running = [job.together for job in self._suspects if job in self._in_progress]
         self._ready.clear()
         limit = min(running, default=inf)
         for job in ready:
-            count = len(self._in_hand) + len(self._ready) + 1
+            count = len(self._in_progress) + len(self._ready) + 1
             fits = count <= min(limit, job.together or inf) and len(self._ready) < len(self._waiting)
             if job.together and not (fits or self._ready or running):
                 fits = now_s < self._patient_until_s
@@ -257,20 +259,20 @@ class Queue(Generic[K, V]):
                 self._ready.append(job)
                 limit = min(limit, job.together or inf)
             else:
-                self._say(job, GIVE_BACK)
+                self._acknowledge(job, GIVE_BACK)
 
     def _hand_out(self) -> None:
         now_s = self._cluster.clock.monotonic()
-        while self._ready and self._waiting and not 0 < self._ready[0].together <= len(self._in_hand):
+        while self._ready and self._waiting and not 0 < self._ready[0].together <= len(self._in_progress):
             waiting = self._waiting.popleft()
             if not waiting.done():
                 job = self._ready.popleft()
-                self._in_hand[job] = now_s
+                self._in_progress[job] = now_s
                 self._moved_s = now_s
                 waiting.set_result(job)
 
     def _check_open(self) -> None:
-        if self._crew is None or self._closed:
+        if self._fetcher is None or self._closed:
             raise OttlaError("the queue is not open.", code="OTTLA-CLOSED", hint="Use it in `async with`.")
 
     async def take(self) -> Job[K, V]:
@@ -289,28 +291,28 @@ class Queue(Generic[K, V]):
         if self._stopped:
             return None
         self._check_open()
-        assert self._crew is not None
+        assert self._fetcher is not None
         if self._failure is not None:
             raise self._failure
         if self._ready and not self._waiting and not self._suspects:
             ready = self._ready.popleft()
-            self._in_hand[ready] = self._moved_s = self._cluster.clock.monotonic()
+            self._in_progress[ready] = self._moved_s = self._cluster.clock.monotonic()
             return ready
         waiting: asyncio.Future[Job[K, V] | None] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiting)
         self._hand_out()
-        self._crew.taking.wake()
+        self._fetcher.taking.wake()
         try:
             job = await waiting
             if job is not None and job.together:
-                await self._crew.recall()
+                await self._fetcher.recall()
             return job
         except asyncio.CancelledError:
             if waiting.cancelled():
                 with suppress(ValueError):
                     self._waiting.remove(waiting)
             elif waiting.done() and waiting.exception() is None and (job := waiting.result()) and not job.settled:
-                self._say(job, GIVE_BACK)
+                self._acknowledge(job, GIVE_BACK)
             raise
 
     def __aiter__(self) -> Self:
@@ -329,7 +331,7 @@ class Queue(Generic[K, V]):
     def _finish(self, job: Job[K, V]) -> None:
         """Acknowledge a job without waiting for the answer. A lost lock is only logged."""
         self._unconfirmed += 1
-        self._say(job, ACK, tell=partial(self._acknowledged, job))
+        self._acknowledge(job, ACK, on_done=partial(self._acknowledged, job))
 
     def _acknowledged(self, job: Job[K, V], error: OttlaError | None) -> None:
         self._unconfirmed -= 1
@@ -342,7 +344,7 @@ class Queue(Generic[K, V]):
     def _settled(self, job: Job[Any, Any], how: str) -> None:
         """Note that the worker does not have a job any more."""
         job.settled = True
-        since_s = self._in_hand.pop(job, None)
+        since_s = self._in_progress.pop(job, None)
         if since_s is not None and how != GIVE_BACK:
             self._job_s += (self._cluster.clock.monotonic() - since_s - self._job_s) / 8
         if self._suspects or self._drains_to is not None:
@@ -351,29 +353,31 @@ class Queue(Generic[K, V]):
     def _released(self, job: Job[Any, Any]) -> None:
         """Go on with the jobs that had to wait for this one."""
         self._suspects.discard(job)
-        if self._drains_to is not None and len(self._in_hand) <= self._drains_to:
+        if self._drains_to is not None and len(self._in_progress) <= self._drains_to:
             self._drains_to = None
         asyncio.get_running_loop().call_soon(self._hand_out)
 
-    def _say(
+    def _acknowledge(
         self,
         job: Job[K, V],
         how: str,
         delay_ms: int | None = None,
         reason: str = "",
-        tell: OnAcknowledged | None = None,
+        on_done: OnAcknowledged | None = None,
     ) -> None:
-        assert self._crew is not None
+        assert self._fetcher is not None
         if how != RENEW:
             self._settled(job, how)
-        self._crew.taking.settling[job.rank].say(job.locked, how, delay_ms=delay_ms, reason=reason, tell=tell)
+        self._fetcher.taking.ack_sender[job.rank].acknowledge(
+            job.locked, how, delay_ms=delay_ms, reason=reason, on_done=on_done
+        )
 
     async def settle(self, job: Job[Any, Any], how: str, delay_ms: int | None, reason: str) -> None:
         """See Settles.settle."""
-        assert self._crew is not None
+        assert self._fetcher is not None
         if how != RENEW:
             self._settled(job, how)
-        await self._crew.taking.settling[job.rank].ask(job.locked, how, delay_ms=delay_ms, reason=reason)
+        await self._fetcher.taking.ack_sender[job.rank].ask(job.locked, how, delay_ms=delay_ms, reason=reason)
 
     async def _renew_forever(self) -> None:
         """Renew the locks of all jobs that this worker has, each after a third of its time."""
@@ -390,8 +394,8 @@ class Queue(Generic[K, V]):
                 if job.until_s - now_s <= lock_s * (1 - 1 / RENEWALS):
                     job.until_s = now_s + lock_s
                     self._renew(job)
-            assert self._crew is not None
-            await asyncio.sleep(min([0.5, self._crew.lock_s / 6, *(lock_s / 6 for lock_s in locks_s.values())]))
+            assert self._fetcher is not None
+            await asyncio.sleep(min([0.5, self._fetcher.lock_s / 6, *(lock_s / 6 for lock_s in locks_s.values())]))
 
     def _give_back_unused(self, now_s: float) -> None:
         """Let other workers have the jobs that were read ahead, if the present ones take longer than expected."""
@@ -400,29 +404,29 @@ class Queue(Generic[K, V]):
         if now_s - self._moved_s > UNUSED_S:
             self._job_s = max(self._job_s, UNUSED_S)
             self._give_back_ready()
-        elif len(self._ready) * self._job_s > 2 * UNUSED_S * max(1, len(self._in_hand) + len(self._waiting)):
+        elif len(self._ready) * self._job_s > 2 * UNUSED_S * max(1, len(self._in_progress) + len(self._waiting)):
             self._give_back_ready()
 
     def _give_back_ready(self) -> None:
         while self._ready:
-            self._say(self._ready.pop(), GIVE_BACK)
+            self._acknowledge(self._ready.pop(), GIVE_BACK)
 
     def _limit_drain(self, now_s: float) -> None:
         """Take jobs again if the running ones are long. Otherwise every worker would wait for its longest job."""
         if self._drains_to is not None and now_s > self._drain_until_s:
-            assert self._crew is not None
+            assert self._fetcher is not None
             self._drains_to, self._patient_until_s = None, now_s + DRAIN_S
-            self._crew.taking.wake()
+            self._fetcher.taking.wake()
 
     def _renew(self, job: Job[K, V]) -> None:
-        self._say(job, RENEW, tell=partial(self._renewed, job))
+        self._acknowledge(job, RENEW, on_done=partial(self._renewed, job))
 
     def _renewed(self, job: Job[K, V], error: OttlaError | None) -> None:
         if not isinstance(error, LockLost):
             return
         if job in self._ready:
             self._ready.remove(job)
-        self._in_hand.pop(job, None)
+        self._in_progress.pop(job, None)
         self._released(job)
 
     # --- handlers ----------------------------------------------------------------------------------------------------
@@ -456,23 +460,25 @@ class Queue(Generic[K, V]):
             loop.call_soon_threadsafe(self._stop_by_signal, seconds)
 
         self._check_open()
-        assert self._crew is not None
+        assert self._fetcher is not None
         self._reads_ahead &= rate is None and limit is None
         before = self.outcomes.interrupted
         with stopped_by_sigterm(stop) if stop_on_sigterm else nullcontext():
             self._runners.add(runner)
             try:
-                await runner.run(self._crew.taking.all_answered)
+                await runner.run(self._fetcher.taking.all_answered)
             finally:
                 self._runners.discard(runner)
             self._has_waited = self._stopped
             if count := self.outcomes.interrupted - before:
                 log.warning("Jobs that did not end within the grace period are given back: %d.", count)
-            await self._crew.recall(RECALL_S)
+            await self._fetcher.recall(RECALL_S)
 
     def _stop_by_signal(self, grace_s: float | None) -> None:
-        if grace_s is None and self._in_hand:
-            log.warning("SIGTERM: waiting for the running jobs (%d). A second one stops at once.", len(self._in_hand))
+        if grace_s is None and self._in_progress:
+            log.warning(
+                "SIGTERM: waiting for the running jobs (%d). A second one stops at once.", len(self._in_progress)
+            )
         self.stop(grace_s=grace_s)
 
     def stop(self, *, grace_s: Duration | None = None) -> None:
@@ -483,9 +489,9 @@ class Queue(Generic[K, V]):
         """
         seconds = None if grace_s is None else grace_of(grace_s)
         self._stopped = True
-        if self._crew is not None and not self._closed:
+        if self._fetcher is not None and not self._closed:
             self._give_back_ready()
-            self._recalling = self._recalling or asyncio.create_task(self._crew.recall(), name="ottla-recall")
+            self._recalling = self._recalling or asyncio.create_task(self._fetcher.recall(), name="ottla-recall")
         while self._waiting:
             if not (waiting := self._waiting.popleft()).done():
                 waiting.set_result(None)

@@ -50,16 +50,16 @@ OnAcknowledged = Callable[[OttlaError | None], None]
 
 
 class Acknowledgement:
-    """A worker's word about one job. ``tell``, if anybody wants to know, is called once with the outcome."""
+    """A worker's word about one job. ``on_done``, if anybody wants to know, is called once with the outcome."""
 
-    __slots__ = ("alone", "attempts", "delay_ms", "how", "lock", "reason", "tell", "until_s")
+    __slots__ = ("alone", "attempts", "delay_ms", "how", "lock", "on_done", "reason", "until_s")
 
     def __init__(
-        self, lock: Lock, how: str, tell: OnAcknowledged | None, until_s: float, delay_ms: int | None, reason: str
+        self, lock: Lock, how: str, on_done: OnAcknowledged | None, until_s: float, delay_ms: int | None, reason: str
     ) -> None:
         self.lock = lock
         self.how = how
-        self.tell = tell
+        self.on_done = on_done
         self.until_s = until_s
         self.delay_ms = delay_ms
         self.reason = reason
@@ -72,95 +72,109 @@ class AcknowledgementRange:
     """Words about neighbouring jobs that are one item of a request."""
 
     item: SettledJobs
-    words: list[Acknowledgement] = field(default_factory=list)
+    acknowledgements: list[Acknowledgement] = field(default_factory=list)
 
 
-def ranges_of(words: Iterable[Acknowledgement]) -> list[AcknowledgementRange]:
+def ranges_of(acknowledgements: Iterable[Acknowledgement]) -> list[AcknowledgementRange]:
     """Join words about neighbours that say the same."""
-    pieces: list[AcknowledgementRange] = []
-    for word in sorted(words, key=lambda each: each.lock[:2]):
-        lock, last = word.lock, pieces[-1].words[-1] if pieces else None
+    ack_ranges: list[AcknowledgementRange] = []
+    for acknowledgement in sorted(acknowledgements, key=lambda each: each.lock[:2]):
+        lock, last = acknowledgement.lock, ack_ranges[-1].acknowledgements[-1] if ack_ranges else None
         if (
             last is not None
             and last.lock == (lock.partition, lock.offset - 1, lock.taking, lock.made_ms)
-            and (last.how, last.delay_ms, last.reason) == (word.how, word.delay_ms, word.reason)
-            and not (last.alone or word.alone or len(pieces[-1].words) >= MERGED_MAX)
+            and (last.how, last.delay_ms, last.reason)
+            == (acknowledgement.how, acknowledgement.delay_ms, acknowledgement.reason)
+            and not (last.alone or acknowledgement.alone or len(ack_ranges[-1].acknowledgements) >= MERGED_MAX)
         ):
-            pieces[-1].item.last = Offset(lock.offset)
-            pieces[-1].words.append(word)
+            ack_ranges[-1].item.last = Offset(lock.offset)
+            ack_ranges[-1].acknowledgements.append(acknowledgement)
             continue
         offset = Offset(lock.offset)
         item = SettledJobs(
-            lock.partition, offset, offset, lock.taking, lock.made_ms, word.how, word.delay_ms, word.reason
+            lock.partition,
+            offset,
+            offset,
+            lock.taking,
+            lock.made_ms,
+            acknowledgement.how,
+            acknowledgement.delay_ms,
+            acknowledgement.reason,
         )
-        pieces.append(AcknowledgementRange(item, [word]))
-    return pieces
+        ack_ranges.append(AcknowledgementRange(item, [acknowledgement]))
+    return ack_ranges
 
 
 class AcknowledgementSender:
     """Settles the jobs of one topic for one group. ``wake`` is called when there is something to send."""
 
     def __init__(
-        self, cluster: Cluster, group: str, topic: QueueTopic, wake: Callable[[], None], jobs: TaskSupervisor
+        self, cluster: Cluster, group: str, topic: QueueTopic, wake: Callable[[], None], tasks: TaskSupervisor
     ) -> None:
         self._cluster = cluster
         self._group = group
         self._topic = topic
         self._wake = wake
-        self._jobs = jobs
-        self._words: list[Acknowledgement] = []
+        self._tasks = tasks
+        self._acknowledgements: list[Acknowledgement] = []
         self._known: dict[int, BrokerId | None] = {}  # the partitions' leaders, as of the metadata's change ``_seen``
         self._seen = -1
         self._open: set[Acknowledgement] = set()  # without an answer
         self._answered = asyncio.Event()
 
-    def say(
-        self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = "", tell: OnAcknowledged | None = None
+    def acknowledge(
+        self,
+        lock: Lock,
+        how: str,
+        *,
+        delay_ms: int | None = None,
+        reason: str = "",
+        on_done: OnAcknowledged | None = None,
     ) -> None:
-        """Say something of a job. ``tell`` gets the outcome."""
+        """Say something of a job. ``on_done`` gets the outcome."""
         until_s = self._cluster.clock.monotonic() + GIVE_UP_S
         if reason:  # a message with a lone surrogate, as from a file name, could not be sent
             reason = str(reason).encode(errors="backslashreplace").decode()[:1000]
-        word = Acknowledgement(lock, how, tell, until_s, delay_ms, reason)
-        self._open.add(word)
-        self._words.append(word)
+        acknowledgement = Acknowledgement(lock, how, on_done, until_s, delay_ms, reason)
+        self._open.add(acknowledgement)
+        self._acknowledgements.append(acknowledgement)
         self._wake()
 
     def ask(self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = "") -> "asyncio.Future[None]":
         """Say something of a job. The future ends when it is committed, or raises LockLost or another OttlaError."""
-        answer: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        response: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def tell(error: OttlaError | None) -> None:
-            if answer.done():
+            if response.done():
                 return
             if error is None:
-                answer.set_result(None)
+                response.set_result(None)
             else:
-                answer.set_exception(error)
-                answer.exception()  # not everybody waits for it
+                response.set_exception(error)
+                response.exception()  # not everybody waits for it
 
-        self.say(lock, how, delay_ms=delay_ms, reason=reason, tell=tell)
-        return answer
+        self.acknowledge(lock, how, delay_ms=delay_ms, reason=reason, on_done=tell)
+        return response
 
-    def _answer(
-        self, words: Sequence[Acknowledgement], outcome: Callable[[Lock], OttlaError | None] | None = None
+    def _handle(
+        self, acknowledgements: Sequence[Acknowledgement], outcome: Callable[[Lock], OttlaError | None] | None = None
     ) -> None:
         """Pass the outcome on. None means that all is committed."""
-        for word in words:
-            if word.tell is not None:
-                word.tell(None if outcome is None else outcome(word.lock))
-        self._open.difference_update(words)
+        for acknowledgement in acknowledgements:
+            if acknowledgement.on_done is not None:
+                acknowledgement.on_done(None if outcome is None else outcome(acknowledgement.lock))
+        self._open.difference_update(acknowledgements)
         self._answered.set()
 
     @property
     def unanswered(self) -> list[Lock]:
         """The locks of the jobs whose settlement the cluster has not confirmed."""
-        return [word.lock for word in list(self._open)]
+        return [acknowledgement.lock for acknowledgement in list(self._open)]
 
     async def all_answered(self) -> None:
         """Return when every word is answered that was said until now."""
-        said = set(self._open)
-        while not said.isdisjoint(self._open):
+        pending = set(self._open)
+        while not pending.isdisjoint(self._open):
             self._answered.clear()
             await self._answered.wait()
 
@@ -176,70 +190,78 @@ class AcknowledgementSender:
         return self._known[partition]
 
     def for_broker(self, broker: BrokerId) -> list[AcknowledgementRange]:
-        """Return what this broker must learn, to be sent with another request. See ``heard`` and ``unheard``."""
-        if not self._words:
+        """Return what this broker must learn, to be sent with another request. See ``on_responses`` and ``retry_later``."""
+        if not self._acknowledgements:
             return []
-        words, self._words = self._words, []
+        acknowledgements, self._acknowledgements = self._acknowledgements, []
         mine: list[Acknowledgement] = []
-        for word in words:
-            (mine if self._leader_of(word.lock.partition) == broker else self._words).append(word)
+        for acknowledgement in acknowledgements:
+            (mine if self._leader_of(acknowledgement.lock.partition) == broker else self._acknowledgements).append(
+                acknowledgement
+            )
         return ranges_of(mine)
 
     def flush(self) -> None:
         """Send everything that no other request has carried."""
-        if not self._words:
+        if not self._acknowledgements:
             return
         by_leader: dict[BrokerId | None, list[Acknowledgement]] = {}
-        for word in self._words:
-            by_leader.setdefault(self._leader_of(word.lock.partition), []).append(word)
-        self._words = []
-        for broker, words in by_leader.items():
+        for acknowledgement in self._acknowledgements:
+            by_leader.setdefault(self._leader_of(acknowledgement.lock.partition), []).append(acknowledgement)
+        self._acknowledgements = []
+        for broker, acknowledgements in by_leader.items():
             if broker is None:
-                self._jobs.start("find-leaders", self._later(words))
+                self._tasks.start("find-leaders", self._later(acknowledgements))
             else:
-                self._jobs.start("settle-jobs", self._send(broker, ranges_of(words)))
+                self._tasks.start("settle-jobs", self._send(broker, ranges_of(acknowledgements)))
 
-    async def _send(self, broker: BrokerId, pieces: Sequence[AcknowledgementRange]) -> None:
-        request = SettleJobsRequest(self._group, self._topic.topic_id, tuple(piece.item for piece in pieces))
+    async def _send(self, broker: BrokerId, ack_ranges: Sequence[AcknowledgementRange]) -> None:
+        request = SettleJobsRequest(
+            self._group, self._topic.topic_id, tuple(ack_range.item for ack_range in ack_ranges)
+        )
         try:
             connection = await self._cluster.connection(broker, "main")
             response = (await connection.request(request, timeout_s=REQUEST_TIMEOUT_S)).message
         except ConnectionLost:
             self._cluster.suspect(broker)
-            self.unheard(pieces)
+            self.retry_later(ack_ranges)
             return
         if isinstance(response, ErrorResponse):
-            self.heard(pieces, (response.error,) * len(pieces), response.message)
-        elif isinstance(response, SettleJobsResponse) and len(response.errors) == len(pieces):
-            self.heard(pieces, response.errors)
+            self.on_responses(ack_ranges, (response.error,) * len(ack_ranges), response.message)
+        elif isinstance(response, SettleJobsResponse) and len(response.errors) == len(ack_ranges):
+            self.on_responses(ack_ranges, response.errors)
         else:
-            self.unheard(pieces)
+            self.retry_later(ack_ranges)
 
-    def unheard(self, pieces: Iterable[AcknowledgementRange]) -> None:
+    def retry_later(self, ack_ranges: Iterable[AcknowledgementRange]) -> None:
         """Say it again later: nobody knows if the broker has got it. Doing so twice is harmless."""
-        words = [word for piece in pieces for word in piece.words]
-        if words:
-            self._jobs.start("settle-again", self._later(words))
+        acknowledgements = [
+            acknowledgement for ack_range in ack_ranges for acknowledgement in ack_range.acknowledgements
+        ]
+        if acknowledgements:
+            self._tasks.start("settle-again", self._later(acknowledgements))
 
-    def heard(self, pieces: Sequence[AcknowledgementRange], errors: Sequence[ErrorCode], message: str = "") -> None:
+    def on_responses(
+        self, ack_ranges: Sequence[AcknowledgementRange], errors: Sequence[ErrorCode], message: str = ""
+    ) -> None:
         """Pass the answers on to those that wait for them."""
         again: list[Acknowledgement] = []
-        for piece, error in zip(pieces, errors, strict=True):
-            if error is ErrorCode.INVALID_RECORD_STATE and len(piece.words) > 1:
-                for word in piece.words:
-                    word.alone = True
-                self._words += piece.words
+        for ack_range, error in zip(ack_ranges, errors, strict=True):
+            if error is ErrorCode.INVALID_RECORD_STATE and len(ack_range.acknowledgements) > 1:
+                for acknowledgement in ack_range.acknowledgements:
+                    acknowledgement.alone = True
+                self._acknowledgements += ack_range.acknowledgements
                 self._wake()
             elif error.retriable:
-                again += piece.words
+                again += ack_range.acknowledgements
             else:
-                self._answer(piece.words, partial(_problem, error, message) if error else None)
+                self._handle(ack_range.acknowledgements, partial(_problem, error, message) if error else None)
         if again:
-            self._jobs.start("settle-again", self._later(again))
+            self._tasks.start("settle-again", self._later(again))
 
-    async def _later(self, words: list[Acknowledgement]) -> None:
-        attempt = max(word.attempts for word in words)
-        await asyncio.sleep(backoff_s(attempt, self._cluster.chance))
+    async def _later(self, acknowledgements: list[Acknowledgement]) -> None:
+        attempt = max(acknowledgement.attempts for acknowledgement in acknowledgements)
+        await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
         problem: OttlaError = ConnectionLost("the partition's leader did not answer.")
         deleted = None
         try:
@@ -248,12 +270,12 @@ class AcknowledgementSender:
         except OttlaError as error:
             problem = error
         now_s = self._cluster.clock.monotonic()
-        for word in words:
-            word.attempts += 1
-            if deleted is not None or now_s >= word.until_s:
-                self._answer((word,), lambda _: deleted or problem)
+        for acknowledgement in acknowledgements:
+            acknowledgement.attempts += 1
+            if deleted is not None or now_s >= acknowledgement.until_s:
+                self._handle((acknowledgement,), lambda _: deleted or problem)
             else:
-                self._words.append(word)
+                self._acknowledgements.append(acknowledgement)
         self._wake()
 
 
@@ -264,7 +286,7 @@ def _problem(error: ErrorCode, message: str, lock: Lock) -> OttlaError:
 # --- taking -----------------------------------------------------------------------------------------------------------
 
 WAIT_MS = 30_000
-ANSWER_S = 10.0
+RESPONSE_TIMEOUT_S = 10.0
 """A leader answers this long after the end of the wait at the latest."""
 BYTES_MAX = 4 << 20
 METADATA_AGE_S = 30.0
@@ -289,7 +311,7 @@ class _Leader:
 
     source: LeaderAndTopic
     partitions: list[int] = field(default_factory=list)
-    is_rich: bool = True
+    has_backlog: bool = True
     is_asked: bool = False
     wait_id: int = 0
     watch_id: int = 0
@@ -324,8 +346,8 @@ class ShareFetcher:
         self._arrived = arrived
         self._failed = failed
         self._lost_group = lost_group
-        self._jobs = TaskSupervisor(self.wake)
-        self.settling = [AcknowledgementSender(cluster, group, topic, self.wake, self._jobs) for topic in topics]
+        self._tasks = TaskSupervisor(self.wake)
+        self.ack_sender = [AcknowledgementSender(cluster, group, topic, self.wake, self._tasks) for topic in topics]
         self._leaders: dict[LeaderAndTopic, _Leader] = {}
         self._present: list[_Leader] = []  # those that lead something, as of the metadata's change ``_seen``
         self._leaderless = False  # whether a partition has no known leader
@@ -372,13 +394,13 @@ class ShareFetcher:
 
     async def all_answered(self) -> None:
         """Return when everything that was said of jobs until now is answered."""
-        for settling in self.settling:
-            await settling.all_answered()
+        for ack_sender in self.ack_sender:
+            await ack_sender.all_answered()
 
     async def close(self) -> None:
         """End all requests."""
         self.stopped = True
-        await self._jobs.close()
+        await self._tasks.close()
 
     # --- deciding ----------------------------------------------------------------------------------------------------
 
@@ -389,12 +411,12 @@ class ShareFetcher:
             if self._seen != self._cluster.changes:
                 self._find_leaders()
             if self._leaderless or now_s - self._refreshed_s > METADATA_AGE_S:
-                self._jobs.start_once("refresh", self._refresh)
+                self._tasks.start_once("refresh", self._refresh)
             turn = int(now_s / STAY_S) % max(1, len(self._present))
             present = self._present[turn:] + self._present[:turn]
             self._ask([leader for leader in present if leader.muted_until_s <= now_s])
-        for settling in self.settling:
-            settling.flush()
+        for ack_sender in self.ack_sender:
+            ack_sender.flush()
 
     def _find_leaders(self) -> None:
         self._seen = self._cluster.changes
@@ -416,18 +438,20 @@ class ShareFetcher:
     def _ask(self, present: list[_Leader]) -> None:
         wanted = self._wanted()
         want = wanted - self._asked
-        rich = [leader for leader in present if leader.is_rich]
-        if rich:
-            first = min(leader.source.rank for leader in rich)
-            rich = [leader for leader in rich if leader.source.rank == first]
-            free = [leader for leader in rich if not leader.is_asked]
-            part = -(-wanted // len(rich))  # more would leave few for the next leader, and cost it as much as many
+        with_backlog = [leader for leader in present if leader.has_backlog]
+        if with_backlog:
+            first = min(leader.source.rank for leader in with_backlog)
+            with_backlog = [leader for leader in with_backlog if leader.source.rank == first]
+            free = [leader for leader in with_backlog if not leader.is_asked]
+            part = -(
+                -wanted // len(with_backlog)
+            )  # more would leave few for the next leader, and cost it as much as many
             for leader, count in _shared(min(want, part * len(free)), free):
                 self._begin_take(leader, count, waits=False)
             if want <= 0 and free:  # hands that wait elsewhere could have jobs here
                 for other in self._leaders.values():
                     if other.wait_id:
-                        self._jobs.start("stop-waiting", self._stop_waiting(other))
+                        self._tasks.start("stop-waiting", self._stop_waiting(other))
         else:
             self._turn += 1
             idle = sorted((leader for leader in present if not leader.is_asked), key=lambda leader: leader.source)
@@ -436,9 +460,9 @@ class ShareFetcher:
                 self._begin_take(leader, count, waits=True)
         if self._asked or want > 0:
             for leader in present:
-                if not (leader.is_asked or leader.watch_id or leader.is_rich):
+                if not (leader.is_asked or leader.watch_id or leader.has_backlog):
                     leader.watch_id = self._new_wait_id()
-                    self._jobs.start("watch-jobs", self._watch(leader))
+                    self._tasks.start("watch-jobs", self._watch(leader))
 
     # --- asking ------------------------------------------------------------------------------------------------------
 
@@ -449,17 +473,19 @@ class ShareFetcher:
         turn = self._turn % len(leader.partitions)  # another partition is the first one each time
         self._turn += 1
         partitions = (*leader.partitions[turn:], *leader.partitions[:turn])
-        pieces = self.settling[leader.source.rank].for_broker(leader.source.broker)  # they travel with this request
-        self._jobs.start("take-jobs", self._take(leader, partitions, count, pieces), wakes=False)
+        ack_ranges = self.ack_sender[leader.source.rank].for_broker(
+            leader.source.broker
+        )  # they travel with this request
+        self._tasks.start("take-jobs", self._take(leader, partitions, count, ack_ranges), wakes=False)
 
     def _new_wait_id(self) -> int:
-        return self._cluster.chance.randbelow(1 << 62) + 1
+        return self._cluster.rng.randbelow(1 << 62) + 1
 
     async def _take(
-        self, leader: _Leader, partitions: tuple[int, ...], count: int, pieces: list[AcknowledgementRange]
+        self, leader: _Leader, partitions: tuple[int, ...], count: int, ack_ranges: list[AcknowledgementRange]
     ) -> None:
         broker, rank = leader.source
-        settling = self.settling[rank]
+        ack_sender = self.ack_sender[rank]
         request = TakeJobsRequest(
             self._group,
             self._topics[rank].topic_id,
@@ -469,17 +495,17 @@ class ShareFetcher:
             WAIT_MS if leader.wait_id else 0,
             self._member,
             leader.wait_id,
-            tuple([piece.item for piece in pieces]),
+            tuple([ack_range.item for ack_range in ack_ranges]),
         )
         found: list[AcquiredJob] = []
         try:
             response, body = await self._request(broker, request)
-            settling.heard(pieces, response.settled)
+            ack_sender.on_responses(ack_ranges, response.settled)
             found = self._decode(rank, response, body)
-            leader.is_rich = len(found) >= count or (bool(found) and bool(leader.wait_id))
+            leader.has_backlog = len(found) >= count or (bool(found) and bool(leader.wait_id))
             leader.failures = 0
         except OttlaError as error:
-            settling.unheard(pieces)
+            ack_sender.retry_later(ack_ranges)
             self._mute(leader, error)
         finally:
             leader.is_asked = False
@@ -501,7 +527,7 @@ class ShareFetcher:
             response, _ = await self._request(broker, request)
             self._note_errors(topic_id, response.partitions)
             if any(result.error is ErrorCode.NONE for result in response.partitions):
-                leader.is_rich = True
+                leader.has_backlog = True
         except OttlaError as error:
             self._mute(leader, error)
         finally:
@@ -514,16 +540,16 @@ class ShareFetcher:
         with suppress(ConnectionLost):  # then the waiting requests have failed, too
             for wait_id in waits:
                 connection = await self._cluster.connection(leader.source.broker, "fetch")
-                await connection.request(StopWaitingRequest(wait_id), timeout_s=ANSWER_S)
+                await connection.request(StopWaitingRequest(wait_id), timeout_s=RESPONSE_TIMEOUT_S)
 
     async def _request(self, broker: BrokerId, request: TakeJobsRequest) -> tuple[TakeJobsResponse, memoryview]:
         connection = await self._cluster.connection(broker, "fetch")
-        answer = await connection.request(request, timeout_s=request.max_wait_ms / 1000 + ANSWER_S)
-        if isinstance(answer.message, ErrorResponse):
-            raise error_for(answer.message.error, answer.message.message)
-        if not isinstance(answer.message, TakeJobsResponse):
+        response = await connection.request(request, timeout_s=request.max_wait_ms / 1000 + RESPONSE_TIMEOUT_S)
+        if isinstance(response.message, ErrorResponse):
+            raise error_for(response.message.error, response.message.message)
+        if not isinstance(response.message, TakeJobsResponse):
             raise ConnectionLost("the broker's response does not match the request.")
-        return answer.message, answer.body
+        return response.message, response.body
 
     def _mute(self, leader: _Leader, error: OttlaError) -> None:
         """Leave a broker alone for a moment after an error."""
@@ -533,12 +559,12 @@ class ShareFetcher:
         if isinstance(error, ConnectionLost):
             self._cluster.suspect(leader.source.broker)
         now_s = self._cluster.clock.monotonic()
-        pause_s = backoff_s(leader.failures, self._cluster.chance)
+        pause_s = backoff_s(leader.failures, self._cluster.rng)
         leader.failures += 1
         leader.muted_until_s = now_s + pause_s
-        leader.is_rich = True  # ask it without waiting next time
+        leader.has_backlog = True  # ask it without waiting next time
         asyncio.get_running_loop().call_later(pause_s + 0.001, self.wake)
-        self._jobs.start_once("refresh", self._refresh)
+        self._tasks.start_once("refresh", self._refresh)
 
     # --- answers -----------------------------------------------------------------------------------------------------
 
@@ -561,7 +587,7 @@ class ShareFetcher:
             if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
                 self._lost_group()
             elif not self._cluster.hint(topic_id, result.partition, result.leader, result.leader_epoch):
-                self._jobs.start_once("refresh", self._refresh)
+                self._tasks.start_once("refresh", self._refresh)
 
     async def _refresh(self) -> None:
         try:
@@ -572,7 +598,7 @@ class ShareFetcher:
             for topic in self._topics:
                 if (deleted := topic.deleted(self._cluster)) is not None:
                     self._failed(deleted)
-            await asyncio.sleep(backoff_s(2, self._cluster.chance))
+            await asyncio.sleep(backoff_s(2, self._cluster.rng))
         finally:
             self._refreshed_s = self._cluster.clock.monotonic()
 

@@ -144,13 +144,13 @@ CLOSE_S = 5.0
 class QueueCallbacks:
     """How a crew reaches one of its workers.
 
-    ``idle_hands`` returns how many hands wait for a job, and ``wanted`` how many more jobs the worker can use, with
+    ``free_slots`` returns how many hands wait for a job, and ``wanted`` how many more jobs the worker can use, with
     those that it reads ahead. ``arrived`` gets jobs. ``fail`` is called with an error that ends all workers, and
     ``open_again`` if the group has no progress in a partition, because that is new or the group was deleted. ``jobs``
     returns those that the worker has, and ``may_block`` is set if the program runs code in the event loop.
     """
 
-    idle_hands: Callable[[], int]
+    free_slots: Callable[[], int]
     wanted: Callable[[], int]
     arrived: Callable[[Sequence[AcquiredJob]], None]
     fail: Callable[[OttlaError], None]
@@ -173,7 +173,7 @@ class SharedFetcher:
             cluster,
             topics,
             group,
-            f"worker-{new_id(cluster.chance)}",
+            f"worker-{new_id(cluster.rng)}",
             wanted=self._wanted,
             arrived=self._arrived,
             failed=self._fail,
@@ -206,7 +206,7 @@ class SharedFetcher:
         """Yield what the watchdog must keep. It calls this from its own thread."""
         jobs = [job for worker in list(self._workers) for job in worker.jobs()]
         for rank, topic in enumerate(self._topics):
-            locks = {job.locked for job in jobs if job.rank == rank}.union(self.taking.settling[rank].unanswered)
+            locks = {job.locked for job in jobs if job.rank == rank}.union(self.taking.ack_sender[rank].unanswered)
             waits, renewals = self.taking.waits(rank), self.taking.pending_renewals(rank)
             yield HeldLocks(topic.name, self._group, list(locks), self.lock_s, waits, renewals)
 
@@ -224,14 +224,14 @@ class SharedFetcher:
             for worker in list(self._workers):
                 if begin == len(jobs):
                     return
-                count = worker.idle_hands() if only_idle else worker.wanted()
+                count = worker.free_slots() if only_idle else worker.wanted()
                 if count > 0:
                     del self._workers[worker]
                     self._workers[worker] = None
                     worker.arrived(jobs[begin : begin + count])
                     begin = min(begin + count, len(jobs))
         for job in jobs[begin:]:
-            self.taking.settling[job.rank].say(job.lock, GIVE_BACK)
+            self.taking.ack_sender[job.rank].acknowledge(job.lock, GIVE_BACK)
 
     def _fail(self, error: OttlaError) -> None:
         for worker in list(self._workers):
@@ -248,26 +248,26 @@ class SharedFetchers:
     def __init__(self, cluster: Cluster, connect: Callable[[], Cluster] | None = None) -> None:
         self._cluster = cluster
         self._connect = connect
-        self._crews: dict[tuple[str, tuple[QueueTopic, ...]], SharedFetcher] = {}
-        self._watchdog: LockRenewalThread | None = None
+        self._fetchers: dict[tuple[str, tuple[QueueTopic, ...]], SharedFetcher] = {}
+        self._renewal_thread: LockRenewalThread | None = None
 
     def join(self, topics: Sequence[QueueTopic], group: str, worker: QueueCallbacks) -> SharedFetcher:
         """Return the crew to which the worker belongs from now on."""
         key = (group, tuple(topics))
-        crew = self._crews.get(key)
-        if crew is None:
-            crew = self._crews[key] = SharedFetcher(self._cluster, key[1], group, partial(self._remove, key))
-        crew.join(worker)
-        if worker.may_block and self._watchdog is None and self._connect is not None:
-            self._watchdog = LockRenewalThread(self._held, self._connect)
-            self._watchdog.start()
-        return crew
+        fetcher = self._fetchers.get(key)
+        if fetcher is None:
+            fetcher = self._fetchers[key] = SharedFetcher(self._cluster, key[1], group, partial(self._remove, key))
+        fetcher.join(worker)
+        if worker.may_block and self._renewal_thread is None and self._connect is not None:
+            self._renewal_thread = LockRenewalThread(self._held, self._connect)
+            self._renewal_thread.start()
+        return fetcher
 
     def _held(self) -> list[HeldLocks]:
-        return [held for crew in list(self._crews.values()) for held in crew.held()]
+        return [held for fetcher in list(self._fetchers.values()) for held in fetcher.held()]
 
     def _remove(self, key: tuple[str, tuple[QueueTopic, ...]]) -> None:
-        del self._crews[key]
-        if not self._crews and self._watchdog is not None:
-            self._watchdog.ended.set()
-            self._watchdog = None
+        del self._fetchers[key]
+        if not self._fetchers and self._renewal_thread is not None:
+            self._renewal_thread.ended.set()
+            self._renewal_thread = None

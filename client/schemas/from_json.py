@@ -28,8 +28,10 @@ class JsonWriter:
         try:
             return self._prefix + self._write(data if isinstance(data, bytes) else msgspec.json.encode(data))
         except (TypeError, ValueError, RecursionError) as error:
-            why = f"it is not JSON: {error}" if isinstance(error, msgspec.DecodeError) else error
-            raise UnencodableRecord(f"the value does not fit the newest schema of {self._subject}: {why}.") from error
+            reason = f"it is not JSON: {error}" if isinstance(error, msgspec.DecodeError) else error
+            raise UnencodableRecord(
+                f"the value does not fit the newest schema of {self._subject}: {reason}."
+            ) from error
 
 
 async def newest_writer(cluster: Cluster, topic: str) -> JsonWriter:
@@ -63,8 +65,8 @@ def _json_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
     check = value_checker(SchemaText(schema.text, tuple(ReferencedSchema(*each) for each in schema.others)))
 
     def write(data: bytes) -> bytes:
-        if why := check(msgspec.json.decode(data)):
-            raise ValueError(why)
+        if reason := check(msgspec.json.decode(data)):
+            raise ValueError(reason)
         return data
 
     return write

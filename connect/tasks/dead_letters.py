@@ -90,7 +90,7 @@ def _bytes(given: Any) -> bytes | None:
         return repr(given).encode()
 
 
-def bury_in_transaction(name: str, outputs: SourceOutputs, bad: Bad) -> None:
+def write_dead_letter_in_transaction(name: str, outputs: SourceOutputs, bad: Bad) -> None:
     """Write a dead letter together with the records around it. Raises ConfigError if it is too large."""
     try:
         outputs.send(letter(name, bad))
@@ -98,10 +98,10 @@ def bury_in_transaction(name: str, outputs: SourceOutputs, bad: Bad) -> None:
         raise _too_large(name, bad) from error
 
 
-async def bury(client: Client, name: str, bad: list[Bad]) -> None:
+async def write_dead_letters(client: Client, name: str, bad: list[Bad]) -> None:
     """Write dead letters, and wait until they are stored. Raises ConfigError if one is too large, or is denied."""
     try:
-        await _bury(client, name, bad)
+        await _write_dead_letters(client, name, bad)
     except NotAuthorized as error:  # each restart would write the good records of the batch again
         raise ConfigError(
             hide(f"{origin_of(bad[0])} cannot be written ({bad[0]}), nor can a dead letter: {error}"),
@@ -109,7 +109,7 @@ async def bury(client: Client, name: str, bad: list[Bad]) -> None:
         ) from error
 
 
-async def _bury(client: Client, name: str, bad: list[Bad]) -> None:
+async def _write_dead_letters(client: Client, name: str, bad: list[Bad]) -> None:
     async with client.producer() as producer:
         for each in bad:
             made = letter(name, each, await _partition_count(client, each.record))

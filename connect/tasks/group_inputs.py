@@ -19,7 +19,7 @@ from ottla.client.schemas.readable import JsonRow, Readable, ReadableCodec
 from ..connector import Sink
 from ..model import Bad, Batch, Columns, Headers, Record
 from ..table_headers import BLOBS, QUOTED, UNSET
-from .dead_letters import bury
+from .dead_letters import write_dead_letters
 from .offset_store import OFFSETS
 from .progress import TaskProgress
 from .sink_positions import SinkPositions, TopicIds
@@ -236,7 +236,7 @@ async def group_inputs(
     ids = TopicIds(client, name, sink, offsets)
     with progress.calling(f"open transactions in {offsets} to end"):
         await ids.load()
-    positions = SinkPositions(client, name, sink, ids, partial(_bury, client, name, progress))
+    positions = SinkPositions(client, name, sink, ids, partial(_write_dead_letters, client, name, progress))
     inputs = CheckedInputs(client, name, present, sink, positions, progress)
     async with inputs.consumer:
         watching = asyncio.create_task(inputs.watch(missing))
@@ -260,8 +260,8 @@ async def _existing(client: Client, topics: Sequence[str]) -> list[str]:
     return found
 
 
-async def _bury(client: Client, name: str, progress: TaskProgress, bad: list[Bad]) -> None:
-    await bury(client, name, bad)
+async def _write_dead_letters(client: Client, name: str, progress: TaskProgress, bad: list[Bad]) -> None:
+    await write_dead_letters(client, name, bad)
     for each in bad:
         progress.dead_letter(each)
 

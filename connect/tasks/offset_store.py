@@ -81,32 +81,32 @@ class _Columns(NamedTuple):
 class _Outputs:
     """Writes to the cluster. Records wait here as columns until ``room``, which costs less than sending each."""
 
-    def __init__(self, name: str, transaction: Transaction[bytes, bytes], ledger: "ClusterOffsetStore") -> None:
+    def __init__(self, name: str, transaction: Transaction[bytes, bytes], offset_store: "ClusterOffsetStore") -> None:
         self._name = name
         self._transaction = transaction
-        self._ledger = ledger
+        self._offset_store = offset_store
         self._valid_headers: Headers = ()  # successive records often share them
         self._waiting: defaultdict[tuple[str, int | None], _Columns] = defaultdict(lambda: _Columns([], [], [], []))
 
     def send(self, record: Record) -> None:
         """See SourceOutputs.send."""
         value, key = encoded(record.value), encoded(record.key)
-        if record.timestamp_ms is not None and (why := why_no_timestamp(record.timestamp_ms)):
-            raise Bad(record, f"the timestamp is {record.timestamp_ms!r:.100}, {why}")
+        if record.timestamp_ms is not None and (reason := why_no_timestamp(record.timestamp_ms)):
+            raise Bad(record, f"the timestamp is {record.timestamp_ms!r:.100}, {reason}")
         if record.partition is not None and (type(record.partition) is not int or record.partition < 0):
             raise Bad(record, f"the partition is {record.partition!r:.100}")
         if record.headers and record.headers is not self._valid_headers:
-            if why := why_no_headers(record.headers):
-                raise Bad(record, why)
+            if reason := why_no_headers(record.headers):
+                raise Bad(record, reason)
             self._valid_headers = record.headers
-        limit = self._ledger.limits.get(record.topic)
+        limit = self._offset_store.limits.get(record.topic)
         if limit is not None and (size := _size(value, key, record.headers)) + OVERHEAD_BYTES > limit:
             raise Bad(record, f"the record has {size} bytes, and {record.topic} has max.message.bytes={limit}")
         self._put(record.topic, value, key, record.headers, record.partition, record.timestamp_ms)
 
     def send_all(self, records: Records) -> bool:
         """See SourceOutputs.send_all."""
-        if records.topic in self._ledger.limits or why_no_headers(records.headers):
+        if records.topic in self._offset_store.limits or why_no_headers(records.headers):
             return False
         columns, count = self._waiting[records.topic, None], len(records)
         columns.values.extend(records.values)
@@ -118,8 +118,8 @@ class _Outputs:
     def store(self, unit: Any, position: Any) -> None:
         """See SourceOutputs.store."""
         key, value = unit_key(self._name, unit), position_value(position)
-        for partition in self._ledger.partitions.get(key) or (None,):
-            self._put(self._ledger.offsets, value, key, partition=partition)
+        for partition in self._offset_store.partitions.get(key) or (None,):
+            self._put(self._offset_store.offsets, value, key, partition=partition)
 
     def savepoint(self) -> Callable[[], None]:
         """See SourceOutputs.savepoint."""
@@ -150,7 +150,7 @@ class _Outputs:
     async def room(self) -> None:
         """See SourceOutputs.room."""
         waiting, self._waiting = self._waiting, defaultdict(self._waiting.default_factory)
-        self._ledger.topics.update(topic for topic, _ in waiting)
+        self._offset_store.topics.update(topic for topic, _ in waiting)
         for (topic, partition), columns in waiting.items():
             for part in _slices(columns.values):
                 values, keys, headers, times = columns
@@ -167,7 +167,7 @@ class _Outputs:
             except BufferFull:
                 await self._transaction.flush()
             except RecordTooLarge as error:  # this transaction is lost; the next one leaves such records out
-                self._ledger.limits[topic] = error.limit
+                self._offset_store.limits[topic] = error.limit
                 raise
 
 
@@ -209,9 +209,9 @@ class ClusterOffsetStore:
         async with self._client.transaction(self._id):
             pass  # ends what an earlier task has left open, and refuses its further writes
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
-            letters = dead_letters_of(self._name)
-            if (limit := await admit_large_letters(self._client, letters)) is not None:
-                self.limits[letters] = limit
+            dead_letters = dead_letters_of(self._name)
+            if (limit := await admit_large_letters(self._client, dead_letters)) is not None:
+                self.limits[dead_letters] = limit
         self.partitions = copies = await _read_copies(self._client, self._name, self.offsets)
         return {unit_key("", unit): position for unit, position in _newest(copies)}
 

@@ -167,16 +167,21 @@ class TopicIds:
 
 
 class SinkPositions:
-    """Finds and commits the positions of one member of a sink's group. ``bury`` stores and counts dead letters."""
+    """Finds and commits the positions of one member of a sink's group. ``write_dead_letters`` stores and counts dead letters."""
 
     def __init__(
-        self, client: Client, name: str, sink: Sink, ids: TopicIds, bury: Callable[[list[Bad]], Awaitable[None]]
+        self,
+        client: Client,
+        name: str,
+        sink: Sink,
+        ids: TopicIds,
+        write_dead_letters: Callable[[list[Bad]], Awaitable[None]],
     ) -> None:
         self._client = client
         self._name = name
         self._sink = sink
         self._ids = ids
-        self._bury = bury
+        self._write_dead_letters = write_dead_letters
         self._committed: dict[TopicPartitionKey, int] = {}  # by this member, since it has got the partition
         self._written: dict[TopicPartitionKey, int] = {}
         self._partitions: dict[str, int] = {}
@@ -206,7 +211,7 @@ class SinkPositions:
             offset = first_offset(self._name, place, known, refills=sink.refills_destination)
             until = known.note.suspects_end
             if until is not None and committed is not None and (known.stored or 0) > committed:
-                await self._bury_passed(place, max(committed, known.start), min(until, offset))
+                await self._dead_letter_passed(place, max(committed, known.start), min(until, offset))
             if offset != committed:
                 await consumer.seek(*place, offset)
             self._committed.pop(place, None)
@@ -227,7 +232,7 @@ class SinkPositions:
             log.warning(message, self._name, *place, known.start)
         return known
 
-    async def _bury_passed(self, place: TopicPartitionKey, begin: int, end: int) -> None:
+    async def _dead_letter_passed(self, place: TopicPartitionKey, begin: int, end: int) -> None:
         """Make dead letters of suspects that the destination had passed when the sink was interrupted."""
         bad = []
         async with self._client.consumer(place[0], partitions=[place[1]], start=begin) as consumer:
@@ -238,7 +243,7 @@ class SinkPositions:
                 record.partition, record.offset = found.partition, found.offset
                 bad.append(Bad(record, PASSED))
                 bad[-1].identity = self._sink.identity_fields(record)
-        await self._bury(bad)
+        await self._write_dead_letters(bad)
 
     def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """See TrackedInputs.wrote."""

@@ -60,7 +60,7 @@ def stores_offsets(sink: Sink) -> bool:
 
 
 class SinkTask:
-    """Writes batches, one after the other. ``bury`` writes dead letters for records that the sink cannot write.
+    """Writes batches, one after the other. ``write_dead_letters`` writes dead letters for records that the sink cannot write.
 
     If the destination fails, ``run`` raises its error. The records that it has not written then come again.
     """
@@ -69,13 +69,13 @@ class SinkTask:
         self,
         sink: Sink,
         join: JoinGroup,
-        bury: WriteDeadLetters,
+        write_dead_letters: WriteDeadLetters,
         transform: Transform = UNCHANGED,
         progress: TaskProgress | None = None,
     ) -> None:
         self._sink = sink
         self._join = join
-        self._bury = bury
+        self._write_dead_letters = write_dead_letters
         self._transform = transform
         self.progress = progress or TaskProgress(sink.connector_name)
         self.records = 0
@@ -89,7 +89,7 @@ class SinkTask:
         ] = {}  # from which partition the records of a routed one come
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # where the destination is, if that is further
-        self._buried = 0
+        self._dead_lettered = 0
         self._suspects: list[Bad] = []  # that the inputs have stored
 
     @property
@@ -254,11 +254,11 @@ class SinkTask:
         self._is_dropped = self._is_gone = False
 
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
-        self._ahead, self._buried, self._suspects = {}, 0, []
+        self._ahead, self._dead_lettered, self._suspects = {}, 0, []
         before_write = self._before_write if stores_offsets(self._sink) else None
         policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
         outcome = await write_bisecting(self._write_part, batch, policy)
-        await self._bury_new(outcome.bad)
+        await self._dead_letter_new(outcome.bad)
         self.records += outcome.done - len(outcome.bad)
         if outcome.done:
             ends = (batch if outcome.done == len(batch) else batch[: outcome.done]).ends
@@ -268,17 +268,17 @@ class SinkTask:
 
     async def _before_write(self, bad: Sequence[Bad], suspects: Sequence[Bad]) -> None:
         """Account for the records that the next write passes, since it moves the position in the destination."""
-        await self._bury_new(bad)
+        await self._dead_letter_new(bad)
         if suspects and suspects != self._suspects and self._tracked is not None:
             await self._tracked.suspect([each.record for each in suspects])
             self._suspects = list(suspects)
 
-    async def _bury_new(self, bad: Sequence[Bad]) -> None:
-        if new := list(bad[self._buried :]):
+    async def _dead_letter_new(self, bad: Sequence[Bad]) -> None:
+        if new := list(bad[self._dead_lettered :]):
             for each in new:
                 each.identity = self._identity(each.record)
-            await self._bury(new)
-            self._buried = len(bad)
+            await self._write_dead_letters(new)
+            self._dead_lettered = len(bad)
             for each in new:
                 self.progress.dead_letter(each)
 

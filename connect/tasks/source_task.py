@@ -32,7 +32,7 @@ WriteDeadLetter = Callable[[SourceOutputs, Bad], None]
 
 
 class SourceTask:
-    """Reads all units of a source. ``bury`` writes a dead letter for a record that cannot be handled.
+    """Reads all units of a source. ``write_dead_letters`` writes a dead letter for a record that cannot be handled.
 
     ``form`` changes records after ``transform``, and may ask the cluster how.
 
@@ -42,8 +42,8 @@ class SourceTask:
     def __init__(
         self,
         source: Source,
-        ledger: OffsetStore,
-        bury: WriteDeadLetter,
+        offset_store: OffsetStore,
+        write_dead_letters: WriteDeadLetter,
         transform: Transform = UNCHANGED,
         again_s: float = AGAIN_S,
         quiet_commit_s: float = QUIET_COMMIT_S,
@@ -51,8 +51,8 @@ class SourceTask:
         progress: TaskProgress | None = None,
     ) -> None:
         self._source = source
-        self._ledger = ledger
-        self._bury = bury
+        self._offset_store = offset_store
+        self._write_dead_letters = write_dead_letters
         self._transform = transform
         self._form = form
         self._again_s = again_s
@@ -105,7 +105,7 @@ class SourceTask:
         try:
             with self.progress.calling("the source to open"):
                 await call(self._source.open)
-            self._stored = dict(await self._ledger.positions())
+            self._stored = dict(await self._offset_store.positions())
             self._positions = dict(self._stored)
             self._source.stored_positions = list(self._stored.values())
             looking = asyncio.create_task(self._look_for_units())
@@ -243,7 +243,7 @@ class SourceTask:
         reached: dict[bytes, tuple[Any, Any]] = {}
         self._is_open = True
         self._sent, self._letters = 0, []
-        async with self._ledger.begin() as outputs:
+        async with self._offset_store.begin() as outputs:
             while True:
                 as_of_s = self._read_as_of_s()
                 await self._write(outputs, reached)
@@ -338,7 +338,7 @@ class SourceTask:
         if not self._tolerates:
             self._refused = bad
             return
-        self._bury(outputs, bad)
+        self._write_dead_letters(outputs, bad)
         logged = Bad(Record(bad.record.topic), str(bad))  # without the value, which may be large
         logged.unit, logged.position = bad.unit, bad.position
         self._letters.append(logged)

@@ -136,7 +136,7 @@ def connector_records(configs: Configs, known: Statuses, me: str) -> Iterator[tu
 
 TRIES = 20
 PAUSE_S = 0.1
-PATIENCE_S = 10.0
+TIMEOUT_S = 10.0
 """If a process dies in the midst of a change, others see no further changes for this time."""
 
 DecideConfigChange = Callable[[Configs], ConfigRecords]
@@ -172,7 +172,7 @@ async def change_through(new_client: Callable[[], Client], group: WorkerGroup, d
     for _ in range(TRIES):
         try:
             async with new_client() as client:
-                async with client.transaction(_transactional_id(group), timeout_s=PATIENCE_S) as transaction:
+                async with client.transaction(_transactional_id(group), timeout_s=TIMEOUT_S) as transaction:
                     records = decide(await read_configs(client, group))
                     sent = [
                         transaction.send_nowait(group.configs, encoded(value), key=key.encode())

@@ -12,7 +12,7 @@ from .task_process import PROCESSES
 P = ParamSpec("P")
 T = TypeVar("T")
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 async def separately(function: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
@@ -21,25 +21,25 @@ async def separately(function: Callable[P, T], *arguments: P.args, **named: P.kw
     process = PROCESSES.Process(target=_call, args=(theirs, function, arguments, named))
     await asyncio.to_thread(process.start)
     theirs.close()
-    answer = asyncio.create_task(asyncio.to_thread(ours.recv))
+    response = asyncio.create_task(asyncio.to_thread(ours.recv))
     try:
-        await asyncio.wait([answer], timeout=PATIENCE_S)
+        await asyncio.wait([response], timeout=TIMEOUT_S)
     finally:
         process.kill()
-        await asyncio.wait([answer])
+        await asyncio.wait([response])
         process.join()
         ours.close()
-    if answer.exception() is not None:
+    if response.exception() is not None:
         raise ConfigError("the connector's code has ended its process, or hangs.")
-    found, problem = answer.result()
+    found, problem = response.result()
     if problem is not None:
         raise ConfigError(problem[0], hint=problem[1])
     return found  # type: ignore[no-any-return]
 
 
-def _call(answers: Connection, function: Callable[..., Any], arguments: Any, named: Any) -> None:
+def _call(responses: Connection, function: Callable[..., Any], arguments: Any, named: Any) -> None:
     """Send a result or an error as text, since errors with a hint do not pass between processes."""
     try:
-        answers.send((function(*arguments, **named), None))
+        responses.send((function(*arguments, **named), None))
     except ConfigError as error:
-        answers.send((None, (str(error.args[0]), error.hint)))
+        responses.send((None, (str(error.args[0]), error.hint)))

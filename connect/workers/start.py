@@ -38,8 +38,10 @@ async def run_worker(
             place = WorkerLocation(servers, group, f"{socket.gethostname()}:{number}")
             worker = ConnectWorker(client, place)
             restricted = None if is_loopback(host) else [_absolute(each) for each in allowed]
-            visitors = HttpAuthenticator(client.cluster)
-            async with serve(port, worker, secret, restricted, visitors, WorkerTls(visitors, group.name, host, tls)):
+            authenticator = HttpAuthenticator(client.cluster)
+            async with serve(
+                port, worker, secret, restricted, authenticator, WorkerTls(authenticator, group.name, host, tls)
+            ):
                 log.info("A worker of the group %s runs. REST: http://%s:%d", group.name, host, number)
                 await worker.run()
 

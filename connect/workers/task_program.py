@@ -99,14 +99,14 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
     threading.Thread(target=listen, args=(channel, stop), daemon=True).start()
     try:
         async with connect(spec.servers) as client:
-            ledger = ClusterOffsetStore(client, spec.name, spec.group, spec.offsets)
-            ledger.limits.update(spec.limits)
+            offset_store = ClusterOffsetStore(client, spec.name, spec.group, spec.offsets)
+            offset_store.limits.update(spec.limits)
             connector = checked(spec.name, spec.properties)
             if spec.is_removed:
                 await _remove(client, connector, spec)
                 return
-            task = make_task(client, connector, ledger, group_topics=spec.group_topics)
-            reports = _Reports(spec.name, channel, task, ledger, connector.topics)
+            task = make_task(client, connector, offset_store, group_topics=spec.group_topics)
+            reports = _Reports(spec.name, channel, task, offset_store, connector.topics)
             reporting = asyncio.create_task(reports.run())
             try:
                 await task.run()
@@ -156,14 +156,14 @@ class _Reports:
         name: str,
         channel: socket.socket,
         task: SourceTask | SinkTask,
-        ledger: ClusterOffsetStore,
+        offset_store: ClusterOffsetStore,
         topics: list[str],
     ) -> None:
         self._channel = channel
         self._task = task
-        self._ledger = ledger
+        self._offset_store = offset_store
         self._topics = topics
-        self._internal = {ledger.offsets, dead_letters_of(name)}
+        self._internal = {offset_store.offsets, dead_letters_of(name)}
         self._sent: Report | None = None
 
     async def run(self) -> None:
@@ -173,10 +173,10 @@ class _Reports:
 
     def send(self) -> None:
         """Send a report, unless nothing has changed, the task has not begun, or the worker does not read."""
-        task, ledger = self._task, self._ledger
-        topics = sorted({*self._topics, *ledger.topics} - self._internal)
+        task, offset_store = self._task, self._offset_store
+        topics = sorted({*self._topics, *offset_store.topics} - self._internal)
         report = Report(
-            task.records, task.dead_letters, task.is_idle, topics, dict(ledger.limits), skipped=task.skipped
+            task.records, task.dead_letters, task.is_idle, topics, dict(offset_store.limits), skipped=task.skipped
         )
         lag_s = task.progress.lag_s(report.is_idle)
         report.lag_s, report.waiting = lag_s if task.progress.was_complete else None, task.progress.waiting

@@ -63,29 +63,29 @@ def generate(count: int, start_ms: int, *, seed: int = 0, step_ms: int = 1000 //
 
     Most events refer to recent people and auctions. Some bids come too late, or before their auction exists.
     """
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     people = auctions = 0
     deadlines: set[int] = set()
 
     def recent(number: int, spread: int) -> int:
-        return max(1, number + 1 - int(chance.expovariate(1 / spread) + 0.8))
+        return max(1, number + 1 - int(rng.expovariate(1 / spread) + 0.8))
 
     def price() -> int:
-        return 100 * round(10 ** (2 * chance.random()))
+        return 100 * round(10 ** (2 * rng.random()))
 
     for number in range(count):
         time_ms = start_ms + number * step_ms
         if number % 50 == 0:
             people += 1
-            person = Person(people, chance.choice(NAMES), chance.choice(CITIES), chance.choice(STATES))
+            person = Person(people, rng.choice(NAMES), rng.choice(CITIES), rng.choice(STATES))
             yield Event("people", people, person, time_ms)
         elif number % 50 <= 3:
             auctions += 1
-            expires = time_ms + chance.randrange(20 * step_ms, 300 * step_ms)
+            expires = time_ms + rng.randrange(20 * step_ms, 300 * step_ms)
             while expires in deadlines:  # so that "the last ten auctions" of query 6 has one meaning
                 expires += 1
             deadlines.add(expires)
-            auction = Auction(auctions, recent(people, 3), chance.choice(CATEGORIES), price(), expires)
+            auction = Auction(auctions, recent(people, 3), rng.choice(CATEGORIES), price(), expires)
             yield Event("auctions", auctions, auction, time_ms)
         else:
             bid = Bid(recent(auctions, 5), recent(people, 8), price(), time_ms)

@@ -177,7 +177,7 @@ class LogDirectories:
         paths: Sequence[Path],
         owner: DirectoryOwner,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         reserve_bytes: int = RESERVE_BYTES,
         producer_expiration_ms: int = EXPIRATION_MS,
     ) -> "LogDirectories":
@@ -195,7 +195,7 @@ class LogDirectories:
         for path in paths:
             try:
                 manager = LogManager(
-                    storage, path, clock, chance, reserve_bytes, producer_expiration_ms=producer_expiration_ms
+                    storage, path, clock, rng, reserve_bytes, producer_expiration_ms=producer_expiration_ms
                 )
                 was_claimed = storage.exists(path / META_FILE)
                 directory_id = claim(storage, path, owner, clock.now_ms())

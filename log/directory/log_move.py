@@ -55,7 +55,7 @@ class LogMove:
         *,
         storage: Storage,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         run_blocking: RunBlocking,
         is_wanted: Callable[[], bool],
     ) -> None:
@@ -71,7 +71,7 @@ class LogMove:
         self._clock = clock
         self._run_blocking = run_blocking
         self._is_wanted = is_wanted
-        self._note = MoveNote(chance.token_bytes(ID_BYTES).hex(), *log.topic_partition, log.topic_id)
+        self._note = MoveNote(rng.token_bytes(ID_BYTES).hex(), *log.topic_partition, log.topic_id)
         self.copy = LogCopy(storage, log.directory, target.path / self._note.name(FUTURE), log.log_start_offset)
         self._unused: Path | None = self.copy.path  # None: the next start must see both directories
 

@@ -43,14 +43,14 @@ class Flusher:
     def __init__(
         self,
         shared: DataDirectory,
-        chance: RandomSource,
+        rng: RandomSource,
         logs: Callable[[], Iterable[PartitionLog]],
         checkpoint: Callable[[], None],
         unsynced_bytes_max: int,
     ) -> None:
         """``checkpoint`` writes the recovery points. It runs in an executor and may raise OSError."""
         self._shared = shared
-        self._chance = chance
+        self._rng = rng
         self._logs = logs
         self._checkpoint = checkpoint
         self._unsynced_bytes_max = unsynced_bytes_max
@@ -66,7 +66,7 @@ class Flusher:
             if self._is_idle:
                 pause_s = until_tick_s(loop.time(), FLUSH_SECONDS)
             else:  # the pause varies, so that the nodes of one machine do not all sync at the same moment
-                pause_s = FLUSH_SECONDS * (0.9 + 0.2 * self._chance.random())
+                pause_s = FLUSH_SECONDS * (0.9 + 0.2 * self._rng.random())
             timer = loop.call_later(pause_s, self.wanted.set)
             try:
                 await self.wanted.wait()
@@ -174,7 +174,7 @@ class LogManager:
         storage: Storage,
         data_directory: Path,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         reserve_bytes: int = RESERVE_BYTES,
         unsynced_bytes_max: int = UNSYNCED_BYTES_MAX,
         producer_expiration_ms: int = EXPIRATION_MS,
@@ -186,12 +186,12 @@ class LogManager:
         self.path = data_directory
         self._storage = storage
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self._shared = DataDirectory(storage, data_directory, clock, reserve_bytes, producer_expiration_ms)
         self._logs: dict[TopicPartition, PartitionLog] = {}
         self._checkpoints = DirectoryCheckpoints(storage, data_directory, self.logs)
         self._flusher = Flusher(
-            self._shared, chance, self.logs, self._checkpoints.write_recovery_points, unsynced_bytes_max
+            self._shared, rng, self.logs, self._checkpoints.write_recovery_points, unsynced_bytes_max
         )
         self._shared.on_flush_wanted = self._flusher.wanted.set
         self._shared.before_recovery_point_falls = self._checkpoints.write_recovery_points
@@ -390,7 +390,7 @@ class LogManager:
 
         Its bytes stay for inspection; the replica is copied from the leader again.
         """
-        target = self._free_path(topic_partition, self._chance.token_bytes(16).hex(), QUARANTINE_SUFFIX)
+        target = self._free_path(topic_partition, self._rng.token_bytes(16).hex(), QUARANTINE_SUFFIX)
         self._note_loss(Quarantined(topic_partition, topic_id, target, str(error)))
         self._storage.replace(self.path / str(topic_partition), target)
         self._storage.sync_directory(self.path)

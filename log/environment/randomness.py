@@ -38,12 +38,12 @@ class SystemRandomSource:
         return secrets.token_bytes(size)
 
 
-def new_id(chance: RandomSource) -> str:
+def new_id(rng: RandomSource) -> str:
     """Return a new identity for a topic, a directory or a node's run: 16 bytes as 22 characters of URL-safe base64.
 
     It never starts with ``-``, which a shell would read as a flag (as in Kafka's Uuid.randomUuid).
     """
     while True:
-        identity = base64.urlsafe_b64encode(chance.token_bytes(16)).rstrip(b"=").decode()
+        identity = base64.urlsafe_b64encode(rng.token_bytes(16)).rstrip(b"=").decode()
         if not identity.startswith("-"):
             return identity

@@ -42,7 +42,7 @@ async def next_tick(interval_s: float) -> None:
 AT_ONCE = 500
 """Most items in one turn. If each needs 10 microseconds, the loop is busy for 5 ms."""
 SLICE_S = 0.0005
-PATIENCE_S = 0.002
+TIMEOUT_S = 0.002
 QUIET_S = 0.000_02
 """A turn that is shorter had nothing to do. A request takes several turns, some of which are hardly longer."""
 QUIET_TURNS = 3
@@ -71,10 +71,10 @@ async def in_slices(steps: Iterable[T]) -> AsyncIterator[list[T]]:
 
 
 async def _until_idle() -> float:
-    """Wait until the event loop has had nothing to do for QUIET_TURNS, or for PATIENCE_S. Returns the time."""
+    """Wait until the event loop has had nothing to do for QUIET_TURNS, or for TIMEOUT_S. Returns the time."""
     now_s = began_s = time.perf_counter()
     quiet = 0
-    while quiet < QUIET_TURNS and now_s < began_s + PATIENCE_S:
+    while quiet < QUIET_TURNS and now_s < began_s + TIMEOUT_S:
         before_s = now_s
         await asyncio.sleep(0)
         now_s = time.perf_counter()

@@ -183,8 +183,8 @@ class SafeSyncObj(ReadIndexRounds):
         # D4: the answer has its term. D2: it is sent once its content is durable. Until then a mere sign of life goes
         # out, so that a slow disk causes no election.
         position = max(self._wal.end_of(matched), self._wal.hard_state_end)
-        answer = NextIndex(self.term, matched + 1, success=True, reset=False)
-        if self._barrier.send_after(position, self._wal.synced_position, node, answer):
+        response = NextIndex(self.term, matched + 1, success=True, reset=False)
+        if self._barrier.send_after(position, self._wal.synced_position, node, response):
             self._told, self._told_at = (node, self.term, matched), now
         else:
             self._told = None
@@ -216,8 +216,8 @@ class SafeSyncObj(ReadIndexRounds):
     def _check_quorum(self, now: float) -> None:
         # D12: a leader steps down if no majority has answered for an election timeout. One heartbeat is added, because
         # not every heartbeat is answered.
-        patience = self._timing.election_max_s + self._timing.heartbeat_s
-        if not self._is_majority([n for n, each in self._progress.items() if now - each.responded_at <= patience]):
+        timeout = self._timing.election_max_s + self._timing.heartbeat_s
+        if not self._is_majority([n for n, each in self._progress.items() if now - each.responded_at <= timeout]):
             self._step_down(self.term, now)
 
     def _replicate_all(self, now: float) -> None:

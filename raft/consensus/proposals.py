@@ -102,9 +102,9 @@ class OpenProposals:
     async def change_voters(self, core: SafeSyncObj, wanted: VoterSet, timeout_s: float | None) -> Proposal:
         """See MetadataQuorum.change_voters."""
         future: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
-        why = core.change_voters(wanted, lambda result: None if future.done() else future.set_result(result))
-        if why is not None:
-            return failed(why)
+        reason = core.change_voters(wanted, lambda result: None if future.done() else future.set_result(result))
+        if reason is not None:
+            return failed(reason)
         self._wake()
         return await self._outcome(future, timeout_s)
 

@@ -97,7 +97,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         wal: WriteAheadLog,
         transport: BarrierTransport,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         apply: Callable[[int, int, bytes], bytes],
         timing: ElectionTiming,
     ) -> None:
@@ -105,7 +105,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         self._wal = wal
         self._barrier = transport
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self._apply = apply
         self._timing = timing
         self._absurd: set[int] = set()  # nodes that sent a term which no elections can lead to
@@ -123,7 +123,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         )
         self._poller = _NoPoller()  # the event loop handles sockets
         # The first election comes soon, because there is no leader to wait for. Pre-votes protect one that exists.
-        wait = 0.0 if not self._others else 2 * timing.heartbeat_s + timing.election_min_s * chance.random()
+        wait = 0.0 if not self._others else 2 * timing.heartbeat_s + timing.election_min_s * rng.random()
         self._SyncObj__raftElectionDeadline = clock.monotonic() + wait
 
     # The part that the driver uses. Each heartbeat reads these properties many times, so they skip PySyncObj's getters.
@@ -300,7 +300,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     def _set_term(self, term: int, voted_for: int | None) -> None:
         self._SyncObj__setCurrentTerm(term, voted_for)
 
-    def _patience(self) -> float:
+    def _timeout(self) -> float:
         return self._SyncObj__generateRaftTimeout()
 
     # Implemented by the subclasses
@@ -432,7 +432,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     def _SyncObj__generateRaftTimeout(self) -> float:
         # The original uses the process's random numbers, so several nodes could not be replayed from one seed.
         timing = self._timing
-        return timing.election_min_s + (timing.election_max_s - timing.election_min_s) * self._chance.random()
+        return timing.election_min_s + (timing.election_max_s - timing.election_min_s) * self._rng.random()
 
     def _SyncObj__setCurrentTerm(self, term: int, votedForNodeId: int | None) -> None:
         # Write to disk first: after WalFull nothing has changed. The original changes memory first.

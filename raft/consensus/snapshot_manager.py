@@ -85,7 +85,7 @@ class SnapshotManager:
         directory: Path,
         storage: Storage,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         secret: bytes | None,
         hooks: StateHooks | None,
         run_blocking: RunSync,
@@ -103,8 +103,8 @@ class SnapshotManager:
         self._wake = wake
         self._failed = failed
         self._store = SnapshotStore(directory / "snapshots", storage, cluster_id)
-        self._fetcher = SnapshotFetcher(secret, cluster_id, chance)
-        self.desk = SnapshotHandler(self._store, secret, cluster_id, run_blocking)
+        self._fetcher = SnapshotFetcher(secret, cluster_id, rng)
+        self.handler = SnapshotHandler(self._store, secret, cluster_id, run_blocking)
         self.jobs: set[asyncio.Task[None]] = set()
         self.installed = 0  # number of snapshots installed from a leader since the start
         self._saving = asyncio.Lock()  # only one file is written at a time
@@ -256,8 +256,8 @@ class SnapshotManager:
 
     async def _ask(self, offer: SnapshotOffer) -> bytes:
         try:
-            async with asyncio.timeout(None) as patience:
-                self._asking = (offer.node_id, patience)
+            async with asyncio.timeout(None) as timeout:
+                self._asking = (offer.node_id, timeout)
                 endpoint = self._addresses.get(offer.node_id)
                 if endpoint is None:
                     raise TransferFailed(f"node {offer.node_id} has no address any more")

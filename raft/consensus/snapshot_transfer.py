@@ -83,10 +83,10 @@ class SnapshotFetcher:
 
     session: PeerSession  # set before the first fetch
 
-    def __init__(self, secret: bytes | None, cluster_id: str, chance: RandomSource) -> None:
+    def __init__(self, secret: bytes | None, cluster_id: str, rng: RandomSource) -> None:
         self._secret = secret
         self._cluster_id = cluster_id
-        self._chance = chance
+        self._rng = rng
         self._wanted: SnapshotId | None = None
         self._data = bytearray()
 
@@ -108,7 +108,7 @@ class SnapshotFetcher:
         return data
 
     async def _piece(self, url: str, wanted: SnapshotId, offset: int) -> bytes:
-        nonce = self._chance.token_bytes(16).hex()
+        nonce = self._rng.token_bytes(16).hex()
         proof = prove(self._secret, "snapshot-request", self._cluster_id, nonce, wanted.index, offset)
         headers = {"Range": f"bytes={offset}-", NONCE_HEADER: nonce, PROOF_HEADER: proof}
         try:

@@ -189,7 +189,7 @@ class RaftTransport(BarrierTransport):
         local: PeerIdentity,
         peers: Mapping[int, VoterEndpoint],
         secret: bytes | None,
-        chance: RandomSource,
+        rng: RandomSource,
         wake: Callable[[], None],
         cluster_level: Callable[[], int] = lambda: 1,
         refused: Callable[[], None] = lambda: None,
@@ -211,7 +211,7 @@ class RaftTransport(BarrierTransport):
         ] = {}  # the same nodes, where the log or their handshake says that they are
         self._seen: dict[int, VoterEndpoint] = {}  # where nodes were seen, which may be elsewhere
         self._secret = secret
-        self._chance = chance
+        self._rng = rng
         self._wake = wake
         self._directories: dict[int, str] | None = None
         self._links: dict[int, Outbound] = {}
@@ -326,7 +326,7 @@ class RaftTransport(BarrierTransport):
                 self._try_elsewhere(node_id, peer)
             except Exception:  # a bug; without this, the peer would never be dialed again
                 log.exception("node %s at %s:%s: the connection failed", node_id, at.host, at.port)
-            await self._pause(link, backoff * (0.5 + self._chance.random() / 2))
+            await self._pause(link, backoff * (0.5 + self._rng.random() / 2))
             backoff = min(backoff * 2, BACKOFF_MAX_S)
 
     def _note(self, refused: Exception) -> None:
@@ -346,7 +346,7 @@ class RaftTransport(BarrierTransport):
         assert self._session is not None
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             stream = await open_stream(
-                self._session, peer.url + RAFT_PATH, self._chance, message_bytes_max=4096, ping_interval_s=PING_S
+                self._session, peer.url + RAFT_PATH, self._rng, message_bytes_max=4096, ping_interval_s=PING_S
             )
         try:
             await introduce(
@@ -354,7 +354,7 @@ class RaftTransport(BarrierTransport):
                 self._local,
                 "raft",
                 self._secret,
-                self._chance,
+                self._rng,
                 expected=node_id,
                 directories=None if peer.directory_id is None else {node_id: peer.directory_id},
                 cluster_level=self._cluster_level(),
@@ -387,7 +387,7 @@ class RaftTransport(BarrierTransport):
                 stream,
                 self._local,
                 self._secret,
-                self._chance,
+                self._rng,
                 purpose="raft",
                 directories=self._directories,
                 admits_others=True,

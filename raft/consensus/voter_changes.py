@@ -86,9 +86,9 @@ class VoterChanges(Compaction):
 
         A new leader waits for each voter as if it had just answered. Here only those count that have accepted an entry.
         """
-        patience = self._timing.election_max_s + self._timing.heartbeat_s
+        timeout = self._timing.election_max_s + self._timing.heartbeat_s
         now = self._clock.monotonic()
-        heard = (node.id for node, each in self._progress.items() if each.match and now - each.responded_at <= patience)
+        heard = (node.id for node, each in self._progress.items() if each.match and now - each.responded_at <= timeout)
         return {self.selfNode.id, *heard} if self.is_leader else set()
 
     def change_voters(self, wanted: VoterSet, done: Callable[[Applied], None]) -> str | None:
@@ -96,9 +96,9 @@ class VoterChanges(Compaction):
 
         ``done`` is that of ``propose``. It is never called for a refused change.
         """
-        why = self._why_no_change(wanted)
-        if why is not None:
-            return why
+        reason = self._why_no_change(wanted)
+        if reason is not None:
+            return reason
         index = self._wal.last_index + 1
         try:
             self._add_entry(bytes([VOTERS]) + wanted.encoded(), index, self.term)
@@ -115,9 +115,9 @@ class VoterChanges(Compaction):
             return "the last change of the voters is not committed yet"
         if self.selfNode.id not in wanted:
             return "a leader does not remove itself; another node must lead first"
-        why = self.voters.why_not_next(wanted)
-        if why is not None:
-            return why
+        reason = self.voters.why_not_next(wanted)
+        if reason is not None:
+            return reason
         answering = self.answering()
         for node_id in wanted.keys() - self.voters.keys():
             missing = self.behind(node_id)

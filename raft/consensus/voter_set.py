@@ -138,9 +138,9 @@ class VoterHistory:
         if command[0] != VOTERS:
             return False
         voters = VoterSet.decoded(memoryview(command)[1:])
-        why = self.newest.voters.why_not_next(voters)
-        if why is not None:
-            raise BadVoters(f"entry {index} has voters that cannot follow those before it: {why}")
+        reason = self.newest.voters.why_not_next(voters)
+        if reason is not None:
+            raise BadVoters(f"entry {index} has voters that cannot follow those before it: {reason}")
         self._records.append(VoterRecord(index, voters))
         return True
 

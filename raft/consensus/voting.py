@@ -15,7 +15,7 @@ class Elections(PySyncObjCore):
     _votes: frozenset[Node] = frozenset()  # votes of other nodes in this term
 
     def _rearm(self, now: float) -> None:
-        self._deadline = now + self._patience()
+        self._deadline = now + self._timeout()
 
     def _peer_lost(self, node: Node, now: float) -> None:
         # A process that dies closes its connections, so the election need not wait for the full timeout. If only the
@@ -23,7 +23,7 @@ class Elections(PySyncObjCore):
         # pre-vote.
         if node == self._leader:
             timing, self._leader_heard_at = self._timing, None
-            spread = (timing.election_max_s - timing.election_min_s) * self._chance.random()
+            spread = (timing.election_max_s - timing.election_min_s) * self._rng.random()
             self._deadline = min(self._deadline, now + timing.heartbeat_s + spread)
 
     def _step_down(self, term: int, now: float) -> None:

@@ -55,7 +55,7 @@ _CLUSTER, _TOPICS, _RECOVERED = BrokerId(0), BrokerId(-1), BrokerId(-2)
 
 
 class Controller:
-    """Broker sessions and metadata commands on the quorum's leader. Without ``seats`` the voters never change.
+    """Broker sessions and metadata commands on the quorum's leader. Without ``voter_manager`` the voters never change.
 
     On other nodes it answers which node the leader is.
     """
@@ -69,7 +69,7 @@ class Controller:
         settings: ControllerSettings,
         probe: Probe,
         voters: Callable[[], Collection[int]] = lambda: {1},
-        seats: VoterManager | None = None,
+        voter_manager: VoterManager | None = None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         self._quorum = quorum
@@ -79,7 +79,7 @@ class Controller:
         self._probe = probe
         self._sleep = sleep
         self._sessions = BrokerSessions(settings.session_s)
-        self._seats = seats
+        self._voter_manager = voter_manager
         self._digests = DigestVotes(voters)
         self._levels = MemberLevels(voters, settings.session_s)
         self._balancer = None if settings.balance_s is None else Balancer(settings.balance_s)
@@ -125,8 +125,8 @@ class Controller:
         self._log_elections.note(report)
 
     def _wants_part(self, broker_id: BrokerId) -> bool | None:
-        is_open = self._seats is not None and self._machine.image.open_level >= VOTER_CHANGES_LEVEL
-        return self._seats.wants(broker_id) if is_open and self._seats is not None else None
+        is_open = self._voter_manager is not None and self._machine.image.open_level >= VOTER_CHANGES_LEVEL
+        return self._voter_manager.wants(broker_id) if is_open and self._voter_manager is not None else None
 
     def stream_opened(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:
         """Note a control stream of this run of a broker, which shows that its process is alive."""
@@ -148,8 +148,8 @@ class Controller:
         """Propose a broker's command, stamped with this node's time. After a cancellation the outcome is UNKNOWN."""
         if not self._quorum.is_active:
             return Submitted(SubmitOutcome.NOT_CONTROLLER, self._leader_id())
-        if (why := self._levels.why_not_yet(self._machine.image, command.body, self._clock.monotonic())) is not None:
-            refused = encode_result(Refused("UNSUPPORTED_VERSION", why))
+        if (reason := self._levels.why_not_yet(self._machine.image, command.body, self._clock.monotonic())) is not None:
+            refused = encode_result(Refused("UNSUPPORTED_VERSION", reason))
             return Submitted(SubmitOutcome.OK, self._leader_id(), self._machine.image.index, refused)
         data = encode_command(replace(command, proposed_at_ms=self._clock.now_ms()))
         if len(data) > MAX_COMMAND_BYTES:
@@ -207,8 +207,8 @@ class Controller:
         self._balance(image, now)
         self._grow_topics(image)
         self._elect_by_logs(image, now)
-        if self._seats is not None and image.open_level >= VOTER_CHANGES_LEVEL:
-            self._seats.look(image, self._sessions, self._levels, now)
+        if self._voter_manager is not None and image.open_level >= VOTER_CHANGES_LEVEL:
+            self._voter_manager.look(image, self._sessions, self._levels, now)
 
     def _open_level(self, image: MetadataImage) -> None:
         """Propose that the cluster may use its level once all members are sealed, with one proposal at a time."""
@@ -257,8 +257,8 @@ class Controller:
             self._probed_at.clear()
             if self._balancer is not None:
                 self._balancer.clear()
-            if self._seats is not None:
-                self._seats.clear()
+            if self._voter_manager is not None:
+                self._voter_manager.clear()
             self._wake.set()
 
     def _forgive_our_own_pause(self, now: float) -> None:
@@ -321,8 +321,8 @@ class Controller:
 
     async def _stop_tasks(self) -> None:
         tasks = [*self._proposing.values(), *self._probing.values()]
-        if self._seats is not None:
-            self._seats.clear()
+        if self._voter_manager is not None:
+            self._voter_manager.clear()
         if self._balancing is not None:
             tasks.append(self._balancing)
         for task in tasks:

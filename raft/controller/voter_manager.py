@@ -121,9 +121,9 @@ class VoterManager:
         members = self._slow.marked(members, self._learners, BEHIND_MAX, now)
         voters = self._quorum.voters
         gone = {node_id for node_id, endpoint in voters.items() if endpoint.directory_id in image.retired}
-        return next_step(voters, self._quorum.leader_id or 0, members, gone, self._wish(image), BEHIND_MAX)
+        return next_step(voters, self._quorum.leader_id or 0, members, gone, self._policy(image), BEHIND_MAX)
 
-    def _wish(self, image: MetadataImage) -> VoterPolicy:
+    def _policy(self, image: MetadataImage) -> VoterPolicy:
         configs = image.broker_configs.get(ALL_BROKERS, {})
         voters, replace_ms = configs.get(QUORUM_VOTERS, AUTO), configs.get(QUORUM_REPLACE_MS)
         return VoterPolicy(
@@ -132,13 +132,13 @@ class VoterManager:
             bool(image.retired),
         )
 
-    async def _change(self, voters: VoterSet, why: str) -> None:
+    async def _change(self, voters: VoterSet, reason: str) -> None:
         try:
             proposal = await self._quorum.change_voters(voters, CHANGE_TIMEOUT_S)
         except Exception:
             log.exception("changing the quorum's voters failed; a later pass tries again")
             return
-        said = f"{why}: {proposal.outcome.name} {proposal.reason}".strip()
+        said = f"{reason}: {proposal.outcome.name} {proposal.reason}".strip()
         if said != self._said:
             self._said = said
             log.info("the quorum's voters are %s; %s", ", ".join(f"n{node}" for node in self._quorum.voters), said)

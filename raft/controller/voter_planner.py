@@ -98,7 +98,7 @@ def next_step(
     leader: int,
     members: Mapping[int, QuorumMember],
     gone: Collection[int],
-    wish: VoterPolicy,
+    policy: VoterPolicy,
     ready_behind: int,
 ) -> VoterStep:
     """Return what the voters need next.
@@ -107,13 +107,13 @@ def next_step(
     become a voter.
     """
     removed = [node_id for node_id in voters if node_id in gone]
-    silent = [node_id for node_id in voters if _is_dead(members.get(node_id), members, wish) and node_id not in gone]
+    silent = [node_id for node_id in voters if _is_dead(members.get(node_id), members, policy) and node_id not in gone]
     count = len(voters) - len(removed)
     places = {member.place for member in members.values() if member.eligible or member.node_id in voters}
-    wanted = wish.voters or wanted_voters(len(places))
+    wanted = policy.voters or wanted_voters(len(places))
     crowded = _crowded(voters, members, leader)
     is_exchanging = count == wanted + 1 > 2 and crowded is not None
-    if wish.voters is None and not wish.may_shrink and not is_exchanging:
+    if policy.voters is None and not policy.may_shrink and not is_exchanging:
         wanted = max(wanted, count + (count + 1) % 2)
     lacking = max(0, wanted - count) + len(silent)
     spare = _best([node_id for node_id in voters if node_id not in (*removed, *silent)], voters, members, lacking)
@@ -138,8 +138,8 @@ def next_step(
         return VoterStep(learners, voters.with_voter(best.node_id, best.endpoint), f"n{best.node_id} becomes a voter")
     if count == wanted and ready and not silent:
         best = ready[0]
-        why = f"n{best.node_id} becomes a voter, because rack {best.rack} has none"
-        return VoterStep(learners, voters.with_voter(best.node_id, best.endpoint), why)
+        reason = f"n{best.node_id} becomes a voter, because rack {best.rack} has none"
+        return VoterStep(learners, voters.with_voter(best.node_id, best.endpoint), reason)
     if count > wanted and not silent:
         unheard = (node_id for node_id in voters if node_id in members and not members[node_id].is_heard)
         last = max(unheard, default=None) or crowded or max(node_id for node_id in voters if node_id != leader)
@@ -147,19 +147,21 @@ def next_step(
     return VoterStep(learners)
 
 
-def _without(voters: VoterSet, node_id: int, leader: int, learners: Mapping[int, VoterEndpoint], why: str) -> VoterStep:
+def _without(
+    voters: VoterSet, node_id: int, leader: int, learners: Mapping[int, VoterEndpoint], reason: str
+) -> VoterStep:
     if node_id == leader:
-        return VoterStep(learners, None, f"n{node_id} lets another voter lead: {why}", hands_over=True)
-    return VoterStep(learners, voters.without(node_id), f"n{node_id} is no voter any more: {why}")
+        return VoterStep(learners, None, f"n{node_id} lets another voter lead: {reason}", hands_over=True)
+    return VoterStep(learners, voters.without(node_id), f"n{node_id} is no voter any more: {reason}")
 
 
-def _is_dead(member: QuorumMember | None, members: Mapping[int, QuorumMember], wish: VoterPolicy) -> bool:
+def _is_dead(member: QuorumMember | None, members: Mapping[int, QuorumMember], policy: VoterPolicy) -> bool:
     """Return whether a voter was silent for long. If another node runs at its address, its disk is lost."""
     if member is None or member.silent_s == 0:
         return False
     place = member.endpoint[:2]
     is_succeeded = any(m.endpoint[:2] == place and m.silent_s == 0 for m in members.values())
-    return member.silent_s >= (min(SUCCEEDED_S, wish.replace_s) if is_succeeded else wish.replace_s)
+    return member.silent_s >= (min(SUCCEEDED_S, policy.replace_s) if is_succeeded else policy.replace_s)
 
 
 def _has_moved(voters: VoterSet, member: QuorumMember) -> bool:

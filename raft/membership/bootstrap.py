@@ -34,7 +34,7 @@ from .bootstrap_rules import (
     Refuse,
     Wait,
     WriteVoters,
-    decide_forming,
+    decide_bootstrap,
     normalize_join,
     split_address,
     split_text,
@@ -63,9 +63,9 @@ log = logging.getLogger(__name__)
 # The request changes nothing, so repeating an old one does no harm. The answer is bound to the nonce of its request.
 # Without a secret there are no proofs; nodes with and without a secret refuse each other.
 
-FORMING_PATH = "/internal/forming"
+BOOTSTRAP_PATH = "/internal/forming"
 PROOF_HEADER = "X-Ottla-Proof"
-ASK_TIMEOUT_S = 2.0
+REQUEST_TIMEOUT_S = 2.0
 BODY_BYTES_MAX = 64 << 10
 OTHER_SECRET = "it has another cluster secret, or none; give each node the same --secret-file"
 
@@ -87,7 +87,7 @@ class BootstrapHandler:
     """
 
     def __init__(
-        self, directory: LockedDirectory, join: Sequence[str], secret: bytes | None, chance: RandomSource
+        self, directory: LockedDirectory, join: Sequence[str], secret: bytes | None, rng: RandomSource
     ) -> None:
         """``join`` has host:port of every voter, this one included; it is empty for a single node.
 
@@ -95,10 +95,8 @@ class BootstrapHandler:
         """
         self.directory = directory
         self.secret = secret
-        self.chance = chance
-        self.local = LocalState(
-            chance.token_bytes(16).hex(), directory.identity.directory_id, normalize_join(list(join))
-        )
+        self.rng = rng
+        self.local = LocalState(rng.token_bytes(16).hex(), directory.identity.directory_id, normalize_join(list(join)))
         self.asked = asyncio.Event()  # set when a node asks that has not asked before
         self.found_itself = False  # an address in the list has led to this node
         self.known = KnownQuorum(
@@ -109,10 +107,10 @@ class BootstrapHandler:
 
     def add_routes(self, app: web.Application) -> None:
         """Register the HTTP route."""
-        app.router.add_post(FORMING_PATH, self.handle)
+        app.router.add_post(BOOTSTRAP_PATH, self.handle)
 
     async def handle(self, request: web.Request) -> web.Response:
-        """Handle requests for FORMING_PATH (aiohttp handler)."""
+        """Handle requests for BOOTSTRAP_PATH (aiohttp handler)."""
         try:
             body = await read_body(request.content, BODY_BYTES_MAX)
         except BodyTooLarge:
@@ -125,11 +123,11 @@ class BootstrapHandler:
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         self._note(ask.asker)
         self.known.learn([ask])
-        answer = msgspec.json.encode(self.answer())
-        proof = _prove(self.secret, b"answer", ask.nonce.encode(), answer)
-        return web.Response(body=answer, content_type="application/json", headers={PROOF_HEADER: proof})
+        response = msgspec.json.encode(self.respond())
+        proof = _prove(self.secret, b"answer", ask.nonce.encode(), response)
+        return web.Response(body=response, content_type="application/json", headers={PROOF_HEADER: proof})
 
-    def answer(self) -> BootstrapResponse:
+    def respond(self) -> BootstrapResponse:
         """Return this node's present state."""
         identity = self.directory.identity
         return BootstrapResponse(
@@ -186,33 +184,37 @@ class BootstrapHandler:
     async def ask_nodes(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> None:
         """Exchange with these nodes what each knows of the quorum."""
         asked = list(addresses)
-        answers = await asyncio.gather(*(ask_node(self, session, address) for address in asked))
-        told = {address: answer for address, answer in zip(asked, answers, strict=True) if not isinstance(answer, str)}
-        self._answered_at |= {answer.directory_id: split_address(address) for address, answer in told.items()}
+        responses = await asyncio.gather(*(ask_node(self, session, address) for address in asked))
+        told = {
+            address: response
+            for address, response in zip(asked, responses, strict=True)
+            if not isinstance(response, str)
+        }
+        self._answered_at |= {response.directory_id: split_address(address) for address, response in told.items()}
         self.known.learn(told.values())
 
-    def _note(self, asker: str) -> None:
+    def _note(self, tail_client: str) -> None:
         # A new node ends the pause between questions, so that the cluster forms as soon as the last node starts.
-        if asker not in self._askers and len(self._askers) < 1000:
-            self._askers.add(asker)
+        if tail_client not in self._askers and len(self._askers) < 1000:
+            self._askers.add(tail_client)
             self.asked.set()
 
 
-async def ask_node(desk: BootstrapHandler, session: aiohttp.ClientSession, address: str) -> BootstrapResponse | str:
+async def ask_node(handler: BootstrapHandler, session: aiohttp.ClientSession, address: str) -> BootstrapResponse | str:
     """Return a node's answer, or why there is none."""
-    nonce = desk.chance.token_bytes(16).hex()
-    body = desk.ask(nonce)
-    headers = {PROOF_HEADER: _prove(desk.secret, b"request", body)}
+    nonce = handler.rng.token_bytes(16).hex()
+    body = handler.ask(nonce)
+    headers = {PROOF_HEADER: _prove(handler.secret, b"request", body)}
     url = url_of(address)
-    timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S)
+    timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
     try:
-        async with session.post(url + FORMING_PATH, data=body, headers=headers, timeout=timeout) as response:
+        async with session.post(url + BOOTSTRAP_PATH, data=body, headers=headers, timeout=timeout) as response:
             data = await read_body(response.content, BODY_BYTES_MAX)
             if response.status == 403:
                 return OTHER_SECRET
             if response.status != 200:
                 return response.headers.get("Ottla-Problem") or f"it answered with HTTP status {response.status}"
-            if not _proved(desk.secret, response.headers.get(PROOF_HEADER, ""), b"answer", nonce.encode(), data):
+            if not _proved(handler.secret, response.headers.get(PROOF_HEADER, ""), b"answer", nonce.encode(), data):
                 return OTHER_SECRET
             return msgspec.json.decode(data, type=BootstrapResponse)
     except (aiohttp.ClientError, OSError, TimeoutError):
@@ -293,7 +295,7 @@ class BootstrapResult:
 
 
 async def form(
-    desk: BootstrapHandler,
+    handler: BootstrapHandler,
     *,
     host: str,
     port: int,
@@ -306,34 +308,34 @@ async def form(
     This waits without a limit. ``host`` and ``port`` are the address of a node without a ``join`` list. ``report`` is
     called with a line of text whenever the reason for waiting changes. Raises BootstrapRefused.
     """
-    identity = desk.directory.identity
+    identity = handler.directory.identity
     if identity.state == "formed":
-        known = _is_of(identity, desk.local.join) or desk.known.newest is not None
-        return _remembered(desk.local, identity, is_known=known or await _has_moved(desk, session))
-    if not desk.local.join:
+        known = _is_of(identity, handler.local.join) or handler.known.newest is not None
+        return _remembered(handler.local, identity, is_known=known or await _has_moved(handler, session))
+    if not handler.local.join:
         alone = (Voter(1, host, port, identity.directory_id),)
-        return await _become(desk, WriteVoters(alone, 1, KNOWN.newest), run_blocking)
-    desk.local = replace(desk.local, address=f"{host.lower()}:{port}")
+        return await _become(handler, WriteVoters(alone, 1, KNOWN.newest), run_blocking)
+    handler.local = replace(handler.local, address=f"{host.lower()}:{port}")
     said: tuple[str, ...] = ()
     poll_s = POLL_FIRST_S
     while True:
-        match await _ask_all(desk, session):
+        match await _ask_all(handler, session):
             case Observe() as observed:
-                return await _become(desk, await _join(desk, observed, session, report), run_blocking)
+                return await _become(handler, await _join(handler, observed, session, report), run_blocking)
             case Refuse(code, message):
                 raise BootstrapRefused(code, message)
             case (WriteVoters() | AdoptVoters()) as decision:
-                return await _become(desk, decision, run_blocking)
+                return await _become(handler, decision, run_blocking)
             case Wait(waiting_for):
                 if waiting_for != said:
-                    report("waiting for " + ", ".join(waiting_for) + _absence(desk, host, port))
+                    report("waiting for " + ", ".join(waiting_for) + _absence(handler, host, port))
                     said, poll_s = waiting_for, POLL_FIRST_S
-        poll_s = await _pause(desk, poll_s)
+        poll_s = await _pause(handler, poll_s)
 
 
-def _absence(desk: BootstrapHandler, host: str, port: int) -> str:
+def _absence(handler: BootstrapHandler, host: str, port: int) -> str:
     """Return a warning if no address in the list is this node's, and none has led to it; otherwise ""."""
-    if desk.found_itself or (host.lower(), port) in map(split_address, desk.local.join):
+    if handler.found_itself or (host.lower(), port) in map(split_address, handler.local.join):
         return ""
     return (
         f"; this node listens on {host}:{port}, which --join does not name: it joins as an observer, once there is a "
@@ -341,30 +343,30 @@ def _absence(desk: BootstrapHandler, host: str, port: int) -> str:
     )
 
 
-async def _pause(desk: BootstrapHandler, poll_s: float) -> float:
+async def _pause(handler: BootstrapHandler, poll_s: float) -> float:
     """Wait before asking again, for less time if a new node asks. Returns the length of the next pause."""
     await asyncio.sleep(POLL_FIRST_S)
-    desk.asked.clear()
+    handler.asked.clear()
     try:
         async with asyncio.timeout(poll_s - POLL_FIRST_S):
-            await desk.asked.wait()
+            await handler.asked.wait()
         return POLL_FIRST_S
     except TimeoutError:
         return min(poll_s * 1.5, POLL_MAX_S)
 
 
-async def _has_moved(desk: BootstrapHandler, session: aiohttp.ClientSession) -> bool:
+async def _has_moved(handler: BootstrapHandler, session: aiohttp.ClientSession) -> bool:
     """Return whether this node's cluster is at the addresses in the list now, which are all new.
 
     This waits for another node of it for a while, because all of them may be starting.
     """
-    identity, join = desk.directory.identity, desk.local.join
+    identity, join = handler.directory.identity, handler.local.join
     if {split_text(voter.address) for voter in identity.voters} & {split_text(address) for address in join}:
         return False
     for _ in range(MOVED_TRIES):
-        answers = await asyncio.gather(*(ask_node(desk, session, address) for address in join))
-        told = [each for each in answers if isinstance(each, BootstrapResponse)]
-        others = {each.cluster_id for each in told if each.node_nonce != desk.local.node_nonce} - {None}
+        responses = await asyncio.gather(*(ask_node(handler, session, address) for address in join))
+        told = [each for each in responses if isinstance(each, BootstrapResponse)]
+        others = {each.cluster_id for each in told if each.node_nonce != handler.local.node_nonce} - {None}
         if others or len(told) == len(join):
             return others <= {identity.cluster_id}
         await asyncio.sleep(POLL_MAX_S)
@@ -400,19 +402,19 @@ def _is_of(identity: DirectoryIdentity, join: tuple[str, ...]) -> bool:
 
 
 async def _join(
-    desk: BootstrapHandler, observed: Observe, session: aiohttp.ClientSession, report: Callable[[str], None]
+    handler: BootstrapHandler, observed: Observe, session: aiohttp.ClientSession, report: Callable[[str], None]
 ) -> AdoptVoters:
     """Get a node id from any node of the cluster."""
     voters, level = observed.voters, observed.founded_level
-    addresses = dict.fromkeys((*desk.local.join, *(voter.address for voter in voters)))
+    addresses = dict.fromkeys((*handler.local.join, *(voter.address for voter in voters)))
     try:
         node_id = await join_cluster(
             session,
             [url_of(address) for address in addresses],
-            secret=desk.secret,
-            chance=desk.chance,
+            secret=handler.secret,
+            rng=handler.rng,
             cluster_id=observed.generation.name_of(cluster_id_of(voters, level)),
-            directory_id=desk.local.directory_id,
+            directory_id=handler.local.directory_id,
             report=report,
         )
     except JoinRefused as refused:
@@ -421,31 +423,35 @@ async def _join(
 
 
 async def _become(
-    desk: BootstrapHandler, decision: WriteVoters | AdoptVoters, run_blocking: RunSync
+    handler: BootstrapHandler, decision: WriteVoters | AdoptVoters, run_blocking: RunSync
 ) -> BootstrapResult:
     # Save the identity before others can see it, so that no node adopts what this one could still forget.
     cluster_id = cluster_id_of(decision.voters, decision.founded_level)
     generation = decision.generation if isinstance(decision, AdoptVoters) else FIRST_GENERATION
     identity = DirectoryIdentity(
         format_version=decision.founded_level,  # no older release starts on it
-        directory_id=desk.directory.identity.directory_id,
+        directory_id=handler.directory.identity.directory_id,
         state="formed",
         node_id=decision.node_id,
         cluster_id=cluster_id,
         voters=decision.voters,
-        joined_by=() if decision.node_id <= len(decision.voters) else desk.local.join,
+        joined_by=() if decision.node_id <= len(decision.voters) else handler.local.join,
         founded_level=decision.founded_level,
         generation=generation,
     )
-    if (newest := desk.known.newest) is not None:
-        await run_blocking(partial(save_known_voters, desk.directory.path, desk.directory.storage, newest, generation))
-    await run_blocking(lambda: desk.directory.save(identity))
+    if (newest := handler.known.newest) is not None:
+        await run_blocking(
+            partial(save_known_voters, handler.directory.path, handler.directory.storage, newest, generation)
+        )
+    await run_blocking(lambda: handler.directory.save(identity))
     return BootstrapResult(cluster_id, decision.node_id, decision.voters, decision.founded_level, generation)
 
 
-async def _ask_all(desk: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapDecision:
-    answers = await asyncio.gather(*(ask_node(desk, session, address) for address in desk.local.join))
-    told = [answer for answer in answers if isinstance(answer, BootstrapResponse)]
-    desk.known.learn(told)
-    desk.found_itself = desk.found_itself or any(answer.node_nonce == desk.local.node_nonce for answer in told)
-    return decide_forming(desk.local, dict(zip(desk.local.join, answers, strict=True)))
+async def _ask_all(handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapDecision:
+    responses = await asyncio.gather(*(ask_node(handler, session, address) for address in handler.local.join))
+    told = [response for response in responses if isinstance(response, BootstrapResponse)]
+    handler.known.learn(told)
+    handler.found_itself = handler.found_itself or any(
+        response.node_nonce == handler.local.node_nonce for response in told
+    )
+    return decide_bootstrap(handler.local, dict(zip(handler.local.join, responses, strict=True)))

@@ -60,7 +60,7 @@ class LocalState:
 
     def is_listed(self, told: "Mapping[str, BootstrapResponse]") -> bool:
         """Return whether the list names this node: an address in it leads here, or equals this node's own."""
-        return self.address in self.join or any(answer.node_nonce == self.node_nonce for answer in told.values())
+        return self.address in self.join or any(response.node_nonce == self.node_nonce for response in told.values())
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,16 +129,16 @@ def split_address(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def decide_forming(local: LocalState, answers: Mapping[str, BootstrapResponse | str]) -> BootstrapDecision:
+def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapResponse | str]) -> BootstrapDecision:
     """Return what to do after each address of the list gave this answer, or none for the given reason."""
-    told = {address: answer for address, answer in answers.items() if isinstance(answer, BootstrapResponse)}
-    formed = {address: answer for address, answer in told.items() if answer.state == "formed"}
+    told = {address: response for address, response in responses.items() if isinstance(response, BootstrapResponse)}
+    formed = {address: response for address, response in told.items() if response.state == "formed"}
     if formed:
         return _join_formed(local, formed)
     refusal = _check_identities(local, told)
     if refusal is not None:
         return refusal
-    missing = [_waiting_phrase(local, address, answers.get(address)) for address in local.join]
+    missing = [_waiting_phrase(local, address, responses.get(address)) for address in local.join]
     waiting = tuple(phrase for phrase in missing if phrase is not None)
     if waiting:
         return Wait(waiting)
@@ -148,7 +148,7 @@ def decide_forming(local: LocalState, answers: Mapping[str, BootstrapResponse | 
 
 
 def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
-    sets = {(answer.voters, answer.founded_level) for answer in formed.values()}
+    sets = {(response.voters, response.founded_level) for response in formed.values()}
     if len(sets) > 1:
         return Refuse(
             JOIN_MISMATCH,
@@ -157,11 +157,11 @@ def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> 
     voters, level = sets.pop()
     if level > KNOWN.newest:
         return Refuse(WRONG_LEVEL, f"this node cannot join {', '.join(sorted(formed))}: {KNOWN.why_unfit(level)}.")
-    if {answer.cluster_id for answer in formed.values()} != {cluster_id_of(voters, level)}:
+    if {response.cluster_id for response in formed.values()} != {cluster_id_of(voters, level)}:
         return Refuse(
             JOIN_MISMATCH, f"{', '.join(sorted(formed))} have a cluster id that does not belong to their voters."
         )
-    generations = {answer.generation for answer in formed.values()}
+    generations = {response.generation for response in formed.values()}
     newest = max(generations)
     if any(other.number == newest.number for other in generations - {newest}):
         return Refuse(
@@ -187,14 +187,14 @@ def split_text(address: str) -> str:
 
 def _check_identities(local: LocalState, told: Mapping[str, BootstrapResponse]) -> Refuse | None:
     by_nonce: dict[str, str] = {}
-    for address, answer in sorted(told.items()):
-        if answer.node_nonce in by_nonce:
+    for address, response in sorted(told.items()):
+        if response.node_nonce in by_nonce:
             return Refuse(
                 JOIN_MISMATCH,
-                f"{by_nonce[answer.node_nonce]} and {address} are the same node. Name each node once in --join.",
+                f"{by_nonce[response.node_nonce]} and {address} are the same node. Name each node once in --join.",
             )
-        by_nonce[answer.node_nonce] = address
-    directories = [answer.directory_id for answer in told.values()]
+        by_nonce[response.node_nonce] = address
+    directories = [response.directory_id for response in told.values()]
     if len(set(directories)) < len(directories):
         return Refuse(
             JOIN_MISMATCH,
@@ -203,13 +203,13 @@ def _check_identities(local: LocalState, told: Mapping[str, BootstrapResponse]) 
     return None
 
 
-def _waiting_phrase(local: LocalState, address: str, answer: BootstrapResponse | str | None) -> str | None:
-    if answer is None:
+def _waiting_phrase(local: LocalState, address: str, response: BootstrapResponse | str | None) -> str | None:
+    if response is None:
         return address
-    if isinstance(answer, str):
-        return f"{address} ({answer})" if answer else address
-    if answer.join != local.join:
-        return f"{address} (it was started with another list: {','.join(answer.join)})"
+    if isinstance(response, str):
+        return f"{address} ({response})" if response else address
+    if response.join != local.join:
+        return f"{address} (it was started with another list: {','.join(response.join)})"
     return None
 
 
@@ -221,4 +221,4 @@ def _settle(local: LocalState, told: Mapping[str, BootstrapResponse]) -> Bootstr
         Voter(position, *split_address(address), told[address].directory_id)
         for position, address in enumerate(local.join, start=1)
     )
-    return WriteVoters(voters, 1, min(answer.levels.newest for answer in told.values()))
+    return WriteVoters(voters, 1, min(response.levels.newest for response in told.values()))

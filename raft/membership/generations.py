@@ -116,7 +116,7 @@ def follow(directory: LockedDirectory, recovered: RecoveredQuorum) -> None:
 class GenerationWatch:
     """Follows a newer generation as soon as this node hears of it, and asks around if that seems likely.
 
-    ``ask_all`` asks all nodes that this one knows, and ``tell`` some addresses. ``silent`` returns the addresses of
+    ``ask_all`` asks all nodes that this one knows, and ``on_done`` some addresses. ``silent`` returns the addresses of
     members that a recovered quorum's leader does not hear: they may follow the old one. ``has_leader`` says whether
     this node knows a leader. ``followed`` is called once, when the node must start again.
     """
@@ -128,7 +128,7 @@ class GenerationWatch:
         run_blocking: RunSync,
         *,
         ask_all: Callable[[], Awaitable[object]],
-        tell: Callable[[list[str]], Awaitable[object]],
+        on_done: Callable[[list[str]], Awaitable[object]],
         silent: Callable[[], list[str]],
         has_leader: Callable[[], bool],
         followed: Callable[[Generation], None],
@@ -137,7 +137,7 @@ class GenerationWatch:
         self._known = known
         self._run_blocking = run_blocking
         self._ask_all = ask_all
-        self._tell = tell
+        self._on_done = on_done
         self._silent = silent
         self._has_leader = has_leader
         self._followed = followed
@@ -173,4 +173,4 @@ class GenerationWatch:
             if not self._has_leader():
                 await self._ask_all()
             elif silent := self._silent():
-                await self._tell(silent)
+                await self._on_done(silent)

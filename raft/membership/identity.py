@@ -95,12 +95,12 @@ class LockedDirectory:
 
 
 @contextlib.contextmanager
-def open_directory(path: Path, storage: Storage, chance: RandomSource) -> Iterator[LockedDirectory]:
+def open_directory(path: Path, storage: Storage, rng: RandomSource) -> Iterator[LockedDirectory]:
     """Lock the directory while the context lasts, and format it if it is new. Blocks. Raises IdentityRefused."""
     storage.mkdir(path)
     storage.sync_directory(path.parent)
     with _locked(path, storage):
-        yield LockedDirectory(path, storage, _read_or_format(path, storage, chance))
+        yield LockedDirectory(path, storage, _read_or_format(path, storage, rng))
 
 
 @contextlib.contextmanager
@@ -118,7 +118,7 @@ def _locked(path: Path, storage: Storage) -> Iterator[None]:
         lock.__exit__(None, None, None)
 
 
-def _read_or_format(path: Path, storage: Storage, chance: RandomSource) -> DirectoryIdentity:
+def _read_or_format(path: Path, storage: Storage, rng: RandomSource) -> DirectoryIdentity:
     if storage.exists(path / _IDENTITY_FILE):
         return _parse(path, storage.read_bytes(path / _IDENTITY_FILE))
     if storage.exists(path / "wal") or storage.exists(path / "raft"):
@@ -127,7 +127,7 @@ def _read_or_format(path: Path, storage: Storage, chance: RandomSource) -> Direc
             f"{path} has a log but no {_IDENTITY_FILE}. Restore the file from a backup, or move the directory away "
             "and let the node start empty.",
         )
-    identity = DirectoryIdentity(directory_id=new_id(chance))
+    identity = DirectoryIdentity(directory_id=new_id(rng))
     _write(path, storage, identity)
     return identity
 

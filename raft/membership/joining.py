@@ -21,7 +21,7 @@ from ottla.log.environment.randomness import RandomSource
 from ..peers.session import PROOF_HEADER, BodyTooLarge, prove, proves, read_body
 
 JOIN_PATH = "/internal/join"
-ASK_TIMEOUT_S = 10.0
+REQUEST_TIMEOUT_S = 10.0
 BODY_BYTES_MAX = 4096
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 1.0
@@ -90,7 +90,7 @@ async def join_cluster(
     urls: Sequence[str],
     *,
     secret: bytes | None,
-    chance: RandomSource,
+    rng: RandomSource,
     cluster_id: str,
     directory_id: str,
     report: Callable[[str], None],
@@ -105,7 +105,7 @@ async def join_cluster(
         problems = []
         for url in urls:
             try:
-                return await _ask(session, url, secret, chance, cluster_id, directory_id)
+                return await _ask(session, url, secret, rng, cluster_id, directory_id)
             except JoinDelayed as delayed:
                 problems.append(f"{url.removeprefix('http://')} ({delayed})")
         line = "waiting for a node id from " + ", ".join(problems)
@@ -120,14 +120,14 @@ async def _ask(
     session: aiohttp.ClientSession,
     url: str,
     secret: bytes | None,
-    chance: RandomSource,
+    rng: RandomSource,
     cluster_id: str,
     directory_id: str,
 ) -> int:
-    nonce = chance.token_bytes(16).hex()
+    nonce = rng.token_bytes(16).hex()
     body = msgspec.json.encode(_Ask(nonce, cluster_id, directory_id))
     headers = {PROOF_HEADER: prove(secret, "join-request", body)}
-    timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S)
+    timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
     try:
         async with session.post(url + JOIN_PATH, data=body, headers=headers, timeout=timeout) as response:
             data = await read_body(response.content, BODY_BYTES_MAX)

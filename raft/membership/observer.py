@@ -62,7 +62,7 @@ class MetadataObserver:
         contacts: VoterRecord | None = None,
         session: PeerSession,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         secret: bytes | None,
         apply: Callable[[int, int, bytes], bytes],
         state: StateHooks,
@@ -74,7 +74,7 @@ class MetadataObserver:
         find_voters: Callable[[], Awaitable[VoterRecord | None]] | None = None,
     ) -> None:
         self._cluster_id = local.cluster_id
-        self._local, self._secret, self._chance = local, secret, chance
+        self._local, self._secret, self._rng = local, secret, rng
         self._find_voters = find_voters
         self.on_courted: Callable[[], None] | None = None  # called when a voter takes this node for one
         self._history = VoterHistory(founders, None if place is None else place.voters)
@@ -86,14 +86,14 @@ class MetadataObserver:
         self._committed = committed
         self._run_blocking = run_blocking
         self._on_fatal = on_fatal
-        self._asker = TailClient(session, secret, local.cluster_id, chance)
-        self._fetcher = SnapshotFetcher(secret, local.cluster_id, chance)
+        self._tail_client = TailClient(session, secret, local.cluster_id, rng)
+        self._fetcher = SnapshotFetcher(secret, local.cluster_id, rng)
         self._fetcher.session = session
         self._applied = applied or AppliedIndex()
         self._last = FIRST_ENTRY if place is None else place.entry
         self._view = LeaderAndTerm(0, 0)
         self._commit_index = 0
-        self._patience = _Patience()
+        self._timeout = _Patience()
         self._heard_at = clock.monotonic()
         self._silent = 0  # voters that failed since the last answer
         # Start with different voters, so that observers are spread over them.
@@ -156,18 +156,18 @@ class MetadataObserver:
 
     async def _follow(self, url: str) -> None:
         """Follow one voter until that fails. Raises an exception with the reason."""
-        self._patience = _Patience()
+        self._timeout = _Patience()
         while True:
-            answer = await self._asker.ask(url, self._last, self._view)
+            response = await self._tail_client.ask(url, self._last, self._view)
             self._heard_at, self._silent = self._clock.monotonic(), 0
-            if answer.snapshot is not None:
-                await self._restore(url, answer.snapshot)
-            await self._take(answer)
-            self._check_freshness(answer.view)
+            if response.snapshot is not None:
+                await self._restore(url, response.snapshot)
+            await self._take(response)
+            self._check_freshness(response.view)
 
-    async def _take(self, answer: TailResponse) -> None:
+    async def _take(self, response: TailResponse) -> None:
         ends_at = self._clock.monotonic() + APPLYING_S
-        for command, index, term in answer.entries:
+        for command, index, term in response.entries:
             if index != self._last.index + 1:
                 raise TailFailed(f"entry {index} does not follow entry {self._last.index}")
             regular = regular_command(command)
@@ -180,10 +180,10 @@ class MetadataObserver:
                 self._applied.changed(index)
                 await asyncio.sleep(0)  # other tasks get a turn
                 ends_at = self._clock.monotonic() + APPLYING_S
-        self._commit_index = max(self._commit_index, answer.applied_index)
+        self._commit_index = max(self._commit_index, response.applied_index)
         # A voter may have stood for a later term and then disappeared. Its term must not hide the real leader for ever.
-        if answer.view.term >= self._view.term or (self._view.leader_id == 0 and answer.view.leader_id != 0):
-            self._view = answer.view
+        if response.view.term >= self._view.term or (self._view.leader_id == 0 and response.view.leader_id != 0):
+            self._view = response.view
         self._applied.changed(self._last.index)
 
     async def _restore(self, url: str, snapshot: SnapshotId) -> None:
@@ -215,7 +215,7 @@ class MetadataObserver:
 
     def _check_freshness(self, view: LeaderAndTerm) -> None:
         led = view.leader_id != 0 and view.term >= self._view.term
-        if self._patience.is_over(self._clock.monotonic(), self._last.index, self._committed(), led=led):
+        if self._timeout.is_over(self._clock.monotonic(), self._last.index, self._committed(), led=led):
             raise TailFailed("it is behind the quorum, or knows no leader")
 
     # Interface of MetadataQuorum
@@ -239,7 +239,7 @@ class MetadataObserver:
         response, stream = await accept_stream(request, message_bytes_max=MAX_FRAME_BYTES)
         try:
             certificate = stream.server_certificate
-            await accept(stream, self._local, self._secret, self._chance, purpose="raft", certificate=certificate)
+            await accept(stream, self._local, self._secret, self._rng, purpose="raft", certificate=certificate)
         except (HandshakeRefused, ConnectionError) as refused:
             log.warning("refused a Raft stream from %s: %s", request.remote, refused)
             return response

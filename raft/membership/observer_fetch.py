@@ -57,7 +57,7 @@ ENCODE = msgspec.msgpack.Encoder().encode
 DECODE = msgspec.msgpack.Decoder(TailResponse).decode
 
 
-def answer_tail(
+def handle_tail(
     wal: WriteAheadLog, applied_index: int, snapshot: SnapshotId | None, view: LeaderAndTerm, after: EntryId
 ) -> TailResponse:
     """Return a voter's answer to an observer that has applied the log up to ``after``. Raises Diverged.

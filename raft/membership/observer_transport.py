@@ -28,9 +28,9 @@ from ..peers.session import (
 from .observer_fetch import DECODE, ENCODE, TAIL_BYTES, TAIL_PATH, WAIT_MS_MAX, Diverged, LeaderAndTerm, TailResponse
 
 WAIT_MS = 500
-ANSWER_TIMEOUT_S = 1.5
+RESPONSE_TIMEOUT_S = 1.5
 """WAIT_MS plus enough time for a busy voter's answer, so that only a voter that hangs exceeds it."""
-ANSWER_BYTES_MAX = 2 * (TAIL_BYTES + MAX_COMMAND_BYTES)
+RESPONSE_BYTES_MAX = 2 * (TAIL_BYTES + MAX_COMMAND_BYTES)
 
 
 class TailFailed(Exception):
@@ -40,11 +40,11 @@ class TailFailed(Exception):
 class TailClient:
     """Asks voters for committed entries through ``session``, which stays the caller's."""
 
-    def __init__(self, session: PeerSession, secret: bytes | None, cluster_id: str, chance: RandomSource) -> None:
+    def __init__(self, session: PeerSession, secret: bytes | None, cluster_id: str, rng: RandomSource) -> None:
         self._session = session
         self._secret = secret
         self._cluster_id = cluster_id
-        self._chance = chance
+        self._rng = rng
 
     async def ask(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
         """Return the entries after ``after`` as soon as there are any, or an answer without entries after WAIT_MS.
@@ -52,7 +52,7 @@ class TailClient:
         Raises TailFailed and Diverged.
         """
         numbers = (after.index, after.term, known.leader_id, known.term, WAIT_MS)
-        nonce = self._chance.token_bytes(16).hex()
+        nonce = self._rng.token_bytes(16).hex()
         query = dict(zip(("after", "term", "leader", "leader_term", "wait_ms"), map(str, numbers), strict=True))
         query["cluster"] = self._cluster_id
         proof = prove(self._secret, "tail-request", self._cluster_id, nonce, *numbers)
@@ -61,9 +61,9 @@ class TailClient:
                 url + TAIL_PATH,
                 params=query,
                 headers={NONCE_HEADER: nonce, PROOF_HEADER: proof},
-                timeout=aiohttp.ClientTimeout(total=ANSWER_TIMEOUT_S),
+                timeout=aiohttp.ClientTimeout(total=RESPONSE_TIMEOUT_S),
             ) as response:
-                body = await read_body(response.content, ANSWER_BYTES_MAX)
+                body = await read_body(response.content, RESPONSE_BYTES_MAX)
                 shown = response.headers.get(PROOF_HEADER, "")
         except (BodyTooLarge, aiohttp.ClientError, OSError, TimeoutError) as error:
             raise TailFailed(f"{url}: {type(error).__name__} {error}") from error
@@ -127,14 +127,14 @@ class TailHandler:
         has_proved()
         index, term, leader, leader_term, wait_ms = numbers
         try:
-            answer = await self._news(
+            response = await self._news(
                 EntryId(index, term), LeaderAndTerm(leader, leader_term), min(wait_ms, WAIT_MS_MAX) / 1000
             )
         except Diverged as diverged:
             return self._proved(409, nonce, str(diverged).encode())
-        if answer is None:
+        if response is None:
             return web.json_response({"code": "OTTLA-NOT-READY"}, status=503)
-        return self._proved(200, nonce, ENCODE(answer))
+        return self._proved(200, nonce, ENCODE(response))
 
     def _proved(self, status: int, nonce: str, body: bytes) -> web.Response:
         headers = {PROOF_HEADER: prove(self._secret, "tail-answer", nonce, status, body)}
@@ -146,9 +146,14 @@ class TailHandler:
         try:
             async with asyncio.timeout(wait_s if self._waiting <= WAITING_MAX else 0):
                 while True:
-                    answer = self._look(after)
-                    if answer is None or answer.entries or answer.snapshot is not None or _is_newer(answer.view, known):
-                        return answer
+                    response = self._look(after)
+                    if (
+                        response is None
+                        or response.entries
+                        or response.snapshot is not None
+                        or _is_newer(response.view, known)
+                    ):
+                        return response
                     await self._change.wait()
         except TimeoutError:
             return self._look(after)

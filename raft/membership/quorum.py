@@ -41,7 +41,7 @@ from ..consensus.wal_format import MAX_COMMAND_BYTES
 from ..peers.handshake import PeerIdentity
 from ..peers.identity import Acknowledged
 from ..peers.session import PeerSession, PeerTls
-from .observer_fetch import TAIL_PATH, LeaderAndTerm, TailResponse, answer_tail
+from .observer_fetch import TAIL_PATH, LeaderAndTerm, TailResponse, handle_tail
 from .observer_transport import TailHandler
 from .place import LogPosition
 
@@ -67,7 +67,7 @@ class MetadataQuorum:
         directory: Path,
         storage: Storage,
         clock: Clock,
-        chance: RandomSource,
+        rng: RandomSource,
         secret: bytes | None,
         apply: Callable[[int, int, bytes], bytes],
         state: StateHooks | None = None,
@@ -83,7 +83,7 @@ class MetadataQuorum:
         self._local = local
         self._founders = VoterSet(voters)
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self._apply = apply
         self._settings = settings or QuorumSettings()
         self._run_blocking = run_blocking
@@ -97,7 +97,7 @@ class MetadataQuorum:
             local,
             others,
             secret,
-            chance,
+            rng,
             self._wake,
             cluster_level,
             refused,
@@ -105,14 +105,14 @@ class MetadataQuorum:
             self._has_forgotten,
         )
         self.on_went_back: Callable[[], None] = lambda: None  # called if this node lacks entries that it acknowledged
-        self._keeper = SnapshotManager(
+        self._snapshot_manager = SnapshotManager(
             cluster_id=local.cluster_id,
             founders=self._founders,
             addresses=self._transport.addresses,
             directory=directory,
             storage=storage,
             clock=clock,
-            chance=chance,
+            rng=rng,
             secret=secret,
             hooks=state,
             run_blocking=run_blocking,
@@ -139,7 +139,7 @@ class MetadataQuorum:
 
         Raises WalDamaged, SnapshotDamaged or OSError if that fails.
         """
-        self._wal, snapshot, voters = await self._keeper.recover()
+        self._wal, snapshot, voters = await self._snapshot_manager.recover()
         settings = self._settings
         self._core = SafeSyncObj(
             self._local.node_id,
@@ -147,7 +147,7 @@ class MetadataQuorum:
             wal=self._wal,
             transport=self._transport,
             clock=self._clock,
-            chance=self._chance,
+            rng=self._rng,
             apply=self._apply,
             timing=ElectionTiming(settings.heartbeat_s, settings.election_min_s, settings.election_max_s),
             snapshot=snapshot,
@@ -156,7 +156,7 @@ class MetadataQuorum:
         commit = GroupCommit(self._wal, self._run_blocking, self._synced)
         self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None))
         peers = PeerSession(self._session, self._tls)
-        self._keeper.start(peers)
+        self._snapshot_manager.start(peers)
         others = {node_id: endpoint for node_id, endpoint in self.voters.items() if node_id != self._local.node_id}
         self._transport.follow(others)
         self._transport.start(peers)
@@ -168,11 +168,11 @@ class MetadataQuorum:
 
         Raises the same errors as ``start``.
         """
-        await self._keeper.seed(place, voters)
+        await self._snapshot_manager.seed(place, voters)
 
     async def leave(self, *, went_back: bool = False) -> None:
         """Take no part after the next start. Call this after ``stop``. Raises OSError."""
-        await self._keeper.leave(went_back=went_back)
+        await self._snapshot_manager.leave(went_back=went_back)
 
     @property
     def place(self) -> LogPosition:
@@ -191,7 +191,7 @@ class MetadataQuorum:
         self._end()
         if self._core is not None and self._wal is not None:
             self._left_at, self.newest_voters = self.place, self._core.newest_voters
-        tasks = [*self._tasks, *self._keeper.jobs]
+        tasks = [*self._tasks, *self._snapshot_manager.jobs]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -208,7 +208,7 @@ class MetadataQuorum:
     def add_routes(self, app: web.Application) -> None:
         """Register the internal HTTP routes that other nodes use."""
         app.router.add_get(RAFT_PATH, self._transport.handle)
-        app.router.add_get(SNAPSHOT_PATH, self._keeper.desk.handle)
+        app.router.add_get(SNAPSHOT_PATH, self._snapshot_manager.handler.handle)
         app.router.add_get(TAIL_PATH, self._tail.handle)
 
     async def raft_handler(self, request: web.Request) -> web.StreamResponse:
@@ -217,7 +217,7 @@ class MetadataQuorum:
 
     async def snapshot_handler(self, request: web.Request) -> web.Response:
         """Handle the snapshot route, for a node that registers its routes before the cluster is formed."""
-        return await self._keeper.desk.handle(request)
+        return await self._snapshot_manager.handler.handle(request)
 
     async def tail_handler(self, request: web.Request) -> web.StreamResponse:
         """Handle the route that observers follow."""
@@ -227,7 +227,7 @@ class MetadataQuorum:
         if self._core is None or self._wal is None or self._ended:
             return None
         core, view = self._core, LeaderAndTerm(self.leader_id or 0, self.term)
-        return answer_tail(self._wal, core.applied_index, core.newest_snapshot, view, after)
+        return handle_tail(self._wal, core.applied_index, core.newest_snapshot, view, after)
 
     def _acknowledged_by(self, node_id: int) -> Acknowledged | None:
         return None if self._core is None or self._ended else self._core.acknowledged_by(node_id)
@@ -269,7 +269,7 @@ class MetadataQuorum:
 
     def _fail(self, error: BaseException) -> None:
         log.critical("OTTLA-RAFT-STOPPED: %s", error, exc_info=error)
-        for other in (*self._tasks, *self._keeper.jobs):
+        for other in (*self._tasks, *self._snapshot_manager.jobs):
             other.cancel()
         self._end()
         self._on_fatal(error)
@@ -318,7 +318,7 @@ class MetadataQuorum:
         partners = core.new_partners()
         if partners is not None:
             self._transport.follow(partners)
-        self._keeper.look(core)
+        self._snapshot_manager.look(core)
         self._announce(core)
 
     def _synced(self) -> None:
@@ -420,7 +420,7 @@ class MetadataQuorum:
     @property
     def snapshots_installed(self) -> int:
         """Number of leader's snapshots installed since the start."""
-        return self._keeper.installed
+        return self._snapshot_manager.installed
 
     @property
     def voters(self) -> VoterSet:

@@ -356,7 +356,7 @@ class QuorumRole:
 
 
 async def find_removal(
-    asker: TailClient, endpoints: Iterable[VoterEndpoint], place: LogPosition, node_id: int
+    tail_client: TailClient, endpoints: Iterable[VoterEndpoint], place: LogPosition, node_id: int
 ) -> VoterRecord | None:
     """Return the newest voters if a later record than that of ``place`` has removed ``node_id``, otherwise None.
 
@@ -367,14 +367,14 @@ async def find_removal(
     newest = place.voters
     for endpoint in endpoints:
         try:
-            answer = await asker.ask(endpoint.url, place.entry, LeaderAndTerm(0, 0))
+            response = await tail_client.ask(endpoint.url, place.entry, LeaderAndTerm(0, 0))
         except (TailFailed, Diverged):
             continue
-        if answer.snapshot is not None:
-            if answer.view.leader_id:
+        if response.snapshot is not None:
+            if response.view.leader_id:
                 return newest
             continue
-        for command, index, _ in answer.entries:
+        for command, index, _ in response.entries:
             if command[0] == VOTERS and index > newest.index:
                 newest = VoterRecord(index, VoterSet.decoded(memoryview(command)[1:]))
         if newest.index > place.voters.index:

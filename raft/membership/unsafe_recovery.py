@@ -81,7 +81,7 @@ class GenerationSuperseded(Exception):
 
 
 def begin_generation(
-    directory: LockedDirectory, old: Generation, endpoint: VoterEndpoint, heir: RecoverableState, tag: str
+    directory: LockedDirectory, old: Generation, endpoint: VoterEndpoint, recoverable: RecoverableState, tag: str
 ) -> RecoveredQuorum:
     """Make the node of this directory, at ``endpoint``, the only voter of the generation after ``old``.
 
@@ -94,12 +94,12 @@ def begin_generation(
     assert identity.cluster_id is not None
     assert identity.node_id is not None
     _remove_unfinished(directory)
-    end = _inherit(directory, identity.generation.name_of(identity.cluster_id), heir)
+    end = _inherit(directory, identity.generation.name_of(identity.cluster_id), recoverable)
     place = EntryId(end.entry.index + INDEX_LEAP, end.term + TERM_LEAP)
     generation = Generation(identity.generation.number + 1, tag)
     voters = VoterRecord(place.index, VoterSet({identity.node_id: endpoint}))
     home, name = directory.path / generation.directory, generation.name_of(identity.cluster_id)
-    captured = heir.renumbered(place.index)
+    captured = recoverable.renumbered(place.index)
     state = captured.encode()
     meta = snapshot_meta(place, name, captured.feature_level, voters)
     storage.mkdir(home, private=True)  # the metadata has the keys by which passwords are checked
@@ -124,14 +124,14 @@ def _remove_unfinished(directory: LockedDirectory) -> None:
             directory.storage.remove_tree(directory.path / name)
 
 
-def _inherit(directory: LockedDirectory, name: str, heir: RecoverableState) -> _End:
+def _inherit(directory: LockedDirectory, name: str, recoverable: RecoverableState) -> _End:
     """Bring the state of the heir to the end of what this node has. Returns that end."""
     storage, identity = directory.storage, directory.identity
     home = directory.path / identity.generation.directory
     founder = identity.is_voter and identity.generation == FIRST_GENERATION
     copy = None if takes_part(home, storage, is_founder=founder) else read_copy(home, storage, name)
     if copy is not None:
-        heir.restore(copy.state)
+        recoverable.restore(copy.state)
         return _End(EntryId(copy.id.index, copy.id.term), copy.id.term)
     if not storage.exists(home / "wal"):
         raise SnapshotDamaged(f"{home} has neither a log nor a copy of the metadata")
@@ -139,12 +139,12 @@ def _inherit(directory: LockedDirectory, name: str, heir: RecoverableState) -> _
     try:
         begins = 0
         if opened.snapshot is not None:
-            heir.restore(opened.snapshot.state)
+            recoverable.restore(opened.snapshot.state)
             begins = opened.snapshot.id.index
         for command, index, term in opened.wal[0:]:
             regular = regular_command(command) if index > begins else None
             if regular is not None:
-                heir.apply(index, term, regular)
+                recoverable.apply(index, term, regular)
         return _End(opened.wal.last, max(opened.wal.last.term, opened.wal.getCurrentTerm()))
     finally:
         opened.wal.close()
@@ -234,9 +234,9 @@ class RecoveryHandler:
     look: Callable[[str], Awaitable[Survivor]] | None = None
     begin: Callable[[BeginRecovery], Awaitable[Survivor]] | None = None
 
-    def __init__(self, secret: bytes | None, chance: RandomSource) -> None:
+    def __init__(self, secret: bytes | None, rng: RandomSource) -> None:
         self._secret = secret
-        self._chance = chance
+        self._rng = rng
         self._challenge = ""  # made at the first question
 
     async def handle(self, request: web.Request) -> web.Response:
@@ -253,18 +253,18 @@ class RecoveryHandler:
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         if self.look is None or self.begin is None:
             return self._proved(503, ask, b"it is not in a cluster yet")
-        self._challenge = self._challenge or self._chance.token_bytes(16).hex()
+        self._challenge = self._challenge or self._rng.token_bytes(16).hex()
         try:
             found = await (self.look(self._challenge) if ask.begin is None else self._begin(self.begin, ask.begin))
         except RecoveryRefused as refused:
             return self._proved(409, ask, str(refused).encode())
         return self._proved(200, ask, msgspec.json.encode(found))
 
-    async def _begin(self, begin: Callable[[BeginRecovery], Awaitable[Survivor]], wish: BeginRecovery) -> Survivor:
+    async def _begin(self, begin: Callable[[BeginRecovery], Awaitable[Survivor]], policy: BeginRecovery) -> Survivor:
         expected, self._challenge = self._challenge, ""
-        if wish.challenge != expected:
+        if policy.challenge != expected:
             raise RecoveryRefused("somebody has tried this since you looked. Look again, and repeat it if needed")
-        return await begin(wish)
+        return await begin(policy)
 
     def _proved(self, status: int, ask: _Ask, body: bytes) -> web.Response:
         headers = {PROOF_HEADER: prove(self._secret, "recovery-answer", ask.nonce, status, body)}
@@ -275,11 +275,11 @@ async def ask_survivor(
     session: aiohttp.ClientSession,
     url: str,
     secret: bytes | None,
-    chance: RandomSource,
+    rng: RandomSource,
     begin: BeginRecovery | None = None,
 ) -> Survivor:
     """Return what a node has, and let it begin a new quorum before that if asked. Raises SurvivorUnreachable, RecoveryRefused."""
-    nonce = chance.token_bytes(16).hex()
+    nonce = rng.token_bytes(16).hex()
     body = msgspec.json.encode(_Ask(nonce, begin))
     headers = {PROOF_HEADER: prove(secret, "recovery-request", body)}
     timeout = aiohttp.ClientTimeout(total=LOOK_TIMEOUT_S if begin is None else BEGIN_TIMEOUT_S)

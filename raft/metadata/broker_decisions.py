@@ -311,8 +311,8 @@ def set_level(context: DecisionContext, body: SetLevel) -> Decision:
     if body.level != image.feature_level + 1:
         return refuse("INVALID_REQUEST", f"the cluster is at level {image.feature_level}; levels rise one at a time")
     retired = sorted(set(body.retired) & set(image.brokers))
-    if (why := _why_needed(image, retired)) is not None:
-        return refuse("INVALID_REQUEST", why)
+    if (reason := _why_needed(image, retired)) is not None:
+        return refuse("INVALID_REQUEST", reason)
     return Decision([LevelSet(body.level), *(_retired(image, broker) for broker in retired)], Done())
 
 
@@ -329,8 +329,8 @@ def retire_node(context: DecisionContext, body: RetireNode) -> Decision:
     image = context.image
     if body.broker_id not in image.brokers:
         return Decision((), Done())
-    if (why := _why_needed(image, [body.broker_id])) is not None:
-        return refuse("INVALID_REQUEST", why)
+    if (reason := _why_needed(image, [body.broker_id])) is not None:
+        return refuse("INVALID_REQUEST", reason)
     return Decision([_retired(image, body.broker_id)], Done())
 
 

@@ -145,8 +145,8 @@ def _why_unassignable_more(image: MetadataImage, topic: Topic, body: CreateParti
         reason = f"{body.new_count - present} partitions are new and {given} are assigned"
         return refuse("INVALID_REPLICA_ASSIGNMENT", reason)
     for number, replicas in enumerate(body.assignments, present):
-        if (why := _why_unassignable(image, replicas, topic.replication_factor)) is not None:
-            return refuse("INVALID_REPLICA_ASSIGNMENT", f"partition {number}: {why}")
+        if (cause := _why_unassignable(image, replicas, topic.replication_factor)) is not None:
+            return refuse("INVALID_REPLICA_ASSIGNMENT", f"partition {number}: {cause}")
     return None
 
 

@@ -168,7 +168,7 @@ def _make_hello(
     local: PeerIdentity,
     purpose: StreamPurpose,
     secret: bytes | None,
-    chance: RandomSource,
+    rng: RandomSource,
     certificate: bytes,
     acknowledged: Acknowledged | None = None,
 ) -> bytes:
@@ -178,7 +178,7 @@ def _make_hello(
             purpose=purpose,
             identity=local,
             secured=secret is not None,
-            nonce=chance.token_bytes(NONCE_BYTES),
+            nonce=rng.token_bytes(NONCE_BYTES),
             levels=KNOWN,
             certificate=certificate,
             acknowledged=acknowledged,
@@ -198,8 +198,8 @@ def _check_hello(
         raise HandshakeRefused(
             WRONG_SECRET, f"the {has} node has a cluster secret, but the {lacks} one has none; give both the same"
         )
-    if (why := why_strangers(hello.identity.cluster_id, local.cluster_id)) is not None:
-        raise HandshakeRefused(OTHER_GENERATION, f"nodes {hello.identity.node_id} and {local.node_id}: {why}")
+    if (reason := why_strangers(hello.identity.cluster_id, local.cluster_id)) is not None:
+        raise HandshakeRefused(OTHER_GENERATION, f"nodes {hello.identity.node_id} and {local.node_id}: {reason}")
     if hello.identity.cluster_id != local.cluster_id:
         raise HandshakeRefused(
             WRONG_CLUSTER,
@@ -236,9 +236,9 @@ def _check_directory(
 
 
 def _check_levels(hello: _Hello, cluster_level: int) -> None:
-    why = hello.levels.why_unfit(cluster_level)
-    if why is not None:
-        raise HandshakeRefused(WRONG_LEVEL, f"node {hello.identity.node_id} cannot take part: {why}.")
+    reason = hello.levels.why_unfit(cluster_level)
+    if reason is not None:
+        raise HandshakeRefused(WRONG_LEVEL, f"node {hello.identity.node_id} cannot take part: {reason}.")
 
 
 class ServerHandshake:
@@ -254,7 +254,7 @@ class ServerHandshake:
         self,
         local: PeerIdentity,
         secret: bytes | None,
-        chance: RandomSource,
+        rng: RandomSource,
         *,
         purpose: StreamPurpose | None = None,
         directories: Mapping[int, str] | None = None,
@@ -267,7 +267,7 @@ class ServerHandshake:
         self._retired = retired
         self._local = local
         self._secret = secret
-        self._chance = chance
+        self._rng = rng
         self._purpose = purpose
         self._cluster_level = cluster_level
         self._directories = directories
@@ -288,7 +288,7 @@ class ServerHandshake:
         return _ENCODE(_Answer(self._mine, _prove(self._secret, b"acceptor", self._theirs, self._mine)))
 
     def _hello(self, purpose: StreamPurpose) -> bytes:
-        return _make_hello(self._local, purpose, self._secret, self._chance, self._certificate)
+        return _make_hello(self._local, purpose, self._secret, self._rng, self._certificate)
 
     def proof(self, data: bytes) -> bytes:
         """Process the peer's Proof and return the Welcome to send. Raises HandshakeRefused."""
@@ -310,7 +310,7 @@ class ClientHandshake:
         local: PeerIdentity,
         purpose: StreamPurpose,
         secret: bytes | None,
-        chance: RandomSource,
+        rng: RandomSource,
         *,
         expected: int | None = None,
         directories: Mapping[int, str] | None = None,
@@ -325,19 +325,19 @@ class ClientHandshake:
         self._secret = secret
         self._expected = expected
         self._directories = directories
-        self._mine = _make_hello(local, purpose, secret, chance, certificate, acknowledged)
+        self._mine = _make_hello(local, purpose, secret, rng, certificate, acknowledged)
         self.peer: PeerIdentity | None = None
 
     def hello(self) -> bytes:
         """Return the Hello, which is sent first."""
         return self._mine
 
-    def answer(self, data: bytes) -> bytes:
+    def respond(self, data: bytes) -> bytes:
         """Process the peer's Answer and return the Proof to send. Raises HandshakeRefused."""
-        answer = _decode(data, _Answer)
-        hello = _decode(answer.hello, _Hello)
+        response = _decode(data, _Answer)
+        hello = _decode(response.hello, _Hello)
         _check_hello(hello, self._local, self._purpose, self._secret, self._certificate)
-        _check_proof(self._secret, b"acceptor", self._mine, answer.hello, answer.proof)
+        _check_proof(self._secret, b"acceptor", self._mine, response.hello, response.proof)
         if self._expected is not None and hello.identity.node_id != self._expected:
             raise HandshakeRefused(
                 WRONG_DIRECTORY, f"node {hello.identity.node_id} answered at the address of node {self._expected}"
@@ -345,7 +345,7 @@ class ClientHandshake:
         _check_directory(hello.identity, self._directories)
         _check_levels(hello, self._cluster_level)
         self.peer = hello.identity
-        return _ENCODE(_Proof(_prove(self._secret, b"introducer", self._mine, answer.hello)))
+        return _ENCODE(_Proof(_prove(self._secret, b"introducer", self._mine, response.hello)))
 
     def welcome(self, data: bytes) -> PeerIdentity:
         """Process the peer's Welcome and return the peer's identity. Raises HandshakeRefused."""
@@ -358,7 +358,7 @@ async def accept(
     ws: WebSocket,
     local: PeerIdentity,
     secret: bytes | None,
-    chance: RandomSource,
+    rng: RandomSource,
     timeout_s: float = 10,
     *,
     purpose: StreamPurpose | None = None,
@@ -377,7 +377,7 @@ async def accept(
     core = ServerHandshake(
         local,
         secret,
-        chance,
+        rng,
         purpose=purpose,
         directories=directories,
         admits_others=admits_others,
@@ -400,7 +400,7 @@ async def introduce(
     local: PeerIdentity,
     purpose: StreamPurpose,
     secret: bytes | None,
-    chance: RandomSource,
+    rng: RandomSource,
     timeout_s: float = 10,
     *,
     expected: int | None = None,
@@ -417,7 +417,7 @@ async def introduce(
         local,
         purpose,
         secret,
-        chance,
+        rng,
         expected=expected,
         directories=directories,
         cluster_level=cluster_level,
@@ -426,7 +426,7 @@ async def introduce(
     )
     async with _Refusing(ws, timeout_s):
         await ws.send_bytes(core.hello())
-        await ws.send_bytes(core.answer(await _receive(ws)))
+        await ws.send_bytes(core.respond(await _receive(ws)))
         return core.welcome(await _receive(ws))
 
 

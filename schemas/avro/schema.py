@@ -423,8 +423,8 @@ class _Comparison:
                 yield self._without_symbols(", ".join(missing), place)
         elif reader.kind in ("record", "error") and (id(reader), id(writer)) not in self._seen:
             self._seen[id(reader), id(writer)] = None
-            for field in reader.fields:
-                yield from self._field(field, writer, f"{reader.name}.{field.name}")
+            for reader_field in reader.fields:
+                yield from self._field(reader_field, writer, f"{reader.name}.{reader_field.name}")
 
     def _renamed(self, reader: Type, writer: Type, place: str) -> Break:
         hint = "Keep the old name."

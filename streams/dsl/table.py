@@ -267,7 +267,7 @@ def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Dura
     return Table(graph, name, placed._types, view, node, (spec,))
 
 
-def whole_table(graph: Graph, spec: GlobalTableSpec) -> Table[Any, Any]:
+def global_table(graph: Graph, spec: GlobalTableSpec) -> Table[Any, Any]:
     """Read a table of which each worker has all partitions."""
     if spec.topic in graph.whole:
         raise ConfigError(f"there are two tables of the topic {spec.topic} on each worker.", hint="Use the first one.")

@@ -72,7 +72,7 @@ def in_order(entries: Iterable[StoreEntry], spans: Sequence[Span], limit: int) -
 
 # --- answers ----------------------------------------------------------------------------------------------------------
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 """A query waits this long for a worker that should answer. If it has died, others have its tasks after ten seconds."""
 PAUSE_S = 0.1
 ENTRIES_MAX = 10_000
@@ -215,7 +215,7 @@ class QueryService:
             silent = self._others.silent(unit, missing)
             if silent is None:
                 moving_s = loop.time()  # the answer comes as soon as another worker has the stores
-            elif loop.time() - moving_s > PATIENCE_S:
+            elif loop.time() - moving_s > TIMEOUT_S:
                 raise OttlaError(
                     f"the worker on {silent.host} with the port {silent.address} does not answer.",
                     code="OTTLA-CONNECT-FAILED",
@@ -245,7 +245,7 @@ class QueryService:
 # Asks the other workers of an application for what they have.
 
 PATH = "/internal/stores/"
-ANSWER_LIMIT = aiohttp.ClientTimeout(total=5.0)
+RESPONSE_LIMIT = aiohttp.ClientTimeout(total=5.0)
 
 
 LoginHeaders = Callable[[], Awaitable[Mapping[str, str]]]
@@ -264,14 +264,14 @@ class OtherWorkers:
 
     def __init__(
         self,
-        roster: WorkerRegistry,
+        registry: WorkerRegistry,
         session: aiohttp.ClientSession,
         login: LoginHeaders = no_login,
         tls: WorkerTls | None = None,
     ) -> None:
         self._tls = tls
         self._login = login
-        self._roster = roster
+        self._registry = registry
         self._session = session
         self._network = this_network()
 
@@ -288,14 +288,14 @@ class OtherWorkers:
     def _owners(self, store: str, unit: str, question: StoreQuery) -> Mapping[str, frozenset[int]]:
         found: defaultdict[str, set[int]] = defaultdict(set)
         for number in question.partitions:
-            if (owner := self._roster.owner(unit, number)) is not None:
+            if (owner := self._registry.owner(unit, number)) is not None:
                 found[self._address(owner, f"partition {number} of the store {store}")].add(number)
         return {address: frozenset(numbers) for address, numbers in found.items()}
 
     def _copies(self, unit: str, question: StoreQuery) -> Mapping[str, frozenset[int]]:
         """Return who has a copy of each partition. If several have one, chance decides, as not all may be complete."""
         holders: defaultdict[int, list[str]] = defaultdict(list)
-        for entry in self._roster.entries.values():
+        for entry in self._registry.entries.values():
             for task in entry.tasks:
                 if task.state == STANDBY and task.topic == unit and entry.address is not None and self._reaches(entry):
                     holders[task.partition].append(entry.address)
@@ -307,14 +307,14 @@ class OtherWorkers:
     def silent(self, unit: str, partitions: Iterable[int]) -> WorkerEntry | None:
         """Return a worker that has one of these partitions, as far as is known, and is not loading it."""
         for number in partitions:
-            owner = self._roster.owner(unit, number)
+            owner = self._registry.owner(unit, number)
             if owner is not None and any(task[:3] == (unit, number, RUNNING) for task in map(astuple, owner.tasks)):
                 return owner
         return None
 
     async def copy_file(self, task: tuple[str, int], to: Path) -> bool:
         """Copy the stores of a task from its worker. Returns whether that was possible."""
-        owner = self._roster.owner(*task)
+        owner = self._registry.owner(*task)
         if owner is None or owner.address is None or not self._reaches(owner):
             return False
         try:
@@ -328,7 +328,7 @@ class OtherWorkers:
         """Return how to reach a worker. Raises ConnectionError if the cluster requires TLS, and there is none."""
         if self._tls is None:
             return Peer(f"http://{address}")
-        has_tls = any(entry.has_tls for entry in self._roster.entries.values() if entry.address == address)
+        has_tls = any(entry.has_tls for entry in self._registry.entries.values() if entry.address == address)
         return await self._tls.peer(address, has_tls=has_tls)
 
     def _reaches(self, worker: WorkerEntry) -> bool:
@@ -352,7 +352,7 @@ class OtherWorkers:
                 ssl=peer.tls,
                 data=msgspec.msgpack.encode(question),
                 headers=await self._login(),
-                timeout=ANSWER_LIMIT,
+                timeout=RESPONSE_LIMIT,
             ) as response:
                 body = await response.read()
                 return msgspec.msgpack.decode(body, type=QueryResult) if response.status == 200 else None

@@ -84,19 +84,19 @@ class WorkerRegistry:
             await asyncio.sleep(PAUSE_S)
 
 
-async def read_roster(client: Client, app: str) -> list[WorkerEntry]:
+async def read_registry(client: Client, app: str) -> list[WorkerEntry]:
     """Return the present entries, or none if the application has no roster. Raises OttlaError."""
     return list((await read_whole(client, app)).entries.values())
 
 
 async def read_whole(client: Client, app: str) -> WorkerRegistry:
     """Return the present roster, which is empty before the first worker has run. Raises OttlaError."""
-    roster = WorkerRegistry()
+    registry = WorkerRegistry()
     if app + SUFFIX in {topic.name for topic in await client.admin.list_topics(current=True)}:
         async with client.consumer(app + SUFFIX) as consumer:
             async for record in consumer.read_to_end():
-                roster.take(record)
-    return roster
+                registry.take(record)
+    return registry
 
 
 # --- overview ---------------------------------------------------------------------------------------------------------
@@ -127,7 +127,7 @@ async def application(client: Client, name: str) -> Application:
 
 
 async def _application(client: Client, name: str) -> Application:
-    entries = await read_roster(client, name)
+    entries = await read_registry(client, name)
     group: GroupDescription = await client.admin.describe_group(name)
     members = {member.member_id for member in group.members}  # a killed worker has left its entry
     return Application(name, tuple(entry for entry in entries if entry.member in members), group.lag)

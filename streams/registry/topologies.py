@@ -70,9 +70,9 @@ async def _running(client: Client, app: str, entries: Collection[WorkerEntry]) -
     return [entry for entry in entries if entry.member in members]
 
 
-async def running_programs(client: Client, app: str, roster: WorkerRegistry) -> Mapping[Program, str]:
+async def running_programs(client: Client, app: str, registry: WorkerRegistry) -> Mapping[Program, str]:
     """Return the programs of the running workers, each with the host of one of them. Raises OttlaError."""
-    entries = [entry for entry in roster.entries.values() if entry.program]
+    entries = [entry for entry in registry.entries.values() if entry.program]
     return {entry.program: entry.host for entry in await _running(client, app, entries)}
 
 
@@ -95,10 +95,10 @@ async def until_no_older_format(client: Client, graph: Graph) -> None:
         await asyncio.sleep(OLDER_POLL_S)
 
 
-async def check_program(client: Client, graph: Graph, roster: WorkerRegistry) -> list[str]:
+async def check_program(client: Client, graph: Graph, registry: WorkerRegistry) -> list[str]:
     """Compare a program with those of the running workers, and return how they differ. Raises OTTLA-NAME-IN-USE."""
     own, differences = program_of(graph), []
-    for other, host in (await running_programs(client, graph.app, roster)).items():
+    for other, host in (await running_programs(client, graph.app, registry)).items():
         if other != own:
             check_name(graph.app, own, other)
             differences.append(f"a worker on {host} runs another release. {difference(own, other)}")

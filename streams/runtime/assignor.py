@@ -53,7 +53,7 @@ class WorkerSubscription(msgspec.Struct, frozen=True):
 
 
 class TaskAssignor:
-    """Assigns whole tasks. ``tell`` returns what the assignor must know of this worker.
+    """Assigns whole tasks. ``on_done`` returns what the assignor must know of this worker.
 
     Each worker gets as many tasks as the others, give or take one. Of the present tasks, as few as possible move. A
     worker first gives a task up, and the next rebalance assigns it to the other. A task that moves goes to the newest
@@ -70,17 +70,17 @@ class TaskAssignor:
 
     def __init__(
         self,
-        tell: Callable[[], WorkerSubscription],
+        on_done: Callable[[], WorkerSubscription],
         wants_rebalance: Callable[[], bool] = lambda: False,
         leaves: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._tell = tell
+        self._on_done = on_done
         self.wants_rebalance = wants_rebalance
         self.leaves = leaves
 
     def user_data(self) -> bytes:
         """Return what the assignor of another worker must know of this one."""
-        return msgspec.msgpack.encode(self._tell())
+        return msgspec.msgpack.encode(self._on_done())
 
     def assign(
         self, members: Mapping[str, AssignorMember], partitions: Mapping[str, int]
@@ -107,7 +107,7 @@ class TaskAssignor:
         try:
             return msgspec.msgpack.decode(member.user_data, type=WorkerSubscription)
         except msgspec.MsgspecError:  # nothing
-            return WorkerSubscription(self._tell().program)
+            return WorkerSubscription(self._on_done().program)
 
 
 def _units(units: Iterable[UnitProgram]) -> dict[str, str]:

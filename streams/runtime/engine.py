@@ -96,7 +96,7 @@ class Engine:
         self.tasks: dict[TopicPartitionKey, Task] = {}
         self.counts: dict[str, Counts] = {}
         self._paused: set[TopicPartitionKey] = set()
-        self._pace = BatchSizer(asyncio.get_running_loop().time)
+        self._batch_sizer = BatchSizer(asyncio.get_running_loop().time)
         self._committing = asyncio.Lock()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._is_ending = False
@@ -141,10 +141,10 @@ class Engine:
         if task is None:
             task = self.tasks[place] = self._begin(place)
         while batch.offsets and self.tasks.get(place) is task:
-            some, batch = batch.split(self._pace.records)
-            self._pace.begin()
+            some, batch = batch.split(self._batch_sizer.records)
+            self._batch_sizer.begin()
             task.feed(some)
-            self._pace.end(len(some.offsets))
+            self._batch_sizer.end(len(some.offsets))
             if task.failures.stopped is not None:
                 raise task.failures.stopped
             if task.is_full and place not in self._paused:

@@ -95,7 +95,7 @@ def parse_address(text: str) -> tuple[str, int]:
 @asynccontextmanager
 async def http_port(
     address: str,
-    figures: StreamsMetrics,
+    samples: StreamsMetrics,
     routes: Sequence[web.RouteDef] = (),
     *,
     or_any: bool = False,
@@ -109,7 +109,7 @@ async def http_port(
     """
 
     async def metrics(request: web.Request) -> web.Response:
-        return web.Response(body=figures.page(), headers={"content-type": CONTENT_TYPE})
+        return web.Response(body=samples.page(), headers={"content-type": CONTENT_TYPE})
 
     async def live(request: web.Request) -> web.Response:
         return web.json_response({"status": "live"})

@@ -28,9 +28,9 @@ class Schedule(NamedTuple):
             if self.once and not is_chosen():
                 continue
             try:
-                answer = self.function()
-                if inspect.isawaitable(answer):
-                    await answer
+                response = self.function()
+                if inspect.isawaitable(response):
+                    await response
             except Exception as error:
                 name = getattr(self.function, "__qualname__", repr(self.function))
                 raise OttlaError(

@@ -60,7 +60,7 @@ class StatefulTask:
         self._positions: dict[str, int] = {}  # up to where each changelog is applied, or a little before that
         self._sent: dict[str, int] = {}  # the number of records for each changelog in the open transaction
         self.loading: asyncio.Task[None] | None = None
-        self.pace = BatchSizer(asyncio.get_running_loop().time)
+        self.batch_sizer = BatchSizer(asyncio.get_running_loop().time)
         self._begin({})
 
     def _begin(self, stores: dict[str, Store[Any, Any]]) -> None:

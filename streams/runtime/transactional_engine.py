@@ -123,7 +123,7 @@ class TransactionalEngine:
     def __init__(
         self,
         app: App,
-        ledger: TransactionalIO,
+        transactional_io: TransactionalIO,
         partitions: Mapping[str, int],
         now_ms: Callable[[], int],
         storages: Storages = in_memory,
@@ -133,7 +133,7 @@ class TransactionalEngine:
     ) -> None:
         self._app = app
         self._graph = app.graph
-        self._ledger = ledger
+        self._transactional_io = transactional_io
         self._partitions = partitions
         self._now_ms = now_ms
         self._storages = storages
@@ -169,7 +169,7 @@ class TransactionalEngine:
 
     async def _follow_partitions(self) -> None:
         """Abort the transaction if an input has grown, so that the steps are made anew and wait for its new tasks."""
-        partitions = await self._ledger.partitions()
+        partitions = await self._transactional_io.partitions()
         if partitions != self._partitions:
             self._partitions = partitions
             raise TransactionAborted("the number of partitions of an input has changed.")
@@ -188,7 +188,7 @@ class TransactionalEngine:
                 inputs = TaskInputs(self._inbox((unit, number)), may_have_more, self._senders, self._progress)
                 task = StatefulTask(self._graph, unit, number, self._make_parts, storage, inputs)
                 self.tasks[unit, number] = task
-                task.start(self._ledger.changelogs, self._news.set)
+                task.start(self._transactional_io.changelogs, self._news.set)
 
     async def give_up(self, places: Collection[TopicPartitionKey]) -> None:
         """End the tasks of these partitions after the open transaction, because other workers get them."""
@@ -277,12 +277,12 @@ class TransactionalEngine:
         """Work until cancelled. Raises StepFailed, and errors of the client. The open transaction is aborted then."""
         self._progress.listeners.append(self._want_marks)
         try:
-            await self._load_whole_tables()
+            await self._load_global_tables()
             while True:
                 if self._leaving:
                     await asyncio.sleep(0)
                     continue
-                self._check_whole_tables()
+                self._check_global_tables()
                 self._take()
                 self._tick()
                 if self._waits_for_marks():
@@ -316,7 +316,7 @@ class TransactionalEngine:
                 await asyncio.gather(self._reading, return_exceptions=True)
             self.lose(list(self._owned))
 
-    async def _load_whole_tables(self) -> None:
+    async def _load_global_tables(self) -> None:
         """Read the tables of which this worker has all partitions, and follow their changes from then on."""
         loaded = {topic: asyncio.Event() for topic in self._whole}
         self._following = [asyncio.create_task(self._follow(topic, event)) for topic, event in loaded.items()]
@@ -326,17 +326,17 @@ class TransactionalEngine:
             waiting = asyncio.create_task(event.wait())
             await asyncio.wait([waiting, following], return_when=asyncio.FIRST_COMPLETED)
             waiting.cancel()
-        self._check_whole_tables()
+        self._check_global_tables()
 
     async def _follow(self, topic: str, is_loaded: asyncio.Event) -> None:
-        async for batches in self._ledger.follow(topic):
+        async for batches in self._transactional_io.follow(topic):
             self._whole[topic].put(batches)
             self._ticked_s = -inf  # steps may look for changes at once
             self._news.set()
             if not batches:
                 is_loaded.set()  # the first time
 
-    def _check_whole_tables(self) -> None:
+    def _check_global_tables(self) -> None:
         for following in self._following:
             if following.done():
                 following.result()
@@ -354,12 +354,12 @@ class TransactionalEngine:
         """Whether records may wait for another partition to reach its end, which it can without returning a record."""
         waiting = ((place[1], inbox.counts) for place, inbox in self._inboxes.items() if any(inbox.counts.values()))
         empty = ((topic, number) for number, counts in waiting for topic, count in counts.items() if not count)
-        return not all(map(self._ledger.is_at_end, empty))
+        return not all(map(self._transactional_io.is_at_end, empty))
 
     async def _wait(self, timeout_s: float | None) -> None:
         """Wait for records, a loaded task, the end of a call, or the timeout."""
         if self._reading is None:
-            self._reading = asyncio.create_task(self._ledger.read())
+            self._reading = asyncio.create_task(self._transactional_io.read())
             self._reading.add_done_callback(lambda _: self._news.set())
         try:
             async with asyncio.timeout(timeout_s):
@@ -379,11 +379,11 @@ class TransactionalEngine:
             inbox.add(batch, self._now_ms())
             if inbox.counts[batch.topic] > INBOX_MAX and batch.place not in self._paused:
                 self._paused.add(batch.place)
-                self._ledger.pause(batch.place)
+                self._transactional_io.pause(batch.place)
 
     def _may_have_more(self, number: int, topic: str) -> bool:
         is_taken = self._reading is None or not self._reading.done()
-        return not is_taken or bool(self._read) or not self._ledger.is_at_end((topic, number))
+        return not is_taken or bool(self._read) or not self._transactional_io.is_at_end((topic, number))
 
     def _until_due_s(self) -> float | None:
         """Return how long the engine may wait for records, or None for ever."""
@@ -430,7 +430,7 @@ class TransactionalEngine:
         try:
             if is_early:
                 await self._work(None)
-            async with self._ledger.begin() as outputs:
+            async with self._transactional_io.begin() as outputs:
                 self._current.open(outputs)
                 try:
                     if not is_early:
@@ -498,20 +498,20 @@ class TransactionalEngine:
         if not task.is_loaded or task.steps.is_full:
             return False
         count = 0
-        task.pace.begin()
+        task.batch_sizer.begin()
         try:
-            count = task.merge.handle(task.pace.records)
+            count = task.merge.handle(task.batch_sizer.records)
         except OttlaError:
             if not task.must_start_again:
                 raise
         self._check(task)
         if not count:
             return False
-        task.pace.end(count)
+        task.batch_sizer.end(count)
         for topic, unread in self._inbox(place).counts.items():
             if (topic, task.number) in self._paused and unread < INBOX_MAX // 2:
                 self._paused.discard((topic, task.number))
-                self._ledger.resume((topic, task.number))
+                self._transactional_io.resume((topic, task.number))
         return True
 
     def _loaded(self) -> list[StatefulTask]:
@@ -555,6 +555,6 @@ class TransactionalEngine:
         self._has_lost = False
         for task in self.tasks.values():
             if task.must_start_again:
-                task.start(self._ledger.changelogs, self._news.set)
+                task.start(self._transactional_io.changelogs, self._news.set)
             else:
                 task.roll_back()

@@ -136,7 +136,7 @@ class ApplicationWorker:
         self._identity = identity
         self._name = identity or f"{app.name}-{uuid.uuid4().hex}"
         self._stores: Path | None = None  # the directory of their files, if there are any
-        self._roster = WorkerRegistry()
+        self._registry = WorkerRegistry()
         self._program = program_of(app.graph)
         self._others: OtherWorkers | None = None
         self._announcer: Announcer | None = None
@@ -191,13 +191,13 @@ class ApplicationWorker:
             app.limits = TopicLimits(self._first_limits, wall_clock_ms)
             run_beside(follow_limits(client, app.limits), opened)
             if app.graph.stores:
-                run_beside(self._roster.follow(client, app.name), opened)
-            visitors = HttpAuthenticator(client.cluster)
+                run_beside(self._registry.follow(client, app.name), opened)
+            authenticator = HttpAuthenticator(client.cluster)
             session = await opened.enter_async_context(ClientSession())
-            tls = WorkerTls(visitors, app.name, parse_address(self._http or DEFAULT_HTTP)[0], self._tls)
-            self._others = OtherWorkers(self._roster, session, visitors.headers, tls)
+            tls = WorkerTls(authenticator, app.name, parse_address(self._http or DEFAULT_HTTP)[0], self._tls)
+            self._others = OtherWorkers(self._registry, session, authenticator.headers, tls)
             self.engine = engine = await self._make_engine(client, consumer, partitions, opened)
-            await self._open_port(client, consumer, partitions, visitors, tls, opened)
+            await self._open_port(client, consumer, partitions, authenticator, tls, opened)
             for topic in sorted({*app.graph.topics} & {*app.graph.outputs}):
                 log.warning(
                     "%s writes into %s, which it also reads. Without a filter this never ends.", app.name, topic
@@ -209,7 +209,7 @@ class ApplicationWorker:
                 client,
                 lambda: description.entry(engine, standbys.ready if standbys else (), has_tls=tls.context is not None),
                 stores,
-                partial(self._roster.news, with_times=not app.idle_policy.wall_clock),
+                partial(self._registry.news, with_times=not app.idle_policy.wall_clock),
             )
             run_beside(self._announcer.run(), opened)
             await until_no_older_format(client, app.graph)
@@ -228,7 +228,7 @@ class ApplicationWorker:
         client: Client,
         consumer: GroupConsumer[bytes, bytes],
         partitions: Mapping[str, int],
-        visitors: HttpAuthenticator,
+        authenticator: HttpAuthenticator,
         tls: WorkerTls,
         opened: AsyncExitStack,
     ) -> None:
@@ -237,12 +237,12 @@ class ApplicationWorker:
         assert engine is not None
         routes: Sequence[web.RouteDef] = ()
         if isinstance(engine, TransactionalEngine) and app.graph.stores:
-            answers = self._make_answers(engine, partitions, opened)
-            routes = [*store_routes(answers, Events(client)), copy_route(self._file)]
+            responses = self._make_responses(engine, partitions, opened)
+            routes = [*store_routes(responses, Events(client)), copy_route(self._file)]
         if self._http is not None:
-            figures = StreamsMetrics(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
-            check = partial(visitors.check, operation="read", resource=f"group:{app.name}", is_strict=False)
-            port = http_port(self._http or DEFAULT_HTTP, figures, routes, or_any=not self._http, check=check, tls=tls)
+            metrics = StreamsMetrics(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
+            check = partial(authenticator.check, operation="read", resource=f"group:{app.name}", is_strict=False)
+            port = http_port(self._http or DEFAULT_HTTP, metrics, routes, or_any=not self._http, check=check, tls=tls)
             self.address = await opened.enter_async_context(port)
             log.info("%s: metrics at http://%s/metrics", app.name, self.address)
         else:
@@ -268,7 +268,7 @@ class ApplicationWorker:
             self._standbys = standbys = Standbys(
                 client,
                 app.graph,
-                self._roster,
+                self._registry,
                 self._name,
                 app.standbys,
                 files,
@@ -279,19 +279,21 @@ class ApplicationWorker:
             run_beside(standbys.run(), opened)
             storages = standbys.storage
         assert self._watch is not None
-        ledger = ClusterTransactionalIO(client, consumer, self._name, self._watch.before_commit, codecs)
-        return TransactionalEngine(app, ledger, partitions, wall_clock_ms, storages, progress=self._roster.progress)
+        transactional_io = ClusterTransactionalIO(client, consumer, self._name, self._watch.before_commit, codecs)
+        return TransactionalEngine(
+            app, transactional_io, partitions, wall_clock_ms, storages, progress=self._registry.progress
+        )
 
-    def _make_answers(
+    def _make_responses(
         self, engine: TransactionalEngine, partitions: Mapping[str, int], opened: AsyncExitStack
     ) -> QueryService:
         app, standbys = self._app, self._standbys
         assert self._others is not None
         read = standbys.read if standbys is not None else lambda *_: None
-        answers = QueryService(app.graph, engine, partitions, self._others, wall_clock_ms, read)
-        app.answers.append(answers)
-        opened.callback(app.answers.remove, answers)
-        return answers
+        responses = QueryService(app.graph, engine, partitions, self._others, wall_clock_ms, read)
+        app.responses.append(responses)
+        opened.callback(app.responses.remove, responses)
+        return responses
 
     def _tell(self) -> WorkerSubscription:
         """Return what the assignor must know of this worker."""
@@ -308,7 +310,7 @@ class ApplicationWorker:
     def _leaves(self) -> bool:
         """Whether others can go on with all tasks at once. Otherwise these wait a session for this worker's return."""
         large = self.engine.large if isinstance(self.engine, TransactionalEngine) else set[TopicPartitionKey]()
-        return large <= self._roster.copied
+        return large <= self._registry.copied
 
     def _file(self, unit: str, number: int) -> TaskFile | None:
         """Return the file of a task, for workers that copy it."""

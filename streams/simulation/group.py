@@ -50,10 +50,10 @@ class SimulatedWorker:
         self.inputs: MemoryInputs
         self.engine: Engine | TransactionalEngine
         if app.is_transactional:
-            self.inputs = ledger = MemoryTransactionalIO(topics, app.graph.topics, self._note_commit)
+            self.inputs = transactional_io = MemoryTransactionalIO(topics, app.graph.topics, self._note_commit)
             partitions = dict.fromkeys(app.graph.topics, topics.partitions)
             self.engine = TransactionalEngine(
-                app, ledger, partitions, topics.now_ms, storages, is_test=True, progress=progress
+                app, transactional_io, partitions, topics.now_ms, storages, is_test=True, progress=progress
             )
         else:
             self.inputs = MemoryInputs(topics, self._note_commit)
@@ -110,7 +110,7 @@ class SimulatedWorker:
     def drops(self) -> Counter[tuple[str, str]]:
         """The number of dropped records by step and reason."""
         steps = self.engine.counts.items()
-        return Counter({(step, why): count for step, counts in steps for why, count in counts.dropped.items()})
+        return Counter({(step, reason): count for step, counts in steps for reason, count in counts.dropped.items()})
 
     def _note_commit(self) -> None:
         self.committed_drops = self.drops
@@ -145,7 +145,7 @@ class SimulatedGroup:
             await self.members[-1].start()
         units = [(unit, number) for unit in app.graph.units for number in range(self._topics.partitions)]
         if self._size > 1:
-            self._topics.chance.shuffle(units)
+            self._topics.rng.shuffle(units)
         shares = [(member, set(units[index :: self._size])) for index, member in enumerate(self.members)]
         for member, share in shares:
             if moving := member.units - share:
@@ -172,11 +172,11 @@ class SimulatedGroup:
 
     async def crash(self, app: App) -> None:
         """Kill one worker, and start one of this application in its place."""
-        chance = self._topics.chance
-        for _ in range(chance.randrange(CRASH_STEPS_MAX)):
+        rng = self._topics.rng
+        for _ in range(rng.randrange(CRASH_STEPS_MAX)):
             await asyncio.sleep(0)
         await self._topics.delay()
-        dead = self.members.pop(chance.randrange(self._size) if self._size > 1 else 0)
+        dead = self.members.pop(rng.randrange(self._size) if self._size > 1 else 0)
         await dead.kill()
         self._earlier_drops += dead.committed_drops
         await self.start(app)
@@ -213,21 +213,21 @@ class SimulatedGroup:
     def _serve_queries(self, app: App | None) -> None:
         """Serve the queries of the test, and those of the application's own functions."""
         if self._app is not None:
-            self._app.answers.remove(self.queries.answers.pop())
+            self._app.responses.remove(self.queries.responses.pop())
         self._app = app
         if app is not None:
             partitions = dict.fromkeys(app.graph.topics, self._topics.partitions)
-            answers = QueryService(app.graph, self, partitions, self, self._topics.now_ms, lambda *_: None)
+            responses = QueryService(app.graph, self, partitions, self, self._topics.now_ms, lambda *_: None)
             self.queries = Queries(app.name)
-            self.queries.answers.append(answers)
-            app.answers.append(answers)
+            self.queries.responses.append(responses)
+            app.responses.append(responses)
 
     async def items(self, store: str) -> list[tuple[Any, Any]]:
         """Return all committed keys and values of a store."""
-        [answers] = self.queries.answers
-        spec = answers.spec_of(store)
-        found = await answers.entries(spec, [(b"", None)], sys.maxsize)
-        return [answers.decoded(spec, entry) for entry in found.entries]
+        [responses] = self.queries.responses
+        spec = responses.spec_of(store)
+        found = await responses.entries(spec, [(b"", None)], sys.maxsize)
+        return [responses.decoded(spec, entry) for entry in found.entries]
 
     @property
     def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:

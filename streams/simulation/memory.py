@@ -35,14 +35,14 @@ class MemoryTopics:
     """
 
     def __init__(
-        self, partitions: int, chance: random.Random, now_ms: Callable[[], int], batch: int, latency_s: float
+        self, partitions: int, rng: random.Random, now_ms: Callable[[], int], batch: int, latency_s: float
     ) -> None:
         self.partitions = partitions
         self.batch = batch
         self.limits: dict[str, RecordLimits] = {}  # of topics that do not have the cluster's defaults
         self._latency_s = latency_s
         self.now_ms = now_ms
-        self.chance = chance
+        self.rng = rng
         self.logs: defaultdict[TopicPartitionKey, list[InputRecordOrigin]] = defaultdict(list)
         self.kinds: dict[tuple[str, int, int], tuple[type, type]] = {}  # of keys and values, by place and offset
         self.markers: set[tuple[str, int, int]] = set()  # the offsets at which a transaction ends
@@ -68,11 +68,11 @@ class MemoryTopics:
             return
         (first_ms, last_ms), limit_ms = columns.times, now_ms + limits.after_max_ms
         if last_ms > limit_ms and not is_future_allowed:
-            why = f"timestamp {last_ms} is too far in the future (limit {limit_ms}); check the producer's clock"
-            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, why)
+            reason = f"timestamp {last_ms} is too far in the future (limit {limit_ms}); check the producer's clock"
+            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, reason)
         if first_ms < (limit_ms := now_ms - limits.before_max_ms):
-            why = f"timestamp {first_ms} is too far in the past (limit {limit_ms})"
-            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, why)
+            reason = f"timestamp {first_ms} is too far in the past (limit {limit_ms})"
+            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, reason)
 
     def append(
         self,
@@ -85,7 +85,7 @@ class MemoryTopics:
     ) -> InputRecordOrigin:
         """Store a record in a partition: the given one, or that of its key, or any one."""
         if number is None:
-            number = self.chance.randrange(self.partitions) if key is None else partition_for_key(key, self.partitions)
+            number = self.rng.randrange(self.partitions) if key is None else partition_for_key(key, self.partitions)
         if time_ms is None or self.limits.get(topic, DEFAULTS).is_log_append_time:
             time_ms = self.now_ms()
         log = self.logs[topic, number]
@@ -106,7 +106,7 @@ class MemoryTopics:
     async def delay(self) -> None:
         """Wait for the latency of a request."""
         if self._latency_s:
-            await asyncio.sleep(self._latency_s * self.chance.random() ** 2)
+            await asyncio.sleep(self._latency_s * self.rng.random() ** 2)
 
 
 class MemoryInputs:
@@ -149,9 +149,9 @@ class MemoryInputs:
             await topics.appended.wait()
             if self._ready():
                 await topics.delay()
-        place = topics.chance.choice(ready)
+        place = topics.rng.choice(ready)
         begin = self._positions[place]
-        records = topics.logs[place][begin : begin + topics.chance.randint(1, topics.batch)]
+        records = topics.logs[place][begin : begin + topics.rng.randint(1, topics.batch)]
         self._positions[place] += len(records)
         return batches_of(records)
 
@@ -285,7 +285,7 @@ class MemoryChangelogs:
         """See Changelogs.read."""
         while begin < end:
             await asyncio.sleep(0)
-            until = min(end, begin + self._topics.chance.randint(1, 100))
+            until = min(end, begin + self._topics.rng.randint(1, 100))
             records = self._topics.logs[topic, partition][begin:until]
             yield until, [(record.key, record.value) for record in records if record.key is not None]
             begin = until

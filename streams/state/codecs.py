@@ -140,10 +140,10 @@ def _reader(declared: Any) -> Callable[[bytes], Any]:
     try:
         return msgspec.json.Decoder(declared).decode
     except TypeError as error:
-        why = str(error)
+        reason = str(error)
 
     def refuse(data: bytes) -> Any:
-        raise ValueError(why)
+        raise ValueError(reason)
 
     return refuse
 

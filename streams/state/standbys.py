@@ -127,7 +127,7 @@ class Standbys:
         self,
         client: Client,
         graph: Graph,
-        roster: WorkerRegistry,
+        registry: WorkerRegistry,
         worker: str,
         copies: int,
         files: OpenTaskFile,
@@ -137,7 +137,7 @@ class Standbys:
     ) -> None:
         self._client = client
         self._group = graph.app
-        self._roster = roster
+        self._registry = registry
         self._worker = worker
         self._count = copies
         self._files = files
@@ -189,7 +189,7 @@ class Standbys:
         try:
             while True:
                 try:
-                    told = {entry.member for entry in self._roster.entries.values()}
+                    told = {entry.member for entry in self._registry.entries.values()}
                     if next(looks) % LOOKS_FOR_MEMBERS == 0 or not told <= self._members:
                         group = await self._client.admin.describe_group(self._group)
                         self._members = {member.member_id for member in group.members}
@@ -204,7 +204,7 @@ class Standbys:
                 self._stop(task)
 
     def _choose(self) -> None:
-        alive = [entry for entry in self._roster.entries.values() if entry.member in self._members]
+        alive = [entry for entry in self._registry.entries.values() if entry.member in self._members]
         owners = {
             (task.topic, task.partition): (entry.worker, task.state)
             for entry in alive

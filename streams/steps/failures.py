@@ -51,8 +51,8 @@ class Counts:
             which = "a record"
             if record is not None and record.offset >= 0:
                 which = f"the record {record.topic}-{record.partition} at offset {record.offset}"
-            why = REASONS.get(reason, reason) + (f" ({detail:.300})" if detail else "")
-            log.warning("%s dropped %s: %s. Total for reason=%s: %d.", step, which, why, reason, self.dropped[reason])
+            cause = REASONS.get(reason, reason) + (f" ({detail:.300})" if detail else "")
+            log.warning("%s dropped %s: %s. Total for reason=%s: %d.", step, which, cause, reason, self.dropped[reason])
 
     def may_log(self, subject: str) -> bool:
         """Return whether the step may log a message about this subject now."""
@@ -121,14 +121,14 @@ class FailureHandler:
             self._counts.setdefault(step, Counts()).drop(step, "skipped", 1, record, f"{type(error).__name__}: {error}")
         elif action == "dead_letter":
             trace = "".join(traceback.format_exception(error))[-TRACE_CHARS_MAX:]
-            self.bury(step, record, type(error).__qualname__, str(error), attempts, trace)
+            self.write_dead_letter(step, record, type(error).__qualname__, str(error), attempts, trace)
         elif action == "stop" and self.stopped is None:
             self.stopped = StepFailed(step, record, error)
             self.stopped.__cause__ = error
         if self.undoing is not None and not isinstance(error, MissingKey):
             raise RecordFailed
 
-    def bury(
+    def write_dead_letter(
         self, step: str, record: InputRecordOrigin, kind: str, message: str, attempts: int, trace: str = ""
     ) -> None:
         """Send the original record to the topic of dead letters. The first headers are those of Kafka Streams."""

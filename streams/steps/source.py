@@ -138,6 +138,6 @@ def milliseconds(given: object) -> int:
         given = round(given)
     if type(given) is not int:
         raise TypeError(f"the event time is {given!r:.100}; it must be a datetime, or milliseconds since 1970")
-    if why := why_no_timestamp(given):
-        raise ValueError(f"the event time is {given}, {why}")
+    if reason := why_no_timestamp(given):
+        raise ValueError(f"the event time is {given}, {reason}")
     return given

@@ -57,7 +57,7 @@ async def check_start(client: Client, app: App, transactional_id: str) -> None:
         raise refusal.error
     for _, _, text in checks.warnings:
         log.warning("%s: %s", app.name, text)
-    await record_formats(client, app.graph, checks.roster)
+    await record_formats(client, app.graph, checks.registry)
 
 
 class StartChecks:
@@ -76,7 +76,7 @@ class StartChecks:
         self._internal = internal_configs(app.graph) if app.is_transactional else {}
         self._inputs = sorted({*app.graph.topics, *app.graph.whole} - {*app.graph.passages})
         self._configs: dict[str, dict[str, str]] = {}
-        self.roster = WorkerRegistry()
+        self.registry = WorkerRegistry()
         self.present: dict[str, int] = {}
         self.decoded: dict[str, int] = {}
         self.refusals: list[StartRefusal] = []
@@ -88,7 +88,7 @@ class StartChecks:
             self._refuse("application", self._app.name, ConfigError(NO_INPUT))
             return
         await self._find_topics()
-        self.roster = await read_whole(self._client, self._app.name)
+        self.registry = await read_whole(self._client, self._app.name)
         await self._check_permissions()
         await self._check_name()
         self._check_meanings()
@@ -160,7 +160,7 @@ class StartChecks:
         if self._is_refused(("application", self._app.name)):
             return
         try:
-            differences = await check_program(self._client, self._graph, self.roster)
+            differences = await check_program(self._client, self._graph, self.registry)
         except OttlaError as error:
             if error.code != "OTTLA-NAME-IN-USE":
                 raise
@@ -178,8 +178,8 @@ class StartChecks:
                 await self._denial("create", "topic", topic) and await self._denial("create", "cluster", "")
             ):
                 continue
-            why = "this user may not create it" if is_created else "auto.create.topics.enable is false"
-            error = TopicNotFound(f"there is no topic {topic}, and {why}.", hint=f"Run: ottla topic create {topic}")
+            reason = "this user may not create it" if is_created else "auto.create.topics.enable is false"
+            error = TopicNotFound(f"there is no topic {topic}, and {reason}.", hint=f"Run: ottla topic create {topic}")
             self._refuse("output", topic, error, MISSING)
 
     async def _check_internal_topics(self) -> None:
@@ -226,7 +226,7 @@ class StartChecks:
 
     def _check_meanings(self) -> None:
         for name, spec in self._graph.stores.items():
-            known = self.roster.stores.get(name, spec.meaning)
+            known = self.registry.stores.get(name, spec.meaning)
             if known != spec.meaning and spec.changelog in self.present:
                 error = ConfigError(
                     f"the store {name} has {known}, but this release needs {spec.meaning}.",
@@ -237,7 +237,7 @@ class StartChecks:
     def _check_formats(self) -> None:
         subjects = {spec.changelog: ("store", name) for name, spec in self._graph.stores.items()}
         for topic, (what, name) in (subjects | {topic: ("topic", topic) for topic in self._graph.passages}).items():
-            change = changed_format(self._graph, self.roster, topic)
+            change = changed_format(self._graph, self.registry, topic)
             if change and topic in self.present and not self._is_refused((what, name)):
                 hint = "Keep the type, give its store or step another name, or begin anew with: ottla streams reset"
                 self._refuse(what, name, ConfigError(f"the {what} {name} {change}", hint=hint), CHANGED)
@@ -291,14 +291,14 @@ class StartChecks:
                     failures.pop((number, record.key), None)
                     if record.value is not None:
                         count += 1
-                        if why := _why_undecodable(spec, record.key, record.value):
-                            failures[number, record.key] = record.offset, why
+                        if reason := _why_undecodable(spec, record.key, record.value):
+                            failures[number, record.key] = record.offset, reason
         self.decoded[spec.name] = count
         if failures:
-            (number, key), (offset, why) = next(iter(failures.items()))
+            (number, key), (offset, reason) = next(iter(failures.items()))
             error = ConfigError(
                 f"the store {spec.name} has entries that this release cannot decode: {len(failures)} of {count} "
-                f"checked. One has the key {key!r:.100}, in {spec.changelog}-{number} at offset {offset}: {why}.",
+                f"checked. One has the key {key!r:.100}, in {spec.changelog}-{number} at offset {offset}: {reason}.",
                 hint="Keep the types of its keys and fields, and give new fields a default. Or give the store another "
                 "name, so that it is built anew.",
             )
@@ -341,7 +341,7 @@ async def plan(client: Client, app: App) -> list[PlannedChange]:
     checks = StartChecks(client, app, f"{app.name}-{uuid.uuid4().hex}", values_max=None)
     await checks.run()
     refused = [PlannedChange(each.what, each.name, each.change, str(each.error)) for each in checks.refusals]
-    others = _topics(app.graph, checks.roster.program) + _stores(app.graph, checks)
+    others = _topics(app.graph, checks.registry.program) + _stores(app.graph, checks)
     others += [PlannedChange(what, name, STAYS, text) for what, name, text in checks.warnings if what == "topic"]
     at_fault = {change[:2] for change in refused}
     return refused + [change for change in others if change[:2] not in at_fault]
@@ -357,7 +357,7 @@ def _stores(graph: Graph, checks: StartChecks) -> list[PlannedChange]:
             changes.append(
                 PlannedChange("store", name, STAYS, "" if count is None else f"Stored values checked: {count}.")
             )
-    for name in sorted(checks.roster.stores.keys() - graph.stores.keys()):
+    for name in sorted(checks.registry.stores.keys() - graph.stores.keys()):
         topic = f"{graph.app}-{name}-changelog"
         if topic in checks.present:
             changes.append(PlannedChange("store", name, UNUSED, f"Once no old worker runs: ottla topic rm {topic}"))

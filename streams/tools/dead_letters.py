@@ -48,7 +48,7 @@ def group_of(app: App) -> str:
     return f"{app.name}-retried"
 
 
-async def waiting_letters(client: Client, app: App) -> list[StepDeadLetter]:
+async def waiting_dead_letters(client: Client, app: App) -> list[StepDeadLetter]:
     """Return the dead letters that were not retried yet. Raises OttlaError."""
     try:
         group = await client.admin.describe_group(group_of(app))
@@ -80,23 +80,23 @@ def _letter(record: InputRecordOrigin) -> StepDeadLetter:
     return StepDeadLetter(record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about)
 
 
-async def _completed(client: Client, letter: StepDeadLetter) -> StepDeadLetter:
+async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLetter:
     """Return a letter with its whole record, if its topic still has that. Raises OttlaError."""
-    topic, partition, offset = letter.record[:3]
-    if letter.is_whole or offset < 0:
-        return letter
+    topic, partition, offset = dead_letter.record[:3]
+    if dead_letter.is_whole or offset < 0:
+        return dead_letter
     try:
         async with client.consumer(topic, partitions=[partition], start=offset) as consumer:
             found = [record async for record in consumer.read_to_end({partition: offset + 1})]
     except OttlaError as error:
         if error.code not in (TopicNotFound.code, "OTTLA-OFFSET-OUT-OF-RANGE"):
             raise
-        return letter
+        return dead_letter
     if not found or found[0].offset != offset:
-        return letter
+        return dead_letter
     record = with_event_times(batches_of(found)[0]).record(0)
     headers = tuple(header for header in record.headers if header[0] != ORDER)
-    return letter._replace(record=record._replace(headers=headers), is_whole=True)
+    return dead_letter._replace(record=record._replace(headers=headers), is_whole=True)
 
 
 async def retry(client: Client, app: App, step: str | None = None) -> StepRetryResult:
@@ -106,9 +106,9 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
     Raises StepFailed, ConfigError if a step uses a store or gets a record in several parts, and other OttlaErrors;
     nothing has changed then.
     """
-    letters = [await _completed(client, letter) for letter in await waiting_letters(client, app)]
-    chosen = [letter for letter in letters if step in (None, letter.step) and letter.is_whole]
-    gone = sum(step in (None, letter.step) and not letter.is_whole for letter in letters)
+    dead_letters = [await _completed(client, dead_letter) for dead_letter in await waiting_dead_letters(client, app)]
+    chosen = [dead_letter for dead_letter in dead_letters if step in (None, dead_letter.step) and dead_letter.is_whole]
+    gone = sum(step in (None, dead_letter.step) and not dead_letter.is_whole for dead_letter in dead_letters)
     if gone:
         log.warning("%d dead letters only refer to records that no topic has any more. They stay.", gone)
     if not chosen:
@@ -117,23 +117,25 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
     async with client.transaction(group_of(app)) as transaction:
         outputs = ProducerOutputs(transaction)
         failed = await _Retry(app, outputs).feed(chosen)
-        for letter in letters:
-            if letter not in chosen:  # the offset below covers it, too
-                _send_again(app, outputs, letter)
+        for dead_letter in dead_letters:
+            if dead_letter not in chosen:  # the offset below covers it, too
+                _send_again(app, outputs, dead_letter)
         await outputs.stored()
         done: defaultdict[tuple[str, int], int] = defaultdict(int)
-        for letter in letters:
-            place = app.dead_letters, letter.partition
-            done[place] = max(done[place], letter.offset + 1)
+        for dead_letter in dead_letters:
+            place = app.dead_letters, dead_letter.partition
+            done[place] = max(done[place], dead_letter.offset + 1)
         await transaction.commit_offsets(done, group_of(app))
     return StepRetryResult(len(chosen) - failed, failed + gone)
 
 
-def _send_again(app: App, outputs: ProducerOutputs, letter: StepDeadLetter) -> None:
-    kind, _, message = letter.error.partition(": ")
-    record = letter.record if letter.is_whole else letter.record._replace(headers=((INCOMPLETE, b"true"),))
-    FailureHandler(outputs, app.dead_letters, None, app.limits).bury(
-        letter.step, record, kind, message, letter.attempts
+def _send_again(app: App, outputs: ProducerOutputs, dead_letter: StepDeadLetter) -> None:
+    kind, _, message = dead_letter.error.partition(": ")
+    record = (
+        dead_letter.record if dead_letter.is_whole else dead_letter.record._replace(headers=((INCOMPLETE, b"true"),))
+    )
+    FailureHandler(outputs, app.dead_letters, None, app.limits).write_dead_letter(
+        dead_letter.step, record, kind, message, dead_letter.attempts
     )
 
 
@@ -185,13 +187,13 @@ class _Retry:
         self._outputs = outputs
         self._moved = asyncio.Event()
 
-    async def feed(self, letters: list[StepDeadLetter]) -> int:
+    async def feed(self, dead_letters: list[StepDeadLetter]) -> int:
         """Handle the letters, and return how many failed again."""
         app = self._app
         counts: dict[str, Counts] = {}
         by_step: defaultdict[str, list[InputRecordOrigin]] = defaultdict(list)
-        for letter in letters:
-            by_step[letter.step].append(letter.record)
+        for dead_letter in dead_letters:
+            by_step[dead_letter.step].append(dead_letter.record)
         for step, records in by_step.items():
             for batch in batches_of(records):
                 failures = FailureHandler(self._outputs, app.dead_letters, None, app.limits)

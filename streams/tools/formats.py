@@ -27,19 +27,19 @@ def _entries(graph: Graph, topic: str) -> list[tuple[str, str, str]]:
     return [(what, f"{what} of {topic}", present) for what, present in formats]
 
 
-def changed_format(graph: Graph, roster: WorkerRegistry, topic: str) -> str | None:
+def changed_format(graph: Graph, registry: WorkerRegistry, topic: str) -> str | None:
     """Say how this release would misread an internal topic, or return None."""
     for what, name, present in _entries(graph, topic):
-        known = roster.stores.get(name)
+        known = registry.stores.get(name)
         if known and present and known != present:
             return f"has {what} of type {known}, but this release needs {present}."
     return None
 
 
-async def record_formats(client: Client, graph: Graph, roster: WorkerRegistry) -> None:
+async def record_formats(client: Client, graph: Graph, registry: WorkerRegistry) -> None:
     """Write the formats that the roster lacks. Errors are only logged, since the tasks do not need the roster."""
     entries = (entry for topic in graph.formats for entry in _entries(graph, topic))
-    news = {name: present for _, name, present in entries if roster.stores.get(name, "") != present}
+    news = {name: present for _, name, present in entries if registry.stores.get(name, "") != present}
     if not news:
         return
     topic = graph.app + SUFFIX

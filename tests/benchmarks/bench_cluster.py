@@ -94,9 +94,9 @@ class OttlaLoad:
             (ProducePartition(self._topic_id, partition, len(batch)),),  # type: ignore[arg-type]
         )
         connection = self._connections[self._leaders[partition]]
-        answer = (await connection.request(request, (batch,), timeout_s=TIMEOUT_S)).message
-        assert isinstance(answer, ProduceResponse), answer
-        assert not answer.partitions[0].error, answer
+        response = (await connection.request(request, (batch,), timeout_s=TIMEOUT_S)).message
+        assert isinstance(response, ProduceResponse), response
+        assert not response.partitions[0].error, response
 
     async def produce(self, batch: bytes, count: int, in_flight: int) -> None:
         """Send ``count`` batches, which the partitions get in turns."""

@@ -17,7 +17,7 @@ from pathlib import Path
 import ottla.client as sdk
 from ottla.connect.connectors.files import FileSource
 from ottla.connect.settings import configured
-from ottla.connect.tasks.dead_letters import bury_in_transaction
+from ottla.connect.tasks.dead_letters import write_dead_letter_in_transaction
 from ottla.connect.tasks.offset_store import ClusterOffsetStore
 from ottla.connect.tasks.source_task import SourceTask
 from tests.processes.harness import Cluster
@@ -38,7 +38,7 @@ async def plain(client: sdk.Client, path: Path) -> None:
 async def source(client: sdk.Client, path: Path, name: str, lines: int) -> None:
     made = configured(FileSource, {"files": str(path), "topic": "lines"})
     assert isinstance(made, FileSource)
-    task = SourceTask(made, ClusterOffsetStore(client, name), partial(bury_in_transaction, name))
+    task = SourceTask(made, ClusterOffsetStore(client, name), partial(write_dead_letter_in_transaction, name))
     running = asyncio.create_task(task.run())
     while task.records < lines or not task.is_idle:
         await asyncio.sleep(0.01)

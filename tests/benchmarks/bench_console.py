@@ -182,7 +182,7 @@ async def tail(node: NodeProcess, browser: Browser) -> None:
     page = await browser.new_page()
     await page.goto(f"http://{node.address}/#/topics/tail")
     await page.get_by_role("button", name="Go live").click()
-    answers: list[float] = []
+    responses: list[float] = []
 
     async def press(page: Page = page) -> None:
         writing = asyncio.create_task(write(node, TAIL_S))
@@ -191,13 +191,13 @@ async def tail(node: NodeProcess, browser: Browser) -> None:
         while not writing.done():
             began = time.perf_counter()
             await page.evaluate("new Promise((done) => setTimeout(done))")
-            answers.append(1000 * (time.perf_counter() - began))
+            responses.append(1000 * (time.perf_counter() - began))
             await asyncio.sleep(0.1)
         await writing
 
     together = await share(node, press)
-    answers.sort()
-    say("live view: the page answers within, p99", f"{answers[int(0.99 * len(answers))]:.0f} ms", "<= 100 ms")
+    responses.sort()
+    say("live view: the page answers within, p99", f"{responses[int(0.99 * len(responses))]:.0f} ms", "<= 100 ms")
     say("live view: processor of the node", f"{together - without:.0f} %", "<= 20 %")
     await page.close()
 

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from ottla.client import Client, connect
 from ottla.streams.registry.entries import RUNNING, STANDBY
-from ottla.streams.registry.reader import read_roster
+from ottla.streams.registry.reader import read_registry
 from tests.processes.harness import Cluster, cpu_seconds_of
 
 PROGRAM = Path(__file__).parent / "stream_programs" / "large_store.py"
@@ -97,7 +97,7 @@ async def worker(home: Path, servers: str) -> AsyncIterator[asyncio.subprocess.P
 async def place(client: Client, state: str, other_than: str = "") -> str:
     """Wait until a worker has the large task in this state, and return its name."""
     while True:
-        for entry in await read_roster(client, "moving"):
+        for entry in await read_registry(client, "moving"):
             if entry.worker != other_than and (PARTITION, state) in {
                 (task.partition, task.state) for task in entry.tasks
             }:

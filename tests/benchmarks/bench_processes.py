@@ -67,11 +67,11 @@ class Sender:
         self.socket.sendall(request(topic, partition, kind.records))
         size = struct.unpack(">i", self.socket.recv(4, socket.MSG_PEEK))[0] + 4
         self._check(self.socket.recv(size, socket.MSG_WAITALL))
-        self._answers = size * kind.block
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, self._answers)
+        self._responses = size * kind.block
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, self._responses)
 
-    def _check(self, answers: bytes) -> None:
-        (error,) = ERROR.unpack_from(answers, self._error_at)
+    def _check(self, responses: bytes) -> None:
+        (error,) = ERROR.unpack_from(responses, self._error_at)
         assert not error, f"error {error}"
 
     def send(self) -> None:
@@ -79,7 +79,7 @@ class Sender:
 
     def receive(self) -> int:
         """Return the number of records of the last block, all of which are stored."""
-        self._check(self.socket.recv(self._answers, socket.MSG_WAITALL))
+        self._check(self.socket.recv(self._responses, socket.MSG_WAITALL))
         return self.kind.records * self.kind.block
 
 

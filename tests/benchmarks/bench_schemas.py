@@ -37,16 +37,16 @@ WORDS = ("order", "customer", "item", "price", "amount", "street", "city", "note
 
 def schemas() -> Iterator[tuple[bytes, bytes]]:
     """Yield records with schemas of 1.3 KB on average, as companies have them: similar, with other names."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     for number in range(COUNT):
         fields = [
             {
-                "name": f"{chance.choice(WORDS)}_{chance.choice(WORDS)}_{index}",
-                "type": ["null", chance.choice(["string", "long", "double"])],
-                "doc": " ".join(chance.choices(WORDS, k=4)),
+                "name": f"{rng.choice(WORDS)}_{rng.choice(WORDS)}_{index}",
+                "type": ["null", rng.choice(["string", "long", "double"])],
+                "doc": " ".join(rng.choices(WORDS, k=4)),
                 "default": None,
             }
-            for index in range(chance.randrange(5, 17))
+            for index in range(rng.randrange(5, 17))
         ]
         text = json.dumps({"type": "record", "name": f"R{number}", "fields": fields}, separators=(",", ":"))
         subject = f"topic-{number // 2}-value"
@@ -145,13 +145,13 @@ async def cluster() -> None:
         ):
 
             async def get(path: str) -> None:
-                async with session.get(path) as answer:
-                    await answer.read()
+                async with session.get(path) as response:
+                    await response.read()
 
             async def register(number: int) -> None:
                 schema = json.dumps({"type": "record", "name": f"R{number}", "fields": []})
-                async with session.post(f"/subjects/s{number}/versions", json={"schema": schema}) as answer:
-                    assert answer.status == 200
+                async with session.post(f"/subjects/s{number}/versions", json={"schema": schema}) as response:
+                    assert response.status == 200
 
             await register(0)
             ratios = [await rate(lambda: get("/schemas/ids/1")) / await rate(lambda: get("/v1/node")) for _ in range(5)]

@@ -37,9 +37,9 @@ class Endless:
     """Records of random keys, transactions that end at once, and a changelog that has each key with a count of 1."""
 
     def __init__(self, keys: int) -> None:
-        chance = random.Random(1)
+        rng = random.Random(1)
         self._keys = [b"key-%09d" % number for number in range(keys)]
-        self._sample = chance.choices(self._keys, k=SAMPLE)
+        self._sample = rng.choices(self._keys, k=SAMPLE)
         self.read_records = 0
         self.changelogs = self
         self.is_done = asyncio.Event()

@@ -70,8 +70,8 @@ class KafkaLoad:
         body = struct.pack(">hhii", -1, -1, 30_000, 1) + topic + struct.pack(">iii", 1, partition, len(batch))
         head = struct.pack(">hhih", PRODUCE, VERSION, next(self._numbers) & 0x7FFFFFFF, 5) + b"bench" + body
         connection = self._connections[self._leaders[partition]]
-        answer = await connection.ask(struct.pack(">i", len(head) + len(batch)) + head, batch)
-        _, error = _ERROR_AT_LAST.unpack_from(answer, 4 + 4 + len(topic) + 4)
+        response = await connection.ask(struct.pack(">i", len(head) + len(batch)) + head, batch)
+        _, error = _ERROR_AT_LAST.unpack_from(response, 4 + 4 + len(topic) + 4)
         assert not error, f"error {error}"
 
     async def produce(self, batch: bytes, count: int, in_flight: int) -> None:

@@ -174,10 +174,10 @@ class NatsClient(asyncio.Protocol):
         self._replies[reply] = future
         self._send(b"PUB %s %s %d\r\n%s\r\n" % (subject.encode(), reply, len(payload), payload))
         async with asyncio.timeout(10):
-            answer = json.loads(await future)
-        if "error" in answer:
-            raise RuntimeError(str(answer["error"]))
-        return answer
+            response = json.loads(await future)
+        if "error" in response:
+            raise RuntimeError(str(response["error"]))
+        return response
 
     async def ensure_stream(self) -> str:
         """Create the replicated stream if it does not exist, and return the name of the server that leads it."""
@@ -189,10 +189,10 @@ class NatsClient(asyncio.Protocol):
             "retention": "limits",
         }
         try:
-            answer = await self.ask(f"$JS.API.STREAM.CREATE.{STREAM}", config)
+            response = await self.ask(f"$JS.API.STREAM.CREATE.{STREAM}", config)
         except RuntimeError:
-            answer = await self.ask(f"$JS.API.STREAM.INFO.{STREAM}", {})
-        leader = answer.get("cluster", {}).get("leader")
+            response = await self.ask(f"$JS.API.STREAM.INFO.{STREAM}", {})
+        leader = response.get("cluster", {}).get("leader")
         if not leader:
             raise RuntimeError("no leader yet")
         return str(leader)

@@ -29,7 +29,7 @@ from ottla.raft.metadata.image import MetadataImage, Partition
 from ottla.raft.metadata.results import CommandResult, Done, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
-from ..simulation.crashing_storage import CrashingStorage, SeededChance
+from ..simulation.crashing_storage import CrashingStorage, SeededRandomSource
 
 A, B, C = BrokerId(1), BrokerId(2), BrokerId(3)
 TOPIC, OTHER = TopicId("T" * 22), TopicId("U" * 22)
@@ -153,7 +153,7 @@ class OneBroker:
         self.clock = HandClock()
         self.executor = Executor()
         self.fetchers = Following()
-        self.logs = LogManager(self.storage, Path("/data/logs"), self.clock, SeededChance(1))
+        self.logs = LogManager(self.storage, Path("/data/logs"), self.clock, SeededRandomSource(1))
         self.manager = ReplicaManager(
             local=A, logs=self.logs, clock=self.clock, run_blocking=self.executor, lag_s_max=lag_s
         )

@@ -26,7 +26,7 @@ from ottla.raft.consensus.pysyncobj_core import TERM_STEP_MAX, RaftInvariantBrok
 from ottla.raft.consensus.snapshot import SnapshotMeta, SnapshotStore, encode_snapshot
 from ottla.raft.consensus.snapshot_transfer import NONCE_HEADER, PROOF_HEADER, SNAPSHOT_PATH, SnapshotHandler
 from ottla.raft.consensus.transport import _decode_frame
-from ottla.raft.membership.bootstrap import FORMING_PATH, PROOF_HEADER as FORMING_PROOF, BootstrapHandler
+from ottla.raft.membership.bootstrap import BOOTSTRAP_PATH, PROOF_HEADER as FORMING_PROOF, BootstrapHandler
 from ottla.raft.membership.identity import open_directory
 from ottla.raft.metadata.commands import encode_command
 from ottla.raft.metadata.image_codec import decode_image, encode_image
@@ -36,14 +36,14 @@ from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerId
 
 from ..examples import examples
 from ..raft.lonely import Lonely
-from ..simulation.crashing_storage import SeededChance
+from ..simulation.crashing_storage import SeededRandomSource
 from .internal_input import control_asks, deep, mutate, pickles, raft_message, valid_frames
 
 SECRET = b"s" * 32
 A = PeerIdentity(node_id=1, cluster_id="c", directory_id="da")
 B = PeerIdentity(node_id=2, cluster_id="c", directory_id="db")
 DIRECTORIES = {1: "da", 2: "db"}
-CHANCE = SeededChance(1)
+CHANCE = SeededRandomSource(1)
 PURPOSES: tuple[StreamPurpose, ...] = ("raft", "control", "replica")
 MEMORY_BYTES_MAX = 16 << 20
 
@@ -67,12 +67,12 @@ def introduction(purpose: StreamPurpose, who: PeerIdentity = A, secret: bytes | 
 def stolen_proofs(purpose: StreamPurpose) -> list[bytes]:
     """Return proofs that were valid once, or somewhere else."""
     recorded = introduction(purpose)
-    replay = recorded.answer(acceptance(purpose).hello(recorded.hello()))
+    replay = recorded.handle(acceptance(purpose).hello(recorded.hello()))
     other: StreamPurpose = "control" if purpose != "control" else "replica"
     elsewhere = introduction(other)
     return [
         replay,
-        elsewhere.answer(acceptance(other).hello(elsewhere.hello())),
+        elsewhere.handle(acceptance(other).hello(elsewhere.hello())),
         msgspec.msgpack.encode({"type": "proof", "proof": b""}),
         msgspec.msgpack.encode({"type": "welcome"}),
         msgspec.msgpack.encode({"type": "refused", "code": "x" * 1000, "message": "y" * 2000}),
@@ -95,9 +95,9 @@ def hellos(purpose: StreamPurpose) -> list[bytes]:
     ]
 
 
-def reflect(answer: bytes) -> bytes:
+def reflect(response: bytes) -> bytes:
     """Return the acceptor's own proof, as a client would send it back."""
-    return msgspec.msgpack.encode({"type": "proof", "proof": msgspec.msgpack.decode(answer)["proof"]})
+    return msgspec.msgpack.encode({"type": "proof", "proof": msgspec.msgpack.decode(response)["proof"]})
 
 
 @pytest.mark.parametrize("purpose", PURPOSES)
@@ -111,11 +111,11 @@ def test_nobody_gets_past_the_handshake_without_the_secret(purpose: StreamPurpos
             hello = mutate(rng, hello, harmful)
         side = acceptance(purpose)
         try:
-            answer = side.hello(hello)
+            response = side.hello(hello)
         except HandshakeRefused:
             continue
         answered += 1
-        proof = rng.choice([*stolen, reflect(answer), answer, hello])
+        proof = rng.choice([*stolen, reflect(response), response, hello])
         with pytest.raises(HandshakeRefused) as refused:
             side.proof(mutate(rng, proof, harmful) if rng.random() < 0.5 else proof)
         assert refused.value.code
@@ -149,7 +149,7 @@ def test_bytes_on_a_raft_stream_are_a_message_or_its_end(nothing_is_made: Path) 
 def test_bytes_on_a_control_stream_are_an_ask_or_its_end(nothing_is_made: Path) -> None:
     # Exactly the errors that the handler treats as a refusal.
     errors = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-    check_frames(control.decode_ask, errors, 1, nothing_is_made)
+    check_frames(control.decode_request, errors, 1, nothing_is_made)
 
 
 def test_bytes_on_a_replica_stream_are_a_fetch_or_its_end(nothing_is_made: Path) -> None:
@@ -234,7 +234,7 @@ def test_no_command_of_a_proved_peer_stops_the_state_machine() -> None:
     decided = 0
     for index in range(1, 4_001):
         try:
-            _, ask = control.decode_ask(control_asks(rng))
+            _, ask = control.decode_request(control_asks(rng))
         except msgspec.ValidationError:
             continue
         if isinstance(ask, control.SubmitRequest):
@@ -259,17 +259,17 @@ async def test_a_forming_request_without_a_proof_learns_and_changes_nothing(
     with open_directory(tmp_path / "data", SystemStorage(), CHANCE) as directory:
         desk = BootstrapHandler(directory, ["a:1", "b:1"], SECRET, CHANCE)
         bare = BootstrapHandler(directory, ["a:1", "b:1"], None, CHANCE)
-        before = desk.answer()
+        before = desk.handle()
         hostile = [b"[" * 60_000, b'{"x":' + b"[" * 60_000, b'{"nonce":"\\ud800"}']
         valid = b'{"nonce":"n","asker":"x"}'
         for number in range(examples(1_000, by_day=300)):
             body = valid if number % 10 == 0 else mutate(rng, valid, [*harmful, *hostile])
             proof = rng.choice(("", "0" * 64, "\xff", rng.randbytes(32).hex()))
-            request = make_mocked_request("POST", FORMING_PATH, headers={FORMING_PROOF: proof}, payload=body_of(body))
+            request = make_mocked_request("POST", BOOTSTRAP_PATH, headers={FORMING_PROOF: proof}, payload=body_of(body))
             assert (await desk.handle(request)).status == 403
-            request = make_mocked_request("POST", FORMING_PATH, headers={FORMING_PROOF: ""}, payload=body_of(body))
+            request = make_mocked_request("POST", BOOTSTRAP_PATH, headers={FORMING_PROOF: ""}, payload=body_of(body))
             assert (await bare.handle(request)).status in (200, 400)
-        assert desk.answer() == before
+        assert desk.handle() == before
         assert not desk.asked.is_set()
 
 
@@ -291,8 +291,8 @@ async def test_no_piece_of_a_snapshot_goes_out_without_a_proof() -> None:
             NONCE_HEADER: rng.choice(("", "ab", "\xff" * 50, "n" * 4000)),
             PROOF_HEADER: rng.choice(("", "0" * 64, rng.randbytes(32).hex(), "\xff")),
         }
-        answer = await desk.handle(make_mocked_request("GET", f"{SNAPSHOT_PATH}?index={index}", headers=headers))
-        seen.add(answer.status)
+        response = await desk.handle(make_mocked_request("GET", f"{SNAPSHOT_PATH}?index={index}", headers=headers))
+        seen.add(response.status)
     assert seen == {400, 403}
 
 

@@ -60,7 +60,7 @@ class Arena(Protocol):
         """Kill a node when it passes that place. Returns whether it did in time."""
         ...
 
-    async def administer(self, chance: Random) -> bool:
+    async def administer(self, rng: Random) -> bool:
         """Do something as an operator, in limited time. Returns whether it succeeded."""
         ...
 
@@ -105,7 +105,7 @@ class Arena(Protocol):
 
     async def skew(self, host: str, seconds: float) -> None: ...
 
-    async def spoil(self, host: str, chance: Random, *, tear: bool, tails: bool, only_logs: bool = False) -> bool:
+    async def spoil(self, host: str, rng: Random, *, tear: bool, tails: bool, only_logs: bool = False) -> bool:
         """Change bytes of some files of a host that is down, or cut off their ends.
 
         With ``tails``, this may also be the newest data. After a kill -9 nobody could distinguish that from a torn
@@ -113,7 +113,7 @@ class Arena(Protocol):
         """
         ...
 
-    async def rot(self, host: str, chance: Random) -> bool:
+    async def rot(self, host: str, rng: Random) -> bool:
         """Change bytes of a log while a node serves it."""
         ...
 
@@ -126,13 +126,13 @@ class Arena(Protocol):
 
     # Transactions
 
-    async def use_up_epochs(self, chance: Random) -> bool:
+    async def use_up_epochs(self, rng: Random) -> bool:
         """Leave the producers of some transactional ids only a few epochs."""
         ...
 
     # The targets of a nemesis
 
-    async def some_place(self, chance: Random) -> Place | None: ...
+    async def some_place(self, rng: Random) -> Place | None: ...
 
     async def quorum_leader(self) -> str | None: ...
 

@@ -65,7 +65,7 @@ class Model:
         resend: bool = False,
     ) -> None:
         self.history = History(self._tick)
-        self._chance = Random(seed)
+        self._rng = Random(seed)
         self._operations = operations
         self._logs = {key: Log() for key in range(KEYS)}
         self._clients = [Client(number) for number in range(clients)]
@@ -81,10 +81,10 @@ class Model:
         busy: list[UnderWay] = []
         while len(self.history.ops) < 2 * self._operations:
             idle = [client for client in self._clients if all(client is not other[0] for other in busy)]
-            if idle and (len(busy) < 2 or self._chance.random() < 0.5):
-                busy.append(self._begin(self._chance.choice(idle)))
+            if idle and (len(busy) < 2 or self._rng.random() < 0.5):
+                busy.append(self._begin(self._rng.choice(idle)))
             else:
-                self._end(busy.pop(self._chance.randrange(len(busy))))
+                self._end(busy.pop(self._rng.randrange(len(busy))))
         for rest in busy:
             self._end(rest)
         for client in self._clients:
@@ -92,12 +92,12 @@ class Model:
         return self.history.ops
 
     def _tick(self) -> int:
-        self._now_ns += self._chance.randrange(1, STEP_NS)
+        self._now_ns += self._rng.randrange(1, STEP_NS)
         return self._now_ns
 
     def _begin(self, client: Client) -> UnderWay:
         """Begin an operation. It takes effect at once, and its answer may come after actions of others."""
-        dice = self._chance.random()
+        dice = self._rng.random()
         if dice < 0.004:
             op = self.history.invoke(client.process, "crash")
             return client, op, "info", None, None
@@ -118,8 +118,8 @@ class Model:
             self._next_process += 1
 
     def _assign(self, client: Client) -> UnderWay:
-        keys = sorted(self._chance.sample(range(KEYS), self._chance.randint(1, KEYS)))
-        from_beginning = self._chance.random() < 0.2
+        keys = sorted(self._rng.sample(range(KEYS), self._rng.randint(1, KEYS)))
+        from_beginning = self._rng.random() < 0.2
         value = {"keys": keys, "from_beginning": from_beginning}
         op = self.history.invoke(client.process, "subscribe" if self._subscribe else "assign", value)
         kept = {} if from_beginning else client.positions
@@ -127,12 +127,12 @@ class Model:
         return client, op, "ok", value, None
 
     def _send(self, client: Client) -> UnderWay:
-        if self._resend and client.stored and self._chance.random() < 0.3:
+        if self._resend and client.stored and self._rng.random() < 0.3:
             again = [["send", key, value] for _, key, (_, value) in client.stored]
             return client, self.history.invoke(client.process, "send", again), "ok", client.stored, None
-        asked = [(self._chance.randrange(KEYS), self._value()) for _ in range(self._chance.choice((1, 1, 1, 2, 4)))]
+        asked = [(self._rng.randrange(KEYS), self._value()) for _ in range(self._rng.choice((1, 1, 1, 2, 4)))]
         op = self.history.invoke(client.process, "send", [["send", key, value] for key, value in asked])
-        dice = self._chance.random()
+        dice = self._rng.random()
         if dice < 0.03:
             return client, op, "fail", op.value, "NOT_ENOUGH_REPLICAS"
         if dice < 0.06:
@@ -141,13 +141,13 @@ class Model:
         done = []
         for key, value in asked:
             offset = self._store(key, value)
-            done.append(["send", key, [None if self._chance.random() < 0.02 else offset, value]])
+            done.append(["send", key, [None if self._rng.random() < 0.02 else offset, value]])
         client.stored = done
-        return client, op, "ok", done, "retried" if self._chance.random() < 0.05 else None
+        return client, op, "ok", done, "retried" if self._rng.random() < 0.05 else None
 
     def _leave_unknown(self, asked: list[tuple[int, int]]) -> None:
         """Store records now, later or never, without an answer."""
-        fate = self._chance.random()
+        fate = self._rng.random()
         if fate < 0.3:
             for key, value in asked:
                 self._store(key, value)
@@ -157,9 +157,9 @@ class Model:
 
     def _store(self, key: int, value: int) -> int:
         log = self._logs[key]
-        if self._chance.random() < 0.1:
-            log.end += self._chance.randint(1, 3)  # markers, and batches that were given up
-        for late in [late for late in self._late if late.key == key and self._chance.random() < 0.2]:
+        if self._rng.random() < 0.1:
+            log.end += self._rng.randint(1, 3)  # markers, and batches that were given up
+        for late in [late for late in self._late if late.key == key and self._rng.random() < 0.2]:
             self._late.remove(late)
             for one in late.values:
                 log.append(one)
@@ -170,9 +170,9 @@ class Model:
         return self._next_value
 
     def _transaction(self, client: Client) -> UnderWay:
-        key, value = self._chance.randrange(KEYS), self._value()
+        key, value = self._rng.randrange(KEYS), self._value()
         op = self.history.invoke(client.process, "txn", [["poll"], ["send", key, value]])
-        if self._chance.random() < 0.1:
+        if self._rng.random() < 0.1:
             return client, op, "fail", op.value, "aborted"
         polled = self._take(client)
         offset = self._store(key, value)
@@ -180,9 +180,9 @@ class Model:
 
     def _take(self, client: Client) -> list[list[Any]]:
         polled: list[list[Any]] = []
-        for key in self._chance.sample(sorted(client.positions), len(client.positions)):
+        for key in self._rng.sample(sorted(client.positions), len(client.positions)):
             at = client.positions[key]
-            records = self._logs[key].records[at : at + self._chance.randint(0, POLL_MAX)]
+            records = self._logs[key].records[at : at + self._rng.randint(0, POLL_MAX)]
             client.positions[key] = at + len(records)
             if records:
                 polled.append([key, [list(record) for record in records]])
@@ -190,7 +190,7 @@ class Model:
 
     def _poll(self, client: Client) -> UnderWay:
         op = self.history.invoke(client.process, "poll", [["poll"]])
-        if self._chance.random() < 0.01:
+        if self._rng.random() < 0.01:
             before = dict(client.positions)
             polled = self._take(client)
             client.positions = before
@@ -223,32 +223,32 @@ def valid_topics(seed: int, operations: int = 2_000, clients: int = 5) -> list[O
 
     Each configuration is used once.
     """
-    chance = Random(seed)
+    rng = Random(seed)
     moment = iter(range(1, 1 << 60))
     history = History(lambda: next(moment))
     topics: dict[str, int] = {}
     busy: dict[int, tuple[Op, OpType, Any, str | None]] = {}
     while len(history.ops) < 2 * operations:
-        process = chance.randrange(clients)
+        process = rng.randrange(clients)
         if process in busy:
             history.complete(*busy.pop(process))
         else:
-            busy[process] = _topic_operation(history, chance, topics, process)
+            busy[process] = _topic_operation(history, rng, topics, process)
     for under_way in busy.values():
         history.complete(*under_way)
     return history.ops
 
 
 def _topic_operation(
-    history: History, chance: Random, topics: dict[str, int], process: int
+    history: History, rng: Random, topics: dict[str, int], process: int
 ) -> tuple[Op, OpType, Any, str | None]:
-    if chance.random() < 0.4:
-        current = chance.random() < 0.8
+    if rng.random() < 0.4:
+        current = rng.random() < 0.8
         return history.invoke(process, "list", {"current": current}), "ok", dict(topics), None
-    f, name = chance.choice(("create", "create", "alter", "delete")), f"topic-{chance.randrange(NAMES)}"
+    f, name = rng.choice(("create", "create", "alter", "delete")), f"topic-{rng.randrange(NAMES)}"
     value = {"topic": name} if f == "delete" else {"topic": name, "config": len(history.ops)}
     op = history.invoke(process, f, value)
-    dice = chance.random()
+    dice = rng.random()
     if dice < 0.02:
         return op, "info", None, "REQUEST_TIMED_OUT"  # it never happened
     if (f == "create") == (name in topics):

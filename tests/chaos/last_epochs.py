@@ -9,13 +9,13 @@ from ottla.broker.coordinator.transaction.shard import TransactionResult
 LEFT_MAX = 3
 
 
-def use_up_epochs(shard: TransactionCoordinatorContext, chance: Random) -> int:
+def use_up_epochs(shard: TransactionCoordinatorContext, rng: Random) -> int:
     """Return the number of ids of this shard that have at most LEFT_MAX epochs left now. Raises Refused."""
     records = [
         TransactionRecord(
             name,
             known._replace(
-                epoch=EPOCH_MAX - chance.randint(0, LEFT_MAX),
+                epoch=EPOCH_MAX - rng.randint(0, LEFT_MAX),
                 state=TransactionState.EMPTY,
                 started_ms=-1,
                 last_epoch=NO_EPOCH,

@@ -14,12 +14,12 @@ from ottla.protocol.metadata import TopicMetadata
 KINDS = ("move", "move", "move", "cancel", "elect", "drain", "undrain", "decommission", "rebalance")
 
 
-async def administer(servers: list[str], chance: Random) -> str | None:
+async def administer(servers: list[str], rng: Random) -> str | None:
     """Do one thing that an operator may do. Returns its name, or None if it failed."""
-    kind = chance.choice(KINDS)
+    kind = rng.choice(KINDS)
     try:
         async with ottla.connect(servers) as client:
-            return kind if await _do(client.admin, kind, chance) else None
+            return kind if await _do(client.admin, kind, rng) else None
     except ottla.OttlaError:
         return None
 
@@ -36,19 +36,19 @@ async def undrain_all(servers: list[str]) -> bool:
     return True
 
 
-async def _do(admin: Admin, kind: str, chance: Random) -> bool:
+async def _do(admin: Admin, kind: str, rng: Random) -> bool:
     topics = [topic for topic in await admin.list_topics() if topic.partitions]
     endpoints = [node.endpoint for node in (await admin.describe_cluster()).nodes]
     brokers = [endpoint.broker_id for endpoint in endpoints]
     if not topics or not brokers:
         return False
-    topic = chance.choice(topics)
-    state = chance.choice(topic.partitions)
+    topic = rng.choice(topics)
+    state = rng.choice(topic.partitions)
     place = (topic.name, state.partition)
-    node = chance.choice(brokers)
+    node = rng.choice(brokers)
     match kind:
         case "move":
-            target = chance.sample(brokers, min(len(brokers), chance.choice((2, 3, 3, 3))))
+            target = rng.sample(brokers, min(len(brokers), rng.choice((2, 3, 3, 3))))
             return (await admin.move_partitions({place: target})).changed > 0
         case "cancel":
             moving = [(t.name, s.partition) for t in topics for s in t.partitions if s.adding or s.removing]

@@ -136,56 +136,56 @@ def records_of(op: Op, key: int) -> list[list[int]]:
     return next(records for where, records in polled(op) if where == key)
 
 
-def inconsistent_offsets(ground: Ground, chance: Random) -> list[Op] | None:
-    if chance.random() < 0.5:
-        place = chance.choice(ground.sends)
+def inconsistent_offsets(ground: Ground, rng: Random) -> list[Op] | None:
+    if rng.random() < 0.5:
+        place = rng.choice(ground.sends)
         ops = ground.with_changed(place)
-        _, key, result = chance.choice(ops[place].value)
-        result[0] = ground.offsets[key, chance.choice([value for value in ground.logs[key] if value != result[1]])]
+        _, key, result = rng.choice(ops[place].value)
+        result[0] = ground.offsets[key, rng.choice([value for value in ground.logs[key] if value != result[1]])]
         return ops
-    place, key = chance.choice(ground.polls)
+    place, key = rng.choice(ground.polls)
     ops = ground.with_changed(place)
-    record = chance.choice(records_of(ops[place], key))
-    record[1] = chance.choice([value for value in ground.logs[key] if value != record[1]])
+    record = rng.choice(records_of(ops[place], key))
+    record[1] = rng.choice([value for value in ground.logs[key] if value != record[1]])
     return ops
 
 
-def duplicate(ground: Ground, chance: Random) -> list[Op] | None:
-    place, key = chance.choice(ground.polls)
+def duplicate(ground: Ground, rng: Random) -> list[Op] | None:
+    place, key = rng.choice(ground.polls)
     ops = ground.with_changed(place)
-    chance.choice(records_of(ops[place], key))[0] = max(ground.offsets.values()) + chance.randint(1, 9)
+    rng.choice(records_of(ops[place], key))[0] = max(ground.offsets.values()) + rng.randint(1, 9)
     return ops
 
 
-def lost_write(ground: Ground, chance: Random) -> list[Op] | None:
-    place = chance.choice(ground.sends)
-    _, key, (offset, value) = chance.choice(ground.ops[place].value)
+def lost_write(ground: Ground, rng: Random) -> list[Op] | None:
+    place = rng.choice(ground.sends)
+    _, key, (offset, value) = rng.choice(ground.ops[place].value)
     return None if offset is None or value == ground.logs[key][-1] else ground.without(key, {value})
 
 
-def unseen(ground: Ground, chance: Random) -> list[Op] | None:
-    key = chance.choice(sorted(ground.logs))
-    tail = set(ground.logs[key][-chance.randint(1, 40) :])
+def unseen(ground: Ground, rng: Random) -> list[Op] | None:
+    key = rng.choice(sorted(ground.logs))
+    tail = set(ground.logs[key][-rng.randint(1, 40) :])
     acknowledged = {value for place in ground.sends for where, value in sent(ground.ops[place]) if where == key}
     return ground.without(key, tail) if tail & acknowledged else None
 
 
-def aborted_read(ground: Ground, chance: Random) -> list[Op] | None:
-    if chance.random() < 0.5:
-        place = chance.choice([*ground.sends, *ground.transactions])
+def aborted_read(ground: Ground, rng: Random) -> list[Op] | None:
+    if rng.random() < 0.5:
+        place = rng.choice([*ground.sends, *ground.transactions])
         ops = list(ground.ops)
         ops[place] = replace(ops[place], type="fail")
         return ops
-    key, value = chance.choice(sent(ground.ops[chance.choice(ground.refused)]))
+    key, value = rng.choice(sent(ground.ops[rng.choice(ground.refused)]))
     places = [place for place, where in ground.polls if where == key]
-    place = chance.choice(places)
+    place = rng.choice(places)
     ops = ground.with_changed(place)
-    chance.choice(records_of(ops[place], key))[1] = value
+    rng.choice(records_of(ops[place], key))[1] = value
     return ops
 
 
-def precommitted_read(ground: Ground, chance: Random) -> list[Op] | None:
-    place = chance.choice(ground.transactions)
+def precommitted_read(ground: Ground, rng: Random) -> list[Op] | None:
+    place = rng.choice(ground.transactions)
     ops = ground.with_changed(place)
     (poll,) = (step for step in ops[place].value if step[0] == "poll")
     ((key, (offset, value)),) = ((step[1], step[2]) for step in ops[place].value if step[0] == "send")
@@ -195,57 +195,57 @@ def precommitted_read(ground: Ground, chance: Random) -> list[Op] | None:
     return ops
 
 
-def phantom_read(ground: Ground, chance: Random) -> list[Op] | None:
-    place, key = chance.choice(ground.polls)
+def phantom_read(ground: Ground, rng: Random) -> list[Op] | None:
+    place, key = rng.choice(ground.polls)
     ops = ground.with_changed(place)
-    chance.choice(records_of(ops[place], key))[1] = 10**9
+    rng.choice(records_of(ops[place], key))[1] = 10**9
     return ops
 
 
-def poll_skips_within(ground: Ground, chance: Random) -> list[Op] | None:
-    place, key = chance.choice(ground.polls)
+def poll_skips_within(ground: Ground, rng: Random) -> list[Op] | None:
+    place, key = rng.choice(ground.polls)
     ops = ground.with_changed(place)
     records = records_of(ops[place], key)
     if len(records) < 3:
         return None
-    del records[chance.randrange(1, len(records) - 1)]
+    del records[rng.randrange(1, len(records) - 1)]
     return ops
 
 
-def poll_goes_back_within(ground: Ground, chance: Random) -> list[Op] | None:
-    place, key = chance.choice(ground.polls)
+def poll_goes_back_within(ground: Ground, rng: Random) -> list[Op] | None:
+    place, key = rng.choice(ground.polls)
     ops = ground.with_changed(place)
     records = records_of(ops[place], key)
     if len(records) < 2:
         return None
-    at = chance.randrange(1, len(records))
+    at = rng.randrange(1, len(records))
     records[at - 1], records[at] = records[at], records[at - 1]
     return ops
 
 
-def poll_skips(ground: Ground, chance: Random) -> list[Op] | None:
-    place, key = chance.choice(ground.following)
+def poll_skips(ground: Ground, rng: Random) -> list[Op] | None:
+    place, key = rng.choice(ground.following)
     ops = ground.with_changed(place)
     records = records_of(ops[place], key)
     if len(records) < 2:
         return None
-    del records[: chance.randrange(1, len(records))]
+    del records[: rng.randrange(1, len(records))]
     return ops
 
 
-def poll_goes_back(ground: Ground, chance: Random) -> list[Op] | None:
-    place, key = chance.choice(ground.following)
+def poll_goes_back(ground: Ground, rng: Random) -> list[Op] | None:
+    place, key = rng.choice(ground.following)
     ops = ground.with_changed(place)
     records = records_of(ops[place], key)
     at = ground.logs[key].index(records[0][1])
-    behind = ground.logs[key][max(0, at - chance.randint(1, 5)) : at]
+    behind = ground.logs[key][max(0, at - rng.randint(1, 5)) : at]
     records[:0] = [[ground.offsets[key, value], value] for value in behind]
     return ops
 
 
-def sends_overtake(ground: Ground, chance: Random) -> list[Op] | None:
-    place = chance.choice(ground.sends)
-    key, _ = chance.choice(sent(ground.ops[place]))
+def sends_overtake(ground: Ground, rng: Random) -> list[Op] | None:
+    place = rng.choice(ground.sends)
+    key, _ = rng.choice(sent(ground.ops[place]))
     process = ground.ops[place].process
     before = [
         (at, other)
@@ -261,16 +261,16 @@ def sends_overtake(ground: Ground, chance: Random) -> list[Op] | None:
     return None if mine[0] in last else ground.swapped(key, last[-1], mine[0])
 
 
-def sends_overtake_within(ground: Ground, chance: Random) -> list[Op] | None:
-    found = _twice_to_a_key(ground, chance)
+def sends_overtake_within(ground: Ground, rng: Random) -> list[Op] | None:
+    found = _twice_to_a_key(ground, rng)
     if found is None:
         return None
     key, values = found
     return ground.swapped(key, values[0], values[1])
 
 
-def another_comes_between(ground: Ground, chance: Random) -> list[Op] | None:
-    found = _twice_to_a_key(ground, chance)
+def another_comes_between(ground: Ground, rng: Random) -> list[Op] | None:
+    found = _twice_to_a_key(ground, rng)
     if found is None:
         return None
     key, values = found
@@ -279,10 +279,10 @@ def another_comes_between(ground: Ground, chance: Random) -> list[Op] | None:
     return ground.swapped(key, values[-1], behind[0]) if behind else None
 
 
-def _twice_to_a_key(ground: Ground, chance: Random) -> tuple[int, list[int]] | None:
+def _twice_to_a_key(ground: Ground, rng: Random) -> tuple[int, list[int]] | None:
     """Return the sends of an ok operation to one key, if some operation has several."""
-    pairs = sent(ground.ops[chance.choice(ground.sends)])
-    key = chance.choice(pairs)[0]
+    pairs = sent(ground.ops[rng.choice(ground.sends)])
+    key = rng.choice(pairs)[0]
     values = [value for where, value in pairs if where == key]
     return (key, values) if len(values) > 1 else None
 
@@ -291,58 +291,58 @@ NEW_PROCESS = 1_000_000
 NEW_VALUE = 2_000_000
 
 
-def _two_transactions(ground: Ground, chance: Random, one: list[Any], other: list[Any]) -> list[Op]:
+def _two_transactions(ground: Ground, rng: Random, one: list[Any], other: list[Any]) -> list[Op]:
     """Insert two overlapping transactions at a random place, by processes that do nothing else."""
     ops = []
     for type_ in ("invoke", "ok"):
         for process, steps in ((NEW_PROCESS, one), (NEW_PROCESS + 1, other)):
             asked = [["poll"] if step[0] == "poll" else ["send", step[1], step[2][1]] for step in steps]
             ops.append(Op(0, 0, process, type_, "txn", steps if type_ == "ok" else asked))  # type: ignore[arg-type]
-    return ground.inserted(chance.randrange(len(ground.ops)), ops)
+    return ground.inserted(rng.randrange(len(ground.ops)), ops)
 
 
-def circular_information(ground: Ground, chance: Random) -> list[Op] | None:
-    one, other = chance.sample(sorted(ground.logs), 2)
-    end = max(ground.offsets.values()) + chance.randint(1, 9)
+def circular_information(ground: Ground, rng: Random) -> list[Op] | None:
+    one, other = rng.sample(sorted(ground.logs), 2)
+    end = max(ground.offsets.values()) + rng.randint(1, 9)
     mine, theirs = [end, NEW_VALUE], [end, NEW_VALUE + 1]
     return _two_transactions(
         ground,
-        chance,
+        rng,
         [["send", one, mine], ["poll", [[other, [theirs]]]]],
         [["send", other, theirs], ["poll", [[one, [mine]]]]],
     )
 
 
-def dirty_write(ground: Ground, chance: Random) -> list[Op] | None:
-    one, other = chance.sample(sorted(ground.logs), 2)
-    end = max(ground.offsets.values()) + chance.randint(1, 9)
+def dirty_write(ground: Ground, rng: Random) -> list[Op] | None:
+    one, other = rng.sample(sorted(ground.logs), 2)
+    end = max(ground.offsets.values()) + rng.randint(1, 9)
     return _two_transactions(
         ground,
-        chance,
+        rng,
         [["send", one, [end, NEW_VALUE]], ["send", other, [end + 1, NEW_VALUE + 1]]],
         [["send", one, [end + 1, NEW_VALUE + 2]], ["send", other, [end, NEW_VALUE + 3]]],
     )
 
 
-def overwritten_information(ground: Ground, chance: Random) -> list[Op] | None:
-    one, other = chance.sample(sorted(ground.logs), 2)
-    end = max(ground.offsets.values()) + chance.randint(1, 9)
+def overwritten_information(ground: Ground, rng: Random) -> list[Op] | None:
+    one, other = rng.sample(sorted(ground.logs), 2)
+    end = max(ground.offsets.values()) + rng.randint(1, 9)
     theirs = [end, NEW_VALUE + 1]
     return _two_transactions(
         ground,
-        chance,
+        rng,
         [["send", one, [end, NEW_VALUE]], ["poll", [[other, [theirs]]]]],
         [["send", one, [end + 1, NEW_VALUE + 2]], ["send", other, theirs]],
     )
 
 
-def read_of_the_future(ground: Ground, chance: Random) -> list[Op] | None:
-    place = chance.choice(ground.sends)
-    key, value = chance.choice(sent(ground.ops[place]))
+def read_of_the_future(ground: Ground, rng: Random) -> list[Op] | None:
+    place = rng.choice(ground.sends)
+    key, value = rng.choice(sent(ground.ops[place]))
     before = [where for where, _ in ground.polls if where < ground.begins[place]]
     if not before:
         return None
-    early = chance.choice(before)
+    early = rng.choice(before)
     ops = ground.with_changed(early)
     ops[early].value[0][1].append([key, [[ground.offsets[key, value], value]]])
     return ops
@@ -358,9 +358,9 @@ def _finally(ground: Ground, key: int, value: int) -> list[int]:
     return finals if len(finals) < len(ground.readers[key, value]) else []
 
 
-def read_then_gone(ground: Ground, chance: Random) -> list[Op] | None:
-    place, key = chance.choice(ground.polls)
-    _, value = chance.choice(records_of(ground.ops[place], key))
+def read_then_gone(ground: Ground, rng: Random) -> list[Op] | None:
+    place, key = rng.choice(ground.polls)
+    _, value = rng.choice(records_of(ground.ops[place], key))
     finals = _finally(ground, key, value)
     ops = ground.with_changed(*finals)
     for final in finals:
@@ -369,15 +369,15 @@ def read_then_gone(ground: Ground, chance: Random) -> list[Op] | None:
     return ops if finals else None
 
 
-def read_then_changed(ground: Ground, chance: Random) -> list[Op] | None:
-    place, key = chance.choice(ground.polls)
-    _, value = chance.choice(records_of(ground.ops[place], key))
+def read_then_changed(ground: Ground, rng: Random) -> list[Op] | None:
+    place, key = rng.choice(ground.polls)
+    _, value = rng.choice(records_of(ground.ops[place], key))
     finals = _finally(ground, key, value)
     ops = ground.with_changed(*finals)
     for final in finals:
         for record in records_of(ops[final], key):
             if record[1] == value:
-                record[1] = chance.choice(ground.logs[key])
+                record[1] = rng.choice(ground.logs[key])
                 if record[1] == value:
                     return None
     return ops if finals else None
@@ -386,7 +386,7 @@ def read_then_changed(ground: Ground, chance: Random) -> list[Op] | None:
 # Idempotence
 
 
-def inconsistent_ack(ground: Ground, chance: Random) -> list[Op] | None:
+def inconsistent_ack(ground: Ground, rng: Random) -> list[Op] | None:
     known: set[tuple[int, int]] = set()
     again = []
     for place in ground.sends:
@@ -394,23 +394,23 @@ def inconsistent_ack(ground: Ground, chance: Random) -> list[Op] | None:
         if mine <= known and all(step[2][0] is not None for step in ground.ops[place].value):
             again.append(place)
         known |= mine
-    place = chance.choice(again)
+    place = rng.choice(again)
     ops = ground.with_changed(place)
-    chance.choice(ops[place].value)[2][0] += chance.choice((-1, 1))
+    rng.choice(ops[place].value)[2][0] += rng.choice((-1, 1))
     return ops
 
 
 # Topics
 
 
-def stale_topic(ground: Ground, chance: Random) -> list[Op] | None:
+def stale_topic(ground: Ground, rng: Random) -> list[Op] | None:
     """Let a current list show a configuration that was replaced before it began."""
     lists = [place for place in ground.begins if ground.ops[place].f == "list" and ground.ops[place].type == "ok"]
-    place = chance.choice(lists)
+    place = rng.choice(lists)
     begin = ground.begins[place]
     if not ground.ops[begin].value["current"]:
         return None
-    name = chance.choice([f"topic-{number}" for number in range(8)])
+    name = rng.choice([f"topic-{number}" for number in range(8)])
     changes = [
         end
         for end in ground.begins
@@ -423,7 +423,7 @@ def stale_topic(ground: Ground, chance: Random) -> list[Op] | None:
     if not old:
         return None
     ops = ground.with_changed(place)
-    ops[place].value[name] = ground.ops[ground.begins[chance.choice(old)]].value["config"]
+    ops[place].value[name] = ground.ops[ground.begins[rng.choice(old)]].value["config"]
     return ops
 
 

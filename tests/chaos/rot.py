@@ -19,25 +19,25 @@ NOT_COVERED = (*range(8), *range(12, 16))
 
 
 def spoil_files(
-    storage: CrashingStorage, host: str, chance: Random, *, tear: bool, tails: bool, only_logs: bool = False
+    storage: CrashingStorage, host: str, rng: Random, *, tear: bool, tails: bool, only_logs: bool = False
 ) -> list[Path]:
     """Damage one to three files of a host that is down, and return them. With ``tails``, also the ends of its logs."""
     hit: list[Path] = []
-    for _ in range(chance.choice((1, 1, 2, 3))):
+    for _ in range(rng.choice((1, 1, 2, 3))):
         logs, beside, checkpoints = _files(storage, Path(f"/{host}"), tails=tails)
-        dice = 0.0 if only_logs else chance.random()
+        dice = 0.0 if only_logs else rng.random()
         some = (logs if dice < 0.5 else beside if dice < 0.8 else checkpoints) or logs or beside or checkpoints
         if some:
-            path = chance.choice(some)
-            hit += [path] if (_tear if tear else _rot)(storage, path, chance) else []
+            path = rng.choice(some)
+            hit += [path] if (_tear if tear else _rot)(storage, path, rng) else []
     return hit
 
 
-def rot_log(storage: CrashingStorage, log: PartitionLog, chance: Random) -> Path | None:
+def rot_log(storage: CrashingStorage, log: PartitionLog, rng: Random) -> Path | None:
     """Damage a byte of an open log, most likely one of the newest."""
     segments = [segment for segment in log.segments if segment.size_bytes]
-    path = None if not segments else (segments[-1] if chance.random() < 0.7 else chance.choice(segments)).path
-    return path if path is not None and _rot(storage, path, chance, late=chance.random() < 0.7) else None
+    path = None if not segments else (segments[-1] if rng.random() < 0.7 else rng.choice(segments)).path
+    return path if path is not None and _rot(storage, path, rng, late=rng.random() < 0.7) else None
 
 
 def _files(storage: Storage, root: Path, *, tails: bool) -> tuple[list[Path], list[Path], list[Path]]:
@@ -56,23 +56,23 @@ def _files(storage: Storage, root: Path, *, tails: bool) -> tuple[list[Path], li
     return logs, beside, [*checkpoints, *([root / "run.json"] if storage.exists(root / "run.json") else [])]
 
 
-def _tear(storage: CrashingStorage, path: Path, chance: Random) -> bool:
+def _tear(storage: CrashingStorage, path: Path, rng: Random) -> bool:
     size = len(storage.read_bytes(path))
     if size:
-        storage.tear(path, chance.choice((0, chance.randrange(size), max(0, size - chance.randint(1, 100)))))
+        storage.tear(path, rng.choice((0, rng.randrange(size), max(0, size - rng.randint(1, 100)))))
     return size > 0
 
 
-def _rot(storage: CrashingStorage, path: Path, chance: Random, *, late: bool = False) -> bool:
+def _rot(storage: CrashingStorage, path: Path, rng: Random, *, late: bool = False) -> bool:
     data = storage.read_bytes(path)
-    position = _place_in_log(data, chance, late=late) if path.suffix == ".log" else chance.randrange(len(data) or 1)
+    position = _place_in_log(data, rng, late=late) if path.suffix == ".log" else rng.randrange(len(data) or 1)
     if position is None or position >= len(data):
         return False
-    storage.rot(path, position, 1 << chance.randrange(8))
+    storage.rot(path, position, 1 << rng.randrange(8))
     return True
 
 
-def _place_in_log(data: bytes, chance: Random, *, late: bool) -> int | None:
+def _place_in_log(data: bytes, rng: Random, *, late: bool) -> int | None:
     """Return the place of a byte in one of the batches, in its header as often as in its records."""
     starts, position = [], 0
     while position + HEADER_BYTES <= len(data):
@@ -82,7 +82,7 @@ def _place_in_log(data: bytes, chance: Random, *, late: bool) -> int | None:
             return None  # it is damaged already
     if not starts:
         return None
-    at = chance.randrange(max(0, len(starts) - 5), len(starts)) if late else chance.randrange(len(starts))
+    at = rng.randrange(max(0, len(starts) - 5), len(starts)) if late else rng.randrange(len(starts))
     end = starts[at + 1] if at + 1 < len(starts) else len(data)
-    inside = chance.randrange(HEADER_BYTES) if chance.random() < 0.5 else chance.randrange(end - starts[at])
+    inside = rng.randrange(HEADER_BYTES) if rng.random() < 0.5 else rng.randrange(end - starts[at])
     return starts[at] + (inside if inside not in NOT_COVERED else 8 + inside % 4)  # some byte of the length

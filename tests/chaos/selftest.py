@@ -112,9 +112,9 @@ def recall(family: Family, kind: str, injections: int, grounds: list[Ground]) ->
     return score
 
 
-def _changed(ground: Ground, mutation: Mutation, chance: Random) -> list[Op] | None:
+def _changed(ground: Ground, mutation: Mutation, rng: Random) -> list[Op] | None:
     for _ in range(TRIES_MAX):
-        if (ops := mutation(ground, chance)) is not None:
+        if (ops := mutation(ground, rng)) is not None:
             return ops
     return None
 

@@ -30,7 +30,7 @@ SYNC_S_MAX = 4.0
 FULL_BYTES = 4096
 NURSE_S_MAX = 60.0
 NURSE_QUIET_S = 5.0
-PATIENCE_S = 6.0
+TIMEOUT_S = 6.0
 """This is several times as long as a scrubber's pass takes in these runs."""
 
 
@@ -137,8 +137,8 @@ class SimulatedArena:
 
     # --- operators ---------------------------------------------------------------------------------------------------
 
-    async def administer(self, chance: Random) -> bool:
-        working = self._cluster.loop.spawn(CLIENT, administer(self._cluster.servers, chance))
+    async def administer(self, rng: Random) -> bool:
+        working = self._cluster.loop.spawn(CLIENT, administer(self._cluster.servers, rng))
         await asyncio.wait([working], timeout=ADMIN_S_MAX)
         if not working.done():
             working.cancel()
@@ -231,19 +231,19 @@ class SimulatedArena:
         self._cluster.skew(host, seconds)
         self._count("clock", True)
 
-    async def spoil(self, host: str, chance: Random, *, tear: bool, tails: bool, only_logs: bool = False) -> bool:
+    async def spoil(self, host: str, rng: Random, *, tear: bool, tails: bool, only_logs: bool = False) -> bool:
         storage = self._cluster.members[host].storage
-        hit = spoil_files(storage, host, chance, tear=tear, tails=tails, only_logs=only_logs)
+        hit = spoil_files(storage, host, rng, tear=tear, tails=tails, only_logs=only_logs)
         self._cluster.loop.trace.record("spoil", host, [str(path) for path in hit], shown=True)
         self._spoiled[host] = [*self._spoiled.get(host, ()), *hit]
         return self._count("torn" if tear else "corrupt", bool(hit))
 
-    async def rot(self, host: str, chance: Random) -> bool:
+    async def rot(self, host: str, rng: Random) -> bool:
         member = self._cluster.members[host]
-        if not member.ready or member.node is None or member.node.parts is None:
+        if not member.ready or member.node is None or member.node.components is None:
             return False
-        logs = [log for log in member.node.parts.logs.logs() if log.size_bytes]
-        hit = rot_log(member.storage, chance.choice(logs), chance) if logs else None
+        logs = [log for log in member.node.components.logs.logs() if log.size_bytes]
+        hit = rot_log(member.storage, rng.choice(logs), rng) if logs else None
         self._cluster.loop.trace.record("rot", host, str(hit), shown=True)
         return self._count("rot", hit is not None)
 
@@ -262,9 +262,13 @@ class SimulatedArena:
                 quiet_s = 0.0
             elif not member.ready:
                 quiet_s = 0.0
-            elif member.node is not None and member.node.parts is not None and member.node.parts.manager.offline:
+            elif (
+                member.node is not None
+                and member.node.components is not None
+                and member.node.components.manager.offline
+            ):
                 quiet_s, offline_s = 0.0, offline_s + 0.1
-                if offline_s > PATIENCE_S:  # the damage was too great, and the node does not copy everything anew
+                if offline_s > TIMEOUT_S:  # the damage was too great, and the node does not copy everything anew
                     offline_s = 0.0
                     await self.stop(host)
             else:
@@ -273,39 +277,45 @@ class SimulatedArena:
 
     # --- transactions ------------------------------------------------------------------------------------------------
 
-    async def use_up_epochs(self, chance: Random) -> bool:
+    async def use_up_epochs(self, rng: Random) -> bool:
         hosts = [member for member in self._cluster.running() if member.ready]
-        using = [self._cluster.loop.spawn(str(each.process), _use_up_epochs(each, chance)) for each in hosts]
+        using = [self._cluster.loop.spawn(str(each.process), _use_up_epochs(each, rng)) for each in hosts]
         changed = sum(await asyncio.gather(*using))
         self._cluster.loop.trace.record("last epochs", changed, shown=True)
         return self._count("last-epochs", changed > 0)
 
     # --- aims --------------------------------------------------------------------------------------------------------
 
-    async def some_place(self, chance: Random) -> Place | None:
+    async def some_place(self, rng: Random) -> Place | None:
         for member in self._cluster.running():
-            if member.node is not None and member.node.parts is not None:
-                topics = [topic for _, topic in sorted(member.node.parts.manager.image.topics.items())]
+            if member.node is not None and member.node.components is not None:
+                topics = [topic for _, topic in sorted(member.node.components.manager.image.topics.items())]
                 if topics:
-                    return _place(chance.choice(chance.choice(topics).partitions))
+                    return _place(rng.choice(rng.choice(topics).partitions))
         return None
 
     async def quorum_leader(self) -> str | None:
         for member in self._cluster.running():
-            if member.node is not None and member.node.parts is not None and member.node.parts.quorum.is_leader:
+            if (
+                member.node is not None
+                and member.node.components is not None
+                and member.node.components.quorum.is_leader
+            ):
                 return member.host
         return None
 
     async def coordinator(self) -> str | None:
         for member in self._cluster.running():
-            if member.node is not None and member.node.parts is not None:
-                topics = {name: topic.partitions for name, topic in member.node.parts.manager.image.topics.items()}
+            if member.node is not None and member.node.components is not None:
+                topics = {name: topic.partitions for name, topic in member.node.components.manager.image.topics.items()}
                 if (partition := coordinated(topics.get)) is not None:
                     return _place(partition).leader
         return None
 
     async def survives_power(self, host: str) -> bool:
-        images = [m.node.parts.manager.image for m in self._cluster.running() if m.node is not None and m.node.parts]
+        images = [
+            m.node.components.manager.image for m in self._cluster.running() if m.node is not None and m.node.components
+        ]
         if not images:
             return True
         image = max(images, key=lambda each: each.index)
@@ -324,14 +334,14 @@ class SimulatedArena:
         return effective
 
 
-async def _use_up_epochs(member: Member, chance: Random) -> int:
+async def _use_up_epochs(member: Member, rng: Random) -> int:
     assert member.node is not None
-    assert member.node.parts is not None
-    shards = [shard for shard in member.node.parts.transactions.coordinator.shards() if shard.loaded]
+    assert member.node.components is not None
+    shards = [shard for shard in member.node.components.transactions.coordinator.shards() if shard.loaded]
     changed = 0
     for shard in shards:
         with contextlib.suppress(ApiError):  # another node leads, or too few replicas are in sync
-            changed += use_up_epochs(shard, chance)
+            changed += use_up_epochs(shard, rng)
     return changed
 
 

@@ -51,6 +51,6 @@ class Workload(Protocol):
     async def verify(self) -> None: ...
 
 
-def chance(stage: Stage, purpose: str) -> Random:
+def rng(stage: Stage, purpose: str) -> Random:
     """Return a generator of its own for each purpose, so that one more number here changes nothing there."""
     return Random(f"{purpose} {stage.seed}")

@@ -88,12 +88,12 @@ def test_a_record_that_is_too_large_becomes_a_dead_letter(servers: LocalCluster,
     try:
         wait_for(configuration.parent / "out" / "large-0.txt", "ONE\nTWO\n")
         with sync.connect(servers.servers) as client, client.consumer("dlq.connect-logs") as consumer:
-            letter = next(iter(consumer))
+            dead_letter = next(iter(consumer))
     finally:
         process.terminate()
         process.communicate(timeout=30)
-    assert letter.value == b"X" * 2_000_000
-    said = {name.removeprefix("__connect.errors."): value for name, value in letter.headers}
+    assert dead_letter.value == b"X" * 2_000_000
+    said = {name.removeprefix("__connect.errors."): value for name, value in dead_letter.headers}
     assert said["exception.message"] == b"the record has 2000000 bytes, and large has max.message.bytes=1048588"
     assert said["source.unit"]
 

@@ -21,15 +21,17 @@ class Asked:
         self.loses: type | None = None
         ask = CoordinatorConnection.ask
 
-        async def noted(coordinator: CoordinatorConnection, request: Any, answer_type: Any, *, timeout_s: float) -> Any:
+        async def noted(
+            coordinator: CoordinatorConnection, request: Any, response_type: Any, *, timeout_s: float
+        ) -> Any:
             if not any(request is earlier for earlier in self.requests):  # a retry is the same object
                 self.requests.append(request)
             if self.is_cut:
                 raise ottla.ConnectionLost("the request was lost.")
-            answer = await ask(coordinator, request, answer_type, timeout_s=timeout_s)
+            response = await ask(coordinator, request, response_type, timeout_s=timeout_s)
             if self.is_deaf or type(request) is self.loses:
                 raise ottla.ConnectionLost("the answer was lost.")
-            return answer
+            return response
 
         monkeypatch.setattr(CoordinatorConnection, "ask", noted)
 

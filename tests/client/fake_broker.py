@@ -208,11 +208,11 @@ class Node:
             if response is not None and request.acks != 0:
                 await ws.send_bytes(encode_frame(number, response))
             return
-        task = asyncio.create_task(self._answer(ws, number, request))
+        task = asyncio.create_task(self._handle(ws, number, request))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _answer(self, ws: web.WebSocketResponse, number: int, request: Request) -> None:
+    async def _handle(self, ws: web.WebSocketResponse, number: int, request: Request) -> None:
         parts: list[bytes] = []
         response: Response
         match request:
@@ -238,7 +238,7 @@ class Node:
                     BrokerId(self.number), "ready", "0", BrokerId(1), 1, 1, 1, (), 0, 0, 0, 0, 0.0
                 )
             case _:
-                of_group = self.cluster.groups.answer(self.number, request)
+                of_group = self.cluster.groups.handle(self.number, request)
                 response = of_group or ErrorResponse(ErrorCode.INVALID_REQUEST, "not here")
         if not ws.closed:
             await ws.send_bytes(encode_frame(number, response, parts))

@@ -57,7 +57,7 @@ class FakeGroups:
         self.commit_errors: list[ErrorCode] = []  # of the next ones
         self.double_owners: list[tuple[str, int]] = []
 
-    def answer(self, node: int, request: Request) -> Response | None:
+    def handle(self, node: int, request: Request) -> Response | None:
         match request:
             case FindCoordinatorRequest():
                 found = [Coordinator(name, ErrorCode.NONE, BrokerId(self.coordinator)) for name in request.group_ids]

@@ -377,15 +377,15 @@ async def test_a_static_member_keeps_its_place_and_a_taken_name_is_waited_for() 
 async def test_a_refusal_for_good_ends_iteration_with_its_code() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 3)
-        answer = cluster.groups.answer
+        reply = cluster.groups.handle
 
         def refuse(node: int, request: Any) -> Any:
-            response = answer(node, request)
+            response = reply(node, request)
             if hasattr(response, "heartbeat_interval_ms"):
                 response.error = ErrorCode.GROUP_MAX_SIZE_REACHED
             return response
 
-        cluster.groups.answer = refuse  # type: ignore[method-assign]
+        cluster.groups.handle = refuse  # type: ignore[method-assign]
         async with in_group(client) as consumer:
             with pytest.raises(OttlaError) as raised:
                 await soon(consumer.__anext__())

@@ -94,18 +94,18 @@ async def test_each_record_is_stored_once_and_in_order_across_a_failure(event: E
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_random_failures_and_moving_leaders_store_each_record_once(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     events: list[ErrorCode | str | None] = [None] * 6
     events += ["drop", "drop_first", "late", ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND]
     async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
         cluster.create("t", 3)
-        cluster.script.extend(chance.choice(events) for _ in range(25))
+        cluster.script.extend(rng.choice(events) for _ in range(25))
         async with small(client) as producer:
             futures = []
             for number in range(150):
                 futures.append(producer.send_nowait("t", b"%d" % number, partition=number % 3))
                 if number % 25 == 24:
-                    cluster.move("t", chance.randrange(3), chance.randrange(1, 4))
+                    cluster.move("t", rng.randrange(3), rng.randrange(1, 4))
                     await asyncio.sleep(0.005)
             await asyncio.wait_for(asyncio.gather(*futures), SECONDS_MAX)
         for partition in range(3):

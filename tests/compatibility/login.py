@@ -45,9 +45,9 @@ def logged_in(cluster: Cluster, directory: Path) -> Iterator[dict[str, str]]:
     with logged_out(), sync.connect(cluster.servers) as client:
         client.admin.add_user(USER, PASSWORD, is_super=True)
         client.admin.set_security_mode("on")
-    with urllib.request.urlopen(f"http://{cluster.servers[0]}/v1/ca") as answer:
+    with urllib.request.urlopen(f"http://{cluster.servers[0]}/v1/ca") as response:
         ca = directory / "ca.pem"
-        ca.write_bytes(answer.read())
+        ca.write_bytes(response.read())
     password = directory / "password"
     password.write_text(PASSWORD)
     with pytest.MonkeyPatch.context() as patch:

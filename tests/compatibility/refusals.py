@@ -102,14 +102,14 @@ def _value(field: Any, annotation: Any, wanted: Wanted) -> Any:
             return NUMBERS.get(field.name, 0)
 
 
-def codes(answer: Any) -> set[int]:
+def codes(response: Any) -> set[int]:
     """Return all error codes of an answer."""
-    if isinstance(answer, tuple):
-        return set().union(*map(codes, answer))
-    if not is_dataclass(answer):
+    if isinstance(response, tuple):
+        return set().union(*map(codes, response))
+    if not is_dataclass(response):
         return set()
-    found = {int(getattr(answer, each.name)) for each in fields(answer) if each.name.endswith("error_code")}
-    return found.union(*(codes(getattr(answer, each.name)) for each in fields(answer)))
+    found = {int(getattr(response, each.name)) for each in fields(response) if each.name.endswith("error_code")}
+    return found.union(*(codes(getattr(response, each.name)) for each in fields(response)))
 
 
 def connected(address: str, user: str) -> Raw:
@@ -145,11 +145,11 @@ def ask_all(
         for user in USERS:
             for about, wanted in subjects(key, ids):
                 request = request_about(request_class(key, version), wanted)
-                found[f"{key.name} {version} {user}: {about}"] = _answer(address, user, key, request)
+                found[f"{key.name} {version} {user}: {about}"] = _handle(address, user, key, request)
     return found
 
 
-def _answer(address: str, user: str, key: ApiKey, request: Any) -> list[int] | None:
+def _handle(address: str, user: str, key: ApiKey, request: Any) -> list[int] | None:
     version = request.__version__
     for _ in range(ATTEMPTS_MAX):
         with connected(address, user) as raw:
@@ -240,8 +240,8 @@ def _recorded_from(own: str, clients: str) -> dict[str, list[int] | None]:
     for done in admin.create_acls(entries).values():
         done.result(60)
     with Raw(own) as raw:
-        answer = raw.ask(request_class(ApiKey.API_VERSIONS, 2)())
-    newest = {int(each.api_key): each.max_version for each in answer.api_keys}
+        response = raw.ask(request_class(ApiKey.API_VERSIONS, 2)())
+    newest = {int(each.api_key): each.max_version for each in response.api_keys}
     known = admin.describe_topics(TopicCollection([*TOPICS]))
     ids = {name: _uuid(future.result(60).topic_id) for name, future in known.items()}
 
@@ -249,7 +249,7 @@ def _recorded_from(own: str, clients: str) -> dict[str, list[int] | None]:
         return None if key not in newest else min(newest[key], SUPPORTED_VERSIONS[key].newest)
 
     about = request_about(request_class(ApiKey.FIND_COORDINATOR, 4), Wanted("open", ids["open"], "ours"))
-    while REFUSALS.intersection(_answer(clients, "clerk", ApiKey.FIND_COORDINATOR, about) or ()):
+    while REFUSALS.intersection(_handle(clients, "clerk", ApiKey.FIND_COORDINATOR, about) or ()):
         time.sleep(0.1)  # the broker does not know the entries yet
     return ask_all(clients, ids, version_of)
 

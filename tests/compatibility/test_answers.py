@@ -84,29 +84,29 @@ class Where:
         return self.leader_of(self.topic, key, version, **given)
 
     def leader_of(self, topic: str, key: ApiKey, version: int, /, **given: Any) -> Any:
-        while _loads(answer := self.ask(self._target.leader(topic), key, version, **given)):
+        while _loads(response := self.ask(self._target.leader(topic), key, version, **given)):
             pass
-        return answer
+        return response
 
     def coordinator(self, key: ApiKey, version: int, /, **given: Any) -> Any:
         while (found := self.ask(1, ApiKey.FIND_COORDINATOR, 2, key=self.group)).error_code:
             assert found.error_code == 15
-        while _loads(answer := self.ask(found.node_id, key, version, **given)):
+        while _loads(response := self.ask(found.node_id, key, version, **given)):
             pass
-        return answer
+        return response
 
     def anyone(self, key: ApiKey, version: int, /, **given: Any) -> Any:
         return self.ask(1, key, version, **given)
 
 
-def _loads(answer: Any) -> bool:
+def _loads(response: Any) -> bool:
     """Return whether an answer says, in any of its fields, that a new coordinator or leader is still loading."""
-    if isinstance(answer, tuple):
-        return any(map(_loads, answer))
-    if not is_dataclass(answer):
+    if isinstance(response, tuple):
+        return any(map(_loads, response))
+    if not is_dataclass(response):
         return False
-    return getattr(answer, "error_code", 0) in (6, 14, 16) or any(
-        _loads(getattr(answer, f.name)) for f in fields(answer)
+    return getattr(response, "error_code", 0) in (6, 14, 16) or any(
+        _loads(getattr(response, f.name)) for f in fields(response)
     )
 
 
@@ -142,8 +142,8 @@ def listed_twice(where: Where) -> set[int]:
 
 def committed(where: Where, version: int, **asked: Any) -> int:
     topics = partition(where, committed_offset=1, committed_leader_epoch=-1)
-    answer = where.coordinator(ApiKey.OFFSET_COMMIT, version, group_id=where.group, topics=topics, **asked)
-    return int(answer.topics[0].partitions[0].error_code)
+    response = where.coordinator(ApiKey.OFFSET_COMMIT, version, group_id=where.group, topics=topics, **asked)
+    return int(response.topics[0].partitions[0].error_code)
 
 
 def configs(where: Where, version: int, keys: tuple[str, ...] | None) -> tuple[int, int]:
@@ -183,19 +183,21 @@ def altered(where: Where, resource: dict[str, Any], **entry: Any) -> int:
 
 def altered_twice(where: Where) -> list[int]:
     given = {"resource_type": 2, "resource_name": where.topic, "configs": ()}
-    answer = where.anyone(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, resources=(given, given))
-    return [int(found.error_code) for found in answer.responses]
+    response = where.anyone(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, resources=(given, given))
+    return [int(found.error_code) for found in response.responses]
 
 
 def twice(where: Where, key: ApiKey, version: int, **topic: Any) -> list[int]:
     given = {"name": where.topic, **topic}
-    answer = where.anyone(key, version, topics=(given, given))
-    return [int(found.error_code) for found in (answer.results if hasattr(answer, "results") else answer.responses)]
+    response = where.anyone(key, version, topics=(given, given))
+    return [
+        int(found.error_code) for found in (response.results if hasattr(response, "results") else response.responses)
+    ]
 
 
 def left(where: Where) -> tuple[int, list[int]]:
-    answer = where.coordinator(ApiKey.LEAVE_GROUP, 5, group_id=where.group, members=({"member_id": "m"},))
-    return int(answer.error_code), [int(member.error_code) for member in answer.members]
+    response = where.coordinator(ApiKey.LEAVE_GROUP, 5, group_id=where.group, members=({"member_id": "m"},))
+    return int(response.error_code), [int(member.error_code) for member in response.members]
 
 
 class Nameless(NamedTuple):
@@ -220,8 +222,8 @@ def nameless(where: Where) -> Nameless:
     return Nameless(0, int(stored.topics[0].partitions[0].error_code), _offset_in(fetched))
 
 
-def _offset_in(answer: Any) -> tuple[int, int]:
-    [topic] = answer.topics
+def _offset_in(response: Any) -> tuple[int, int]:
+    [topic] = response.topics
     return int(topic.partitions[0].error_code), topic.partitions[0].committed_offset
 
 
@@ -229,9 +231,9 @@ def forgotten(where: Where, topic: str, index: int) -> tuple[int, list[int]]:
     """Delete an offset of a group that has committed."""
     assert committed(where, 8, generation_id_or_member_epoch=-1) == 0
     topics = ({"name": topic, "partitions": ({"partition_index": index},)},)
-    answer = where.coordinator(ApiKey.OFFSET_DELETE, 0, group_id=where.group, topics=topics)
+    response = where.coordinator(ApiKey.OFFSET_DELETE, 0, group_id=where.group, topics=topics)
     assert not in_group_deleted(where)
-    return int(answer.error_code), [int(each.error_code) for topic in answer.topics for each in topic.partitions]
+    return int(response.error_code), [int(each.error_code) for topic in response.topics for each in topic.partitions]
 
 
 def in_group_deleted(where: Where) -> int:
@@ -248,8 +250,8 @@ def produced(where: Where, change: Callable[[bytearray], None]) -> int:
     data[CRC_AT : CRC_AT + 4] = crc32c(bytes(data[CRC_AT + 4 :])).to_bytes(4)
     topics = ({"name": where.written, "partition_data": ({"index": 0, "records": bytes(data)},)},)
     given = {"transactional_id": None, "acks": -1, "timeout": timedelta(seconds=10), "topic_data": topics}
-    answer = where.leader_of(where.written, ApiKey.PRODUCE, 8, **given)
-    return int(answer.responses[0].partition_responses[0].error_code)
+    response = where.leader_of(where.written, ApiKey.PRODUCE, 8, **given)
+    return int(response.responses[0].partition_responses[0].error_code)
 
 
 def base_offset(data: bytearray) -> None:
@@ -260,15 +262,15 @@ def aborted(where: Where, isolation: int) -> Any:
     given = ({"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000},)
     limits = {"max_wait": timedelta(0), "max_bytes": 1000, "isolation_level": isolation}
     topics = ({"topic": where.topic, "partitions": given},)
-    answer = where.leader(ApiKey.FETCH, 12, replica_id=-1, topics=topics, **limits)
-    return answer.responses[0].partitions[0].aborted_transactions
+    response = where.leader(ApiKey.FETCH, 12, replica_id=-1, topics=topics, **limits)
+    return response.responses[0].partitions[0].aborted_transactions
 
 
 def deleted_internal(where: Where) -> int:
     in_group(where, ApiKey.HEARTBEAT, 4, generation_id=1, member_id="m")  # the first group creates the topic
     topics = ({"name": "__consumer_offsets", "partitions": ({"partition_index": 0, "offset": 0},)},)
-    answer = where.coordinator(ApiKey.DELETE_RECORDS, 2, topics=topics)
-    return int(answer.topics[0].partitions[0].error_code)
+    response = where.coordinator(ApiKey.DELETE_RECORDS, 2, topics=topics)
+    return int(response.topics[0].partitions[0].error_code)
 
 
 def deleted(where: Where, offset: int) -> tuple[int, int]:
@@ -305,14 +307,14 @@ def epoch_end(where: Where, epoch: int, current: int = -1) -> tuple[int, int, in
 def fetched(where: Where, **asked: Any) -> int:
     given = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000, **asked}
     topics = ({"topic": where.topic, "partitions": (given,)},)
-    answer = where.leader(ApiKey.FETCH, 12, replica_id=-1, max_wait=timedelta(0), max_bytes=1000, topics=topics)
-    return int(answer.responses[0].partitions[0].error_code)
+    response = where.leader(ApiKey.FETCH, 12, replica_id=-1, max_wait=timedelta(0), max_bytes=1000, topics=topics)
+    return int(response.responses[0].partitions[0].error_code)
 
 
 def created(where: Where, *topics: dict[str, Any]) -> list[int]:
     given = tuple({"num_partitions": 1, "replication_factor": 1, **topic} for topic in topics)
-    answer = where.anyone(ApiKey.CREATE_TOPICS, 7, topics=given, validate_only=True)
-    return sorted(int(each.error_code) for each in answer.topics)
+    response = where.anyone(ApiKey.CREATE_TOPICS, 7, topics=given, validate_only=True)
+    return sorted(int(each.error_code) for each in response.topics)
 
 
 def offsets(where: Where) -> tuple[int, int, int]:
@@ -329,8 +331,8 @@ def producers(where: Where, topic: str) -> int:
 
 def elected(where: Where, topic: str) -> int:
     topics = ({"topic": topic, "partitions": (0,)},)
-    answer = where.anyone(ApiKey.ELECT_LEADERS, 2, election_type=0, topic_partitions=topics)
-    return int(answer.replica_election_results[0].partition_result[0].error_code)
+    response = where.anyone(ApiKey.ELECT_LEADERS, 2, election_type=0, topic_partitions=topics)
+    return int(response.replica_election_results[0].partition_result[0].error_code)
 
 
 CASES = {

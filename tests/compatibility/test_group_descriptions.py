@@ -24,7 +24,7 @@ from tests.broker.metrics.test_request_errors import http, samples
 from .kafka_tools import run_tool
 from .registry import TOOLS
 
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 COMMITTED, LAGS = {0: 4, 1: None, 2: None, 3: None}, {0: 6, 1: 10, 2: 3, 3: 0}
 """Partitions 0 to 2 have got ten records, of which partition 2 has lost seven. Partition 3 is empty."""
 
@@ -77,7 +77,7 @@ def running(servers, group, joins):
         for number, join in enumerate(joins):
             members[f"reader-{number}"] = consumer, _ = join(servers, group, f"reader-{number}")
             stack.enter_context(closing(consumer))
-        deadline_s = time.monotonic() + PATIENCE_S
+        deadline_s = time.monotonic() + TIMEOUT_S
         while True:
             assert time.monotonic() < deadline_s
             for _, poll in members.values():
@@ -91,7 +91,7 @@ def running(servers, group, joins):
 @pytest.mark.parametrize("group", MEMBERS)
 def test_members_assignments_and_lag(servers, group, capsys, monkeypatch):
     monkeypatch.setattr(group_metrics, "FRESH_S", 0.0)
-    monkeypatch.setattr(group_metrics, "WAIT_S", PATIENCE_S)
+    monkeypatch.setattr(group_metrics, "WAIT_S", TIMEOUT_S)
     with running(servers, group, MEMBERS[group]) as owners, sync.connect(servers) as client:
         described = client.admin.describe_group(group)
         document = json.loads(http(servers, f"/v1/groups/{group}")[1])

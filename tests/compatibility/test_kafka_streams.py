@@ -112,9 +112,9 @@ class Member:
         """Return the error code, and the codes of the statuses."""
         request = dataclasses.replace(heartbeat(0, topology=topology(*parts)), group_id=self.group, **changes)
         with Raw(self._address) as raw:
-            while (answer := raw.ask(request)).error_code in (14, 15, 16):
+            while (response := raw.ask(request)).error_code in (14, 15, 16):
                 pass
-        return answer.error_code, sorted(status.status_code for status in answer.status or ())
+        return response.error_code, sorted(status.status_code for status in response.status or ())
 
 
 def test_the_answers_to_a_member_that_joins_are_those_of_apache_kafka(cluster: Target) -> None:

@@ -25,8 +25,8 @@ def not_offered_is_a_skip(case: Callable[..., T]) -> Callable[..., T]:
     def run(*arguments: Any, **named: Any) -> T:
         try:
             return case(*arguments, **named)
-        except NotOffered as why:
-            pytest.skip(f"not offered: {why}")
+        except NotOffered as reason:
+            pytest.skip(f"not offered: {reason}")
 
     return run
 

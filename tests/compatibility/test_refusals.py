@@ -39,9 +39,9 @@ def topic_id(client: sync.Client, name: str) -> bytes:
     return topic_id_bytes(topic.topic_id)
 
 
-def refusals(answers: dict[str, list[int] | None]) -> dict[str, set[int] | None]:
+def refusals(responses: dict[str, list[int] | None]) -> dict[str, set[int] | None]:
     """Return the codes for missing permissions. Other errors depend on the existing topics."""
-    return {name: None if codes is None else REFUSALS.intersection(codes) for name, codes in answers.items()}
+    return {name: None if codes is None else REFUSALS.intersection(codes) for name, codes in responses.items()}
 
 
 def test_refusals_have_the_codes_of_apache_kafka(found: dict[str, list[int] | None]) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from queue import Empty, Queue
 from typing import Any, NamedTuple
 
-ANSWER_S = 90.0
+RESPONSE_TIMEOUT_S = 90.0
 """Every command takes less time, unless the client hangs."""
 
 
@@ -74,8 +74,8 @@ class Worker:
         self._process = subprocess.Popen(
             self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._log, cwd=self._directory
         )
-        self._answers: Queue[bytes] = Queue()
-        self._reader = threading.Thread(target=self._read, args=(self._process, self._answers), daemon=True)
+        self._responses: Queue[bytes] = Queue()
+        self._reader = threading.Thread(target=self._read, args=(self._process, self._responses), daemon=True)
         self._reader.start()
         hello = self._ask("hello", servers=self._servers, **self._login)["ok"]
         self.version = str(hello["version"])
@@ -83,12 +83,12 @@ class Worker:
         self.interfaces: tuple[str, ...] = tuple(hello.get("interfaces", ()))
 
     @staticmethod
-    def _read(process: subprocess.Popen[bytes], answers: Queue[bytes]) -> None:
+    def _read(process: subprocess.Popen[bytes], responses: Queue[bytes]) -> None:
         assert process.stdout is not None
         with process.stdout:
             for line in process.stdout:
-                answers.put(line)
-        answers.put(b"")
+                responses.put(line)
+        responses.put(b"")
 
     def do(self, what: str, **fields: Any) -> Any:
         """Run a command, and return its answer.
@@ -100,25 +100,25 @@ class Worker:
             self._end()
             self._start()
         try:
-            answer = self._ask(what, **fields)
+            response = self._ask(what, **fields)
         except AssertionError:
             self._process.kill()
             self._process.wait()
             raise
-        if "unsupported" in answer:
-            raise NotOffered(answer["unsupported"])
-        if "error" in answer:
-            raise ClientFailed(answer["error"])
-        return answer["ok"]
+        if "unsupported" in response:
+            raise NotOffered(response["unsupported"])
+        if "error" in response:
+            raise ClientFailed(response["error"])
+        return response["ok"]
 
     def _ask(self, what: str, **fields: Any) -> Any:
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps({"do": what, **fields}).encode() + b"\n")
         self._process.stdin.flush()
         try:
-            line = self._answers.get(timeout=ANSWER_S)
+            line = self._responses.get(timeout=RESPONSE_TIMEOUT_S)
         except Empty:
-            raise AssertionError(f"{self.name} did not answer {what} within {ANSWER_S:g} s") from None
+            raise AssertionError(f"{self.name} did not answer {what} within {RESPONSE_TIMEOUT_S:g} s") from None
         assert line, f"{self.name} ended in {what}; see {self._log.name}"
         return json.loads(line)
 
@@ -188,7 +188,7 @@ def _place(record: Got) -> tuple[str, int, int]:
     return record.topic, record.partition, record.offset
 
 
-def records(answer: list[dict[str, Any]]) -> list[Got]:
+def records(response: list[dict[str, Any]]) -> list[Got]:
     return [
         Got(
             each["topic"],
@@ -199,7 +199,7 @@ def records(answer: list[dict[str, Any]]) -> list[Got]:
             tuple((name, decode(value) or b"") for name, value in each["headers"]),
             each["timestamp"],
         )
-        for each in answer
+        for each in response
     ]
 
 

@@ -20,7 +20,7 @@ from ottla.connect.configuration import Configured, check_connector
 from ottla.connect.run import make_task, run
 from ottla.connect.table_headers import TABLE, TableHeader
 from ottla.connect.tasks import group_inputs
-from ottla.connect.tasks.dead_letters import bury
+from ottla.connect.tasks.dead_letters import write_dead_letters
 from ottla.connect.tasks.offset_store import ClusterOffsetStore, forget_positions
 from ottla.connect.tasks.sink_task import SinkTask
 from tests.client.time_limit import limited
@@ -125,7 +125,7 @@ async def stored(client, topic):
 
 
 async def dead(client, name):
-    return [each.record.value for each in await dead_letters.waiting_letters(client, name)]
+    return [each.record.value for each in await dead_letters.waiting_dead_letters(client, name)]
 
 
 # --- positions -------------------------------------------------------------------------------------------------------
@@ -301,7 +301,7 @@ async def test_a_record_that_the_destination_passed_before_a_crash_is_a_dead_let
         raise SystemError("killed")
 
     async with running(client, of(name, sink)) as (task, until):
-        task._bury = crash
+        task._write_dead_letters = crash
         with pytest.raises(SystemError):
             await until(lambda: False)
     assert (sink.ends, await dead(client, name)) == ({(name, 0): 3}, [])
@@ -347,7 +347,7 @@ async def test_a_large_record_of_a_source_is_counted_kept_whole_and_retried(clie
     await asyncio.wait([work])
     await client.admin.alter_topic_config(name, {"max.message.bytes": 3_000_000})
     await client.cluster.refresh([name])
-    assert await dead_letters.retry(client, name, await dead_letters.waiting_letters(client, name)) == (1, [])
+    assert await dead_letters.retry(client, name, await dead_letters.waiting_dead_letters(client, name)) == (1, [])
     assert [record.value for record in await stored(client, name)] == [b"small", large]
 
 
@@ -358,13 +358,13 @@ async def refuse(client, name, *values):
         for each in await stored(client, name)
         if each.value in values
     ]
-    await bury(client, name, [Bad(each, "refused") for each in found])
+    await write_dead_letters(client, name, [Bad(each, "refused") for each in found])
 
 
 async def retried(client, name):
-    written, skipped = await dead_letters.retry(client, name, await dead_letters.waiting_letters(client, name))
+    written, skipped = await dead_letters.retry(client, name, await dead_letters.waiting_dead_letters(client, name))
     assert await dead(client, name) == []
-    return written, {letter.record.value: reason for letter, reason in skipped}
+    return written, {dead_letter.record.value: reason for dead_letter, reason in skipped}
 
 
 @limited
@@ -404,7 +404,7 @@ async def test_a_retry_of_a_source_writes_only_the_newest_record_of_each_key(cli
     async with client.producer() as producer:
         await producer.send(name, b"older", b"1", timestamp_ms=1)
     rows = [(b"first", b"1"), (b"second", b"1"), (b"stale", b"2")]
-    await bury(client, name, [Bad(Record(name, value, key), "refused") for value, key in rows])
+    await write_dead_letters(client, name, [Bad(Record(name, value, key), "refused") for value, key in rows])
     async with client.producer() as producer:
         await producer.send(
             name, b"newer", b"2", timestamp_ms=(await stored(client, f"dlq.connect-{name}"))[-1].timestamp_ms + 1
@@ -448,9 +448,9 @@ async def test_a_refused_part_of_a_record_does_not_take_the_others_with_it(clien
         return [Record(name, part) for part in record.value.split(",")]
 
     await client.admin.create_topic(name, partitions=1)
-    ledger = ClusterOffsetStore(client, name)
-    ledger.limits[name] = 200
-    task = make_task(client, yielding(name, [Record(name, f"a,{'x' * 200},c")], split), ledger)
+    offset_store = ClusterOffsetStore(client, name)
+    offset_store.limits[name] = 200
+    task = make_task(client, yielding(name, [Record(name, f"a,{'x' * 200},c")], split), offset_store)
     work = asyncio.create_task(task.run())
     while not task.is_idle and not work.done():
         await asyncio.sleep(0.01)
@@ -480,7 +480,7 @@ async def test_a_retry_applies_the_transforms_that_a_letter_has_not_passed(clien
     await drain(client, failing)
 
     async def retry(source):
-        return await dead_letters.retry(client, name, await dead_letters.waiting_letters(client, name), source)
+        return await dead_letters.retry(client, name, await dead_letters.waiting_dead_letters(client, name), source)
 
     with pytest.raises(ConfigError, match="have not passed its transforms"):
         await retry(None)
@@ -523,7 +523,7 @@ async def test_a_keyless_letter_is_retried_unless_a_later_record_may_be_its_row(
     await drain(client, of(name, sink))
     assert await retried(client, name) == (
         result[0],
-        {key: getattr(dead_letters, why) for key, why in result[1].items()},
+        {key: getattr(dead_letters, reason) for key, reason in result[1].items()},
     )
 
 
@@ -539,7 +539,7 @@ async def test_a_retry_writes_a_letter_by_the_newest_schema(client, name):
     source = yielding(name, [Record(name, {"id": 2, "x": 3})])._replace(use_schema=True)
     await drain(client, source)
     await register(name, new, new(2, 3))
-    waiting = await dead_letters.waiting_letters(client, name)
+    waiting = await dead_letters.waiting_dead_letters(client, name)
     with pytest.raises(ConfigError, match="have not passed its schema"):
         await dead_letters.retry(client, name, waiting)
     assert (await dead_letters.retry(client, name, waiting, source)).written == 1

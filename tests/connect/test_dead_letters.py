@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.connect import Bad, Record, Source, testing
-from ottla.connect.tasks.dead_letters import bury_in_transaction
+from ottla.connect.tasks.dead_letters import write_dead_letter_in_transaction
 from ottla.connect.tasks.encoding import encoded
 from ottla.connect.tasks.source_task import SourceTask
 from tests.client.time_limit import limited
@@ -43,10 +43,12 @@ async def test_a_record_that_is_too_large_is_not_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(testing, "MemorySourceOutputs", Outputs)
-    ledger = testing.MemoryOffsetStore()
-    task = SourceTask(Mixed(), ledger, partial(bury_in_transaction, "logs"), again_s=0, quiet_commit_s=0)
+    offset_store = testing.MemoryOffsetStore()
+    task = SourceTask(
+        Mixed(), offset_store, partial(write_dead_letter_in_transaction, "logs"), again_s=0, quiet_commit_s=0
+    )
     with pytest.raises(
         ConfigError, match=r"from a.log after position .*3.*1000 bytes are too many for dlq.connect-logs"
     ):
         await task.run()
-    assert (ledger.seen, ledger.stored) == ([], {})
+    assert (offset_store.seen, offset_store.stored) == ([], {})

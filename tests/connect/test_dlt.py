@@ -47,11 +47,11 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.slow
 async def test_an_incremental_resource_goes_on_where_it_was(directory: Path) -> None:
-    ledger = MemoryOffsetStore()
+    offset_store = MemoryOffsetStore()
 
     async def read(name: str) -> list[Any]:
         settings = {"resource": f"shop_resources:{name}", "every_s": 0}
-        found = await read_source(configured(DltSource, settings), ledger)
+        found = await read_source(configured(DltSource, settings), offset_store)
         return [(topic, key, json.loads(value or b"")) for topic, key, value in found]
 
     rows = [{"id": n, "at": f"2026-01-02T0{n}:00:00+00:00", "price": "1.10"} for n in range(3)]

@@ -58,14 +58,14 @@ async def test_a_record_that_ends_each_connection_is_a_dead_letter(
     async def join(_: object) -> AsyncIterator[Inputs]:
         yield inputs
 
-    async def bury(bad: list[Bad]) -> None:
+    async def write_dead_letters(bad: list[Bad]) -> None:
         dead.extend(each.record.offset or 0 for each in bad)
 
     async def run() -> None:
         while True:
             sink: Any = configured(PostgresSink, {"url": url, "table": "things"})
             with suppress(ConnectionResetError):  # as at the end of a batch, where no later record shows anything
-                await SinkTask(sink, join, bury).run()
+                await SinkTask(sink, join, write_dead_letters).run()
 
     running = asyncio.create_task(run())
     while inputs.end < 120:

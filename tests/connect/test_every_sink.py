@@ -236,4 +236,4 @@ async def test_a_refusal_more_partitions_and_a_new_topic_lose_and_repeat_nothing
         assert sorted(destination.ids()) == [1, 2, 3, 4]
     else:
         await until(lambda: sorted(destination.ids()) == [1, 2, 3, 4, 5])
-    assert await dead_letters.waiting_letters(client, name) == []
+    assert await dead_letters.waiting_dead_letters(client, name) == []

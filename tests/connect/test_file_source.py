@@ -80,10 +80,10 @@ async def test_all_forms_of_a_table_are_the_same(data: bytes, tmp_path: Path) ->
 
 async def test_windows_text_needs_its_encoding(tmp_path: Path) -> None:
     (tmp_path / "accounts.csv").write_bytes(TABLE.encode("cp1252"))
-    *good, (topic, _, why) = await read_source(source(tmp_path))
+    *good, (topic, _, reason) = await read_source(source(tmp_path))
     assert [json.loads(value) for _, _, value in good] == ROWS[:2]
     assert topic == "dead"
-    assert why.startswith(b"accounts.csv: the row is not utf-8")
+    assert reason.startswith(b"accounts.csv: the row is not utf-8")
     assert await rows(tmp_path, encoding="windows-1252") == ROWS
 
 
@@ -149,11 +149,11 @@ async def test_a_key_that_is_no_column_is_refused(tmp_path: Path) -> None:
 
 async def test_only_what_is_new_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(text_module, "SETTLED_S", 1_000.0)
-    ledger, path = MemoryOffsetStore(), tmp_path / "a.log"
+    offset_store, path = MemoryOffsetStore(), tmp_path / "a.log"
 
     async def new() -> list[bytes | None]:
-        count = len(ledger.seen)
-        return [value for _, _, value in (await read_source(source(tmp_path), ledger))[count:]]
+        count = len(offset_store.seen)
+        return [value for _, _, value in (await read_source(source(tmp_path), offset_store))[count:]]
 
     path.write_text("one\ntw")
     assert await new() == [b"one"], "the second line is still being written"
@@ -178,12 +178,12 @@ class Restarts:
     """Starts a source again for each call, and returns the new values."""
 
     def __init__(self, directory, pattern="*", **settings):
-        self.ledger = MemoryOffsetStore()
+        self.offset_store = MemoryOffsetStore()
         self.make = lambda: source(directory, pattern, **settings)
 
     async def __call__(self):
-        count = len(self.ledger.records)
-        return [value.decode() for _, _, value in (await read_source(self.make(), self.ledger))[count:]]
+        count = len(self.offset_store.records)
+        return [value.decode() for _, _, value in (await read_source(self.make(), self.offset_store))[count:]]
 
 
 def append(path, data):
@@ -271,8 +271,8 @@ async def test_a_half_written_line_is_awaited(tmp_path, monkeypatch):
     age(path, 10_000)
     assert await new() == ["thr"]
     append(path, b"ee\nfour\n")
-    letter, line = await new()
-    assert "was incomplete" in letter
+    dead_letter, line = await new()
+    assert "was incomplete" in dead_letter
     assert line == "four"
 
 
@@ -358,7 +358,7 @@ async def test_positions_of_the_first_release_go_on(tmp_path):
     path.write_text("a;b\n1;2\n3;4\n")
     head = hashlib.blake2b(b"a;b\n1;2\n", digest_size=8).hexdigest()
     old = {"byte": 8, "head": head, "separator": ";", "columns": ["a", "b"]}
-    new.ledger.stored[unit_key("", f"{path.stat().st_dev}-{path.stat().st_ino}")] = position_value(old)
+    new.offset_store.stored[unit_key("", f"{path.stat().st_dev}-{path.stat().st_ino}")] = position_value(old)
     assert await new() == ['{"a":"3","b":"4"}']
     assert await new() == []
 
@@ -383,7 +383,7 @@ async def test_records_of_several_lines_with_the_name_of_their_file(tmp_path):
     append(path, b"  at b\n")
     age(path, 200)
     assert await new() == ["2 error\n  at b"]
-    assert {record.headers for record in new.ledger.records} == {(("file", bytes(path)),)}
+    assert {record.headers for record in new.offset_store.records} == {(("file", bytes(path)),)}
 
 
 CELLS = ["1,250", "19,90", " a ", "", "x;y", "a|b", "t\tu", '5" disk', "two\nlines", "cr\r\nlf", "Zoë", "007", "-1.5"]

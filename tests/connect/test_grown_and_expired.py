@@ -44,7 +44,7 @@ async def test_a_letter_has_its_own_time_and_a_retry_that_of_the_record(client, 
     assert [each.timestamp_ms for each in await stored(client, name)] == [old_ms, old_ms]
     await refuse(client, name, b"bad")
     await client.admin.delete_records(f"dlq.connect-{name}", {0: None})
-    assert await dead_letters.expired_letters(client, name) == 2
+    assert await dead_letters.expired_dead_letters(client, name) == 2
 
 
 @limited
@@ -62,7 +62,7 @@ async def test_a_decoded_value_is_never_written(client, name, other, trims, last
     await send(client, name, FRAMED, other)
     found = (await stored(client, name))[0]
     record = dead_letters.Record(name, b'{"s":"a"}', None, (), found.timestamp_ms, None, 0, 0)
-    await group_inputs.bury(client, name, [group_inputs.Bad(record, "refused")])
+    await group_inputs.write_dead_letters(client, name, [group_inputs.Bad(record, "refused")])
     await client.admin.delete_records(name, {0: trims})
     await retried(client, name)
     assert [each.value for each in await stored(client, name) if each.offset > 1] == ([last] if last else [])

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ottla.cli.connect.connectors import tell_held_back
+from ottla.cli.connect.connectors import report_retained
 
 
 def test_a_stopped_source_says_what_it_holds_back(url: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -12,11 +12,11 @@ def test_a_stopped_source_says_what_it_holds_back(url: str, capsys: pytest.Captu
     settings = {"name": "shop", "connector.class": "postgres-source", "url": url, "tables": "gone", "slot": "held"}
     with psycopg.connect(url, autocommit=True) as database:
         database.execute("SELECT pg_create_logical_replication_slot('held', 'pgoutput')")
-        tell_held_back("shop", settings)
+        report_retained("shop", settings)
         assert "until shop has read them, or is removed" in capsys.readouterr().err
         database.execute("SELECT pg_drop_replication_slot('held')")
-    tell_held_back("shop", settings)
-    tell_held_back("logs", {"connector.class": "files-source", "files": "x", "topic": "t"})
+    report_retained("shop", settings)
+    report_retained("logs", {"connector.class": "files-source", "files": "x", "topic": "t"})
     assert capsys.readouterr().err == ""
-    tell_held_back("shop", {**settings, "url": "${env:ONLY_WORKERS_HAVE_IT}"})
+    report_retained("shop", {**settings, "url": "${env:ONLY_WORKERS_HAVE_IT}"})
     assert "What shop holds back cannot be seen from here: ConfigError" in capsys.readouterr().err

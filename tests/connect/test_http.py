@@ -62,16 +62,16 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
     monkeypatch.setenv("HOOK", "t0ken")
     address = f"127.0.0.1:{free_ports(1)[0]}"
     settings = {"topic": "hooks", "listen": address, "path": "/in", "key": "order.id", "token": "${env:HOOK}"}
-    ledger = MemoryOffsetStore()
+    offset_store = MemoryOffsetStore()
     source = configured(HttpSource, settings)
     assert isinstance(source, HttpSource)
-    reading = SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0)
+    reading = SourceTask(source, offset_store, lambda *_: None, quiet_commit_s=0)
     task = asyncio.create_task(reading.run())
     async with ClientSession(headers={"Authorization": "Bearer t0ken", "X-Kind": "a"}) as client:
 
         async def post(body: str, **more: Any) -> int:
-            async with client.post(f"http://{address}/in", data=io.BytesIO(body.encode()), **more) as answer:
-                return answer.status
+            async with client.post(f"http://{address}/in", data=io.BytesIO(body.encode()), **more) as response:
+                return response.status
 
         while True:
             try:
@@ -82,10 +82,10 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
                 if status != 503:
                     break
         assert status == 204
-        assert ledger.seen == [("hooks", b"7", b'{"order": {"id": 7}}')]
-        assert dict(ledger.records[0].headers)["x-kind"] == b"a"
+        assert offset_store.seen == [("hooks", b"7", b'{"order": {"id": 7}}')]
+        assert dict(offset_store.records[0].headers)["x-kind"] == b"a"
         assert await asyncio.gather(*(post(f'{{"order": {{"id": "{n}"}}}}') for n in range(50))) == [204] * 50
-        assert sorted(int(key or b"") for _, key, _ in ledger.seen[1:]) == list(range(50))
+        assert sorted(int(key or b"") for _, key, _ in offset_store.seen[1:]) == list(range(50))
         with monkeypatch.context() as full:
             full.setattr("ottla.connect.connectors.http.webhook.BUFFER_BYTES", 1)
             assert await post('{"order": {"id": 8}}') == 204, "stored records take no room"
@@ -96,7 +96,7 @@ async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pyte
         assert await post('{"order": {}}') == 400
         assert await post("no json") == 400
         assert await post('{"x":"' + "x" * 1_100_000 + '"}') == 413
-        assert len(ledger.seen) == 52
+        assert len(offset_store.seen) == 52
 
         class Broken(MemoryOffsetStore):
             def begin(self) -> Any:

@@ -148,9 +148,9 @@ async def test_a_server_that_refuses_for_a_while_gets_everything(server: Server)
     assert found == {b"a", b"", b"b"}
 
 
-async def poll(url: str, ledger: MemoryOffsetStore | None = None, **settings: Any) -> list[bytes | None]:
+async def poll(url: str, offset_store: MemoryOffsetStore | None = None, **settings: Any) -> list[bytes | None]:
     source = configured(HttpPollSource, {"url": url, "topic": "t", "every_s": 0} | settings)
-    return [value for _, _, value in await read_source(source, ledger)]
+    return [value for _, _, value in await read_source(source, offset_store)]
 
 
 @pytest.mark.parametrize("end", [{"next": None}, {"next": ""}, {"next": "c"}, {"next": False}, {"next": "b"}, {}])
@@ -162,12 +162,12 @@ async def test_the_last_page_is_written_once_and_may_grow(server: Server, end: d
         "/?at=c": {"items": [3]} | end,
         "/?at=d": {"items": [5]},
     }
-    url, ledger = f"{server.origin}/?at={{cursor}}", MemoryOffsetStore()
-    assert await poll(url, ledger, **PAGED) == [b"1", b"2", b"3"]
+    url, offset_store = f"{server.origin}/?at={{cursor}}", MemoryOffsetStore()
+    assert await poll(url, offset_store, **PAGED) == [b"1", b"2", b"3"]
     server.responses["/?at=c"] = {"items": [3, 3]} | end
-    assert await poll(url, ledger, **PAGED) == [b"1", b"2", b"3", b"3"]
+    assert await poll(url, offset_store, **PAGED) == [b"1", b"2", b"3", b"3"]
     server.responses["/?at=c"] = {"items": [3, 3, 4], "next": "d"}
-    assert await poll(url, ledger, **PAGED) == [b"1", b"2", b"3", b"3", b"4", b"5"]
+    assert await poll(url, offset_store, **PAGED) == [b"1", b"2", b"3", b"3", b"4", b"5"]
 
 
 @limited
@@ -196,10 +196,10 @@ async def test_next_urls_are_followed_and_other_origins_get_no_secrets(server: S
         "/d?at=%2F": {"items": [3], "next": f"{server.origin}/e?key=s3cr3t-t0ken"},
         "/e?key=s3cr3t-t0ken": {"items": [4], "next": None},
     }
-    ledger = MemoryOffsetStore()
-    found = await poll(f"{server.origin}/a?key=${{env:TOKEN}}", ledger, items="items", next_url="next", **SECRETS)
+    offset_store = MemoryOffsetStore()
+    found = await poll(f"{server.origin}/a?key=${{env:TOKEN}}", offset_store, items="items", next_url="next", **SECRETS)
     assert found == [b"1", b"2", b"3", b"4"]
-    assert b"s3cr3t" not in b"".join(ledger.stored.values())
+    assert b"s3cr3t" not in b"".join(offset_store.stored.values())
     for headers in server.headers:
         is_own = server.origin.endswith(headers["Host"])
         assert ("Authorization" in headers, "X-Api-Key" in headers) == (is_own, is_own)
@@ -238,14 +238,14 @@ async def test_the_source_waits_for_retry_after(server: Server) -> None:
 
 @asynccontextmanager
 async def webhook(**settings: Any) -> AsyncIterator[tuple[Any, MemoryOffsetStore]]:
-    address, ledger = f"127.0.0.1:{free_ports(1)[0]}", MemoryOffsetStore()
+    address, offset_store = f"127.0.0.1:{free_ports(1)[0]}", MemoryOffsetStore()
     source: Any = configured(HttpSource, {"topic": "t", "listen": address} | settings)
-    task = asyncio.create_task(SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0).run())
+    task = asyncio.create_task(SourceTask(source, offset_store, lambda *_: None, quiet_commit_s=0).run())
 
     async def post(body: bytes, header: bytes = b"X-A: b", path: bytes = b"/") -> int:
         if len(body) > 10_000:
-            async with ClientSession() as client, client.post(f"http://{address}/", data=io.BytesIO(body)) as answer:
-                return answer.status
+            async with ClientSession() as client, client.post(f"http://{address}/", data=io.BytesIO(body)) as response:
+                return response.status
         reader, writer = await asyncio.open_connection(*address.split(":"))
         writer.write(b"POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n" % (path, len(body)))
         writer.write(b"%s\r\n\r\n%s" % (header, body))
@@ -257,7 +257,7 @@ async def webhook(**settings: Any) -> AsyncIterator[tuple[Any, MemoryOffsetStore
     try:
         while not getattr(source, "_is_reading", False):
             await asyncio.sleep(0.001)
-        yield post, ledger
+        yield post, offset_store
     finally:
         task.cancel()
         await asyncio.wait([task])
@@ -265,11 +265,11 @@ async def webhook(**settings: Any) -> AsyncIterator[tuple[Any, MemoryOffsetStore
 
 @limited
 async def test_a_webhook_is_stored_whole_and_without_credentials() -> None:
-    async with webhook(headers=["Webhook-Id"]) as (post, ledger):
+    async with webhook(headers=["Webhook-Id"]) as (post, offset_store):
         assert await post(b"x" * 1_048_570) == 413
         headers = b"X-Author: Jos\xe9\r\nX-Api-Key: a\r\nX-Gitlab-Token: a\r\nX-Event-Key: b\r\nWebhook-Id: c"
         assert await post(b"a", headers) == 204
-    assert [record.headers for record in ledger.records] == [
+    assert [record.headers for record in offset_store.records] == [
         (("x-author", b"Jos\xe9"), ("x-event-key", b"b"), ("webhook-id", b"c"))
     ]
 
@@ -285,13 +285,13 @@ async def test_webhooks_need_their_signature(monkeypatch: pytest.MonkeyPatch) ->
         sent = int(time.time()) - age_s
         return b"Stripe-Signature: t=%d,v1=00,v1=%s" % (sent, signed(b"%d.a" % sent))
 
-    async with webhook(signature="github", signing_secret="${env:KEY}") as (post, ledger):
+    async with webhook(signature="github", signing_secret="${env:KEY}") as (post, offset_store):
         good = b"X-Hub-Signature-256: sha256=" + signed(b"a")
         statuses = [await post(b"a", good), await post(b"b", good), await post(b"a"), await post(b"a", good + b"\xe9")]
-        assert (statuses, len(ledger.records)) == ([204, 401, 401, 401], 1)
-    async with webhook(signature="stripe", signing_secret="${env:KEY}") as (post, ledger):
+        assert (statuses, len(offset_store.records)) == ([204, 401, 401, 401], 1)
+    async with webhook(signature="stripe", signing_secret="${env:KEY}") as (post, offset_store):
         statuses = [await post(b"a", stripe(0)), await post(b"b", stripe(0)), await post(b"a", stripe(1000))]
-        assert (statuses, await post(b"a"), len(ledger.records)) == ([204, 401, 401], 401, 1)
+        assert (statuses, await post(b"a"), len(offset_store.records)) == ([204, 401, 401], 401, 1)
 
 
 @pytest.mark.parametrize(
@@ -322,9 +322,9 @@ async def test_a_link_keeps_its_encoding_beside_a_secret(server: Server, monkeyp
         "/a?key=s3cr3t+t0/ken": (200, {"Link": "</b?key=s3cr3t%2Bt0%2Fken&t=%2F%3A%20>; rel=next"}),
         "/b?t=%2F%3A%20&key=s3cr3t+t0/ken": [2],
     }
-    ledger = MemoryOffsetStore()
-    assert await poll(f"{server.origin}/a?key=${{env:TOKEN}}", ledger, link_header=True) == [b"1", b"2"]
-    assert b"s3cr3t" not in b"".join(ledger.stored.values())
+    offset_store = MemoryOffsetStore()
+    assert await poll(f"{server.origin}/a?key=${{env:TOKEN}}", offset_store, link_header=True) == [b"1", b"2"]
+    assert b"s3cr3t" not in b"".join(offset_store.stored.values())
 
 
 @pytest.mark.parametrize(
@@ -345,9 +345,9 @@ async def test_links_are_parsed_by_their_grammar(server: Server, link: str) -> N
 @pytest.mark.parametrize(("first", "second"), [("/a", None), ("/b", "/b#top"), ("/b", "/a")])
 async def test_a_link_to_a_page_that_was_read_repeats_nothing(server: Server, first: str, second: str | None) -> None:
     server.responses = {"/a": {"v": [1], "@odata.nextLink": first}, "/b": {"v": [2], "@odata.nextLink": second}}
-    ledger = MemoryOffsetStore()
+    offset_store = MemoryOffsetStore()
     for _ in range(2):
-        found = await poll(f"{server.origin}/a", ledger, items="v", next_url="@odata.nextLink")
+        found = await poll(f"{server.origin}/a", offset_store, items="v", next_url="@odata.nextLink")
         assert found == ([b"1", b"2"] if second else [b"1"])
 
 
@@ -410,18 +410,18 @@ async def test_a_temporary_conflict_makes_no_dead_letter(server: Server, respons
 async def test_a_compressed_webhook_is_stored_whole_or_refused(coding: bytes, compress: Any) -> None:
     content = bytes(range(256))
     bodies = compress(content)[:-12], b"junk", compress(bytes(2 << 20)), compress(content)
-    async with webhook() as (post, ledger):
+    async with webhook() as (post, offset_store):
         assert [await post(body, b"Content-Encoding: " + coding) for body in bodies] == [400, 400, 413, 204]
-    assert [(record.value, record.headers) for record in ledger.records] == [(content, ())]
+    assert [(record.value, record.headers) for record in offset_store.records] == [(content, ())]
 
 
 @limited
 async def test_a_webhook_keeps_an_unknown_coding_and_the_named_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KEY", "k3y-k3y")
-    async with webhook(query=["event"], token="${env:KEY}") as (post, ledger):
+    async with webhook(query=["event"], token="${env:KEY}") as (post, offset_store):
         headers = b"Content-Encoding: snappy\r\nAuthorization: bearer k3y-k3y"
         assert await post(b"a", headers, b"/?event=a+%E9&code=1") == 204
-    assert ledger.records[0].headers == (("query.event", b"a \xe9"), ("content-encoding", b"snappy"))
+    assert offset_store.records[0].headers == (("query.event", b"a \xe9"), ("content-encoding", b"snappy"))
 
 
 @limited
@@ -435,9 +435,9 @@ async def test_an_item_with_a_lone_surrogate_or_nan_is_a_dead_letter(server: Ser
     invalid = [rb'{"id":"\ud83d","\udc00":[19.90,"a\\"]}', b'{"id":2,"n":NaN}', b'{"id":3,"n":-Infinity}']
     server.responses["/?p="] = b'{"items":[%b,{"id":4,"n":1.10}]}' % b",".join(invalid)
     async with opened(HttpPollSource, url=f"{server.origin}/?p={{cursor}}", topic="t", key="id", **PAGED) as source:
-        ((*letters, record),) = [item async for item in source._pages(None)]
-        assert [letter.record.value for letter in letters] == invalid
-        assert (letters[0].record.key, record.key, str(record.value["n"])) == (rb"\ud83d", "4", "1.10")
+        ((*dead_letters, record),) = [item async for item in source._pages(None)]
+        assert [dead_letter.record.value for dead_letter in dead_letters] == invalid
+        assert (dead_letters[0].record.key, record.key, str(record.value["n"])) == (rb"\ud83d", "4", "1.10")
         assert [item async for item in source._pages(record.position)] == []
         server.responses["/?p="] = rb'{"items":[],"next":"\ud83d"}'
         with pytest.raises(RuntimeError, match="lone surrogate"):
@@ -447,9 +447,9 @@ async def test_an_item_with_a_lone_surrogate_or_nan_is_a_dead_letter(server: Ser
 @limited
 async def test_a_webhook_may_have_a_lone_surrogate_outside_its_key() -> None:
     bodies = rb'{"id":1,"text":"\ud83d"}', rb'{"id":"\ud83d"}', b'{"id":1,"n":NaN}'
-    async with webhook(key="id") as (post, ledger):
+    async with webhook(key="id") as (post, offset_store):
         assert [await post(body) for body in bodies] == [204, 400, 400]
-    assert [record.value for record in ledger.records] == [bodies[0]]
+    assert [record.value for record in offset_store.records] == [bodies[0]]
 
 
 async def test_a_placeholder_without_effect_is_named(server: Server, caplog: pytest.LogCaptureFixture) -> None:

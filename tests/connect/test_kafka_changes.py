@@ -72,8 +72,8 @@ class Kafka:
     def until_stable(self, topic, partition):
         def end(isolation):
             asked = {confluent.TopicPartition(topic, partition): self.types.OffsetSpec.latest()}
-            [answer] = self.admin.list_offsets(asked, isolation_level=isolation).values()
-            return answer.result().offset
+            [response] = self.admin.list_offsets(asked, isolation_level=isolation).values()
+            return response.result().offset
 
         while end(confluent.IsolationLevel.READ_COMMITTED) != end(confluent.IsolationLevel.READ_UNCOMMITTED):
             pass
@@ -231,7 +231,7 @@ async def test_a_silent_cluster_is_noticed(kafka, monkeypatch):
     monkeypatch.setattr(f"{SOURCE}.LOOK_S", 0)
     async with aclosing(source.read("", None)) as items:
         assert await anext(items) == Waiting("a topic that matches the patterns")
-        monkeypatch.setattr(f"{SOURCE}.ANSWER_S", 0.3)
+        monkeypatch.setattr(f"{SOURCE}.RESPONSE_TIMEOUT_S", 0.3)
         kafka.broker._process.send_signal(signal.SIGSTOP)
         try:
             with pytest.raises(OttlaError, match=f"{kafka.servers} cannot be read"):
@@ -304,11 +304,11 @@ async def test_the_source_stops_at_a_record_that_it_cannot_copy(kafka, ottla_clu
     file = mirror_file(kafka, tmp_path, "small")
     async with connect(ottla_cluster) as client:
         await client.admin.create_topic("small", partitions=1)
-        ledger = ClusterOffsetStore(client, "old")
+        offset_store = ClusterOffsetStore(client, "old")
         with pytest.raises(RecordTooLarge):  # which tells the ledger the limit
-            await make_task(client, read_file(file)[0], ledger).run()
+            await make_task(client, read_file(file)[0], offset_store).run()
         with pytest.raises(OttlaError, match=r"max\.message\.bytes=1048588"):
-            await make_task(client, read_file(file)[0], ledger).run()
+            await make_task(client, read_file(file)[0], offset_store).run()
         assert await records_of(client, "small") == []
     assert "max.message.bytes=5000000" in caplog.text
 

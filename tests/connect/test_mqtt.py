@@ -24,19 +24,19 @@ class FailingLedger(MemoryOffsetStore):
         raise ConnectionError("nothing was stored")
 
 
-def begin(url: str, ledger: MemoryOffsetStore) -> "asyncio.Task[None]":
+def begin(url: str, offset_store: MemoryOffsetStore) -> "asyncio.Task[None]":
     from ottla.connect.connectors.mqtt import MqttSource
 
     source = configured(MqttSource, {"url": url, "filters": "rooms/+/heat", "topic": "heat"})
-    return asyncio.create_task(SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0).run())  # type: ignore[arg-type]
+    return asyncio.create_task(SourceTask(source, offset_store, lambda *_: None, quiet_commit_s=0).run())  # type: ignore[arg-type]
 
 
-async def until(ledger: MemoryOffsetStore, task: "asyncio.Task[None]", count: int) -> list[Any]:
-    while len(ledger.seen) < count:
+async def until(offset_store: MemoryOffsetStore, task: "asyncio.Task[None]", count: int) -> list[Any]:
+    while len(offset_store.seen) < count:
         if task.done():
             task.result()
         await asyncio.sleep(0.01)
-    return ledger.seen
+    return offset_store.seen
 
 
 @pytest.mark.real_system
@@ -54,9 +54,9 @@ async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pyte
         def publish(text: str) -> None:
             publisher.publish("rooms/1/heat", text, qos=1).wait_for_publish()
 
-        ledger = MemoryOffsetStore()
-        task = begin(url, ledger)
-        while not ledger.seen:  # until it has subscribed
+        offset_store = MemoryOffsetStore()
+        task = begin(url, offset_store)
+        while not offset_store.seen:  # until it has subscribed
             publish("warm")
             await asyncio.sleep(0.01)
         task.cancel()
@@ -65,9 +65,9 @@ async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pyte
             publish(str(number))
         with pytest.raises(ConnectionError, match="nothing was stored"):
             await begin(url, FailingLedger())
-        before = len(ledger.seen)
-        task = begin(url, ledger)
-        found = (await until(ledger, task, before + 100))[before:]
+        before = len(offset_store.seen)
+        task = begin(url, offset_store)
+        found = (await until(offset_store, task, before + 100))[before:]
         task.cancel()
         await asyncio.wait([task])
         assert {value for _, _, value in found} >= {b"%d" % number for number in range(100)}
@@ -97,19 +97,19 @@ async def test_each_source_has_its_session_and_gets_a_retained_message_once() ->
         async def read(name: str, filters: str, last: str) -> list[bytes | None]:
             """Run a source until it has a message that is sent after its start."""
             settings = {"use": "mqtt-source", "url": url, "filters": filters, "topic": "t"}
-            source, ledger = check_connector(name, settings).make(), ledgers[name]
-            task = SourceTask(source, ledger, lambda *_: None, quiet_commit_s=0)  # type: ignore[arg-type]
+            source, offset_store = check_connector(name, settings).make(), ledgers[name]
+            task = SourceTask(source, offset_store, lambda *_: None, quiet_commit_s=0)  # type: ignore[arg-type]
             running = asyncio.create_task(task.run())
             while not task.is_idle:
                 assert not running.done()
                 await asyncio.sleep(0.01)
             await send(last, "last")
-            while not (task.is_idle and ledger.records and ledger.records[-1].value == b"last"):
+            while not (task.is_idle and offset_store.records and offset_store.records[-1].value == b"last"):
                 await asyncio.sleep(0.01)
             running.cancel()
             await asyncio.wait([running])
-            found = [value for _, _, value in ledger.seen if value != b"last"]
-            ledger.records.clear()
+            found = [value for _, _, value in offset_store.seen if value != b"last"]
+            offset_store.records.clear()
             return found
 
         await send("doors/1", "open", retain=True)
@@ -185,11 +185,11 @@ async def test_a_message_whose_topic_is_no_text_is_a_dead_letter_and_is_acknowle
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         url = f"mqtt://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         source = check_connector("doors", {"use": "mqtt-source", "url": url, "filters": "a/#", "topic": "t"}).make()
-        ledger, dead = MemoryOffsetStore(), list[Bad]()
-        task = SourceTask(source, ledger, lambda _, bad: dead.append(bad), quiet_commit_s=0)  # type: ignore[arg-type]
+        offset_store, dead = MemoryOffsetStore(), list[Bad]()
+        task = SourceTask(source, offset_store, lambda _, bad: dead.append(bad), quiet_commit_s=0)  # type: ignore[arg-type]
         running = asyncio.create_task(task.run())
         try:
-            assert await until(ledger, running, 1) == [("t", b"a/b", b"x")]
+            assert await until(offset_store, running, 1) == [("t", b"a/b", b"x")]
             assert await acknowledged.get() == b"\x00\x01\x00\x02"
         finally:
             running.cancel()

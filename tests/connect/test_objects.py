@@ -181,9 +181,9 @@ async def create_container(endpoint: str) -> None:
     headers["Authorization"] = f"SharedKey devstoreaccount1:{base64.b64encode(signature).decode()}"
     async with (
         ClientSession(headers=headers, skip_auto_headers=["Content-Type"]) as client,
-        client.put(f"{endpoint}/archive?restype=container") as answer,
+        client.put(f"{endpoint}/archive?restype=container") as response,
     ):
-        assert answer.status == 201
+        assert response.status == 201
 
 
 @pytest.mark.real_system

@@ -10,7 +10,7 @@ from ottla.client import ConfigError, NotAuthorized
 from ottla.client.errors import ErrorCode
 from ottla.connect import Bad, Record, Source, dead_letters
 from ottla.connect.run import _Run, make_task
-from ottla.connect.tasks.dead_letters import OWN_TIME, PREFIX, bury
+from ottla.connect.tasks.dead_letters import OWN_TIME, PREFIX, write_dead_letters
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.offset_store import ClusterOffsetStore, create_compacted, forget_positions, read_positions
 from ottla.connect.workers.task_process import TaskFailed, TaskProcess
@@ -44,7 +44,7 @@ async def positions(client, name):
 
 
 async def retry(client, name, source=None):
-    return await dead_letters.retry(client, name, await dead_letters.waiting_letters(client, name), source)
+    return await dead_letters.retry(client, name, await dead_letters.waiting_dead_letters(client, name), source)
 
 
 @limited
@@ -53,7 +53,7 @@ async def test_the_letters_of_a_source_are_in_one_partition_and_the_newest_is_re
     records = [Record(name, f"v{n}", f"k{n}", timestamp_ms=1000 - n) for n in range(6)]
     source = yielding(name, records, lambda record: record if record.value == "end" else 1 / 0)
     await drain(client, source)
-    assert {each.record.partition for each in await dead_letters.waiting_letters(client, name)} == {0}
+    assert {each.record.partition for each in await dead_letters.waiting_dead_letters(client, name)} == {0}
     assert (await retry(client, name, source)).written == 0
     fixed = source._replace(transforms=[lambda record: Record(name, record.value, "same")])
     assert (await retry(client, name, fixed)).written == 1
@@ -72,7 +72,7 @@ async def test_letters_of_earlier_releases_are_ordered_by_time_or_skipped(client
             await producer.send(topic, value, b"k", headers, partition=partition, timestamp_ms=time_ms)
     _, skipped = await retry(client, name)
     assert [record.value for record in await stored(client, name)] == values
-    assert {why for _, why in skipped} == {dead_letters.NEWER_LETTER if values else dead_letters.NO_LETTER_ORDER}
+    assert {reason for _, reason in skipped} == {dead_letters.NEWER_LETTER if values else dead_letters.NO_LETTER_ORDER}
 
 
 @limited
@@ -86,9 +86,9 @@ async def test_no_stale_position_wins_in_a_topic_that_has_grown(client, name):
                 await producer.send(name, value, key, partition=partition, timestamp_ms=time_ms)
     assert await positions(client, name) == [2, 2]
     await client.admin.grow_topic(name, 7)
-    ledger = ClusterOffsetStore(client, name, offsets=name)
-    await ledger.positions()
-    async with ledger.begin() as outputs:
+    offset_store = ClusterOffsetStore(client, name, offsets=name)
+    await offset_store.positions()
+    async with offset_store.begin() as outputs:
         outputs.store("a", 3)
         await outputs.room()
     assert await positions(client, name) == [2, 3]
@@ -131,7 +131,7 @@ async def test_a_source_and_a_retry_need_no_describe_configs(client, name, denie
 @limited
 async def test_a_large_letter_stops_a_sink_that_may_not_raise_the_limit(client, name, denied):
     with pytest.raises(ConfigError, match="too many for"):
-        await bury(client, name, [Bad(Record(name, b"x" * 2_000_000, offset=0), "refused")])
+        await write_dead_letters(client, name, [Bad(Record(name, b"x" * 2_000_000, offset=0), "refused")])
 
 
 @limited
@@ -141,7 +141,7 @@ async def test_a_sink_that_may_not_write_letters_stops(client, name, monkeypatch
 
     monkeypatch.setattr(ottla.Producer, "send", refuse)
     with pytest.raises(ConfigError, match="may not write"):
-        await bury(client, name, [Bad(Record(name, b"x", offset=0), "refused")])
+        await write_dead_letters(client, name, [Bad(Record(name, b"x", offset=0), "refused")])
 
 
 @limited

@@ -54,12 +54,14 @@ def test_a_destination_that_is_down_for_an_hour_costs_nothing_but_time(
     async def join(sink: Sink) -> AsyncIterator[Inputs]:
         yield inputs
 
-    async def bury(bad: list[Bad]) -> None:
+    async def write_dead_letters(bad: list[Bad]) -> None:
         dead.extend(bad)
 
     async def outage() -> float:
         """Return the time at which everything was written."""
-        running = asyncio.create_task(Supervisor("copy", SinkTask(Away(written, error), join, bury).run).run())
+        running = asyncio.create_task(
+            Supervisor("copy", SinkTask(Away(written, error), join, write_dead_letters).run).run()
+        )
         while inputs.end < COUNT:
             await asyncio.sleep(1)
         running.cancel()
@@ -68,7 +70,7 @@ def test_a_destination_that_is_down_for_an_hour_costs_nothing_but_time(
 
     loop = SimulatedLoop(seed=1)
     done_s = loop.run_until_complete(outage())
-    loop.bury()
+    loop.write_dead_letters()
     assert (written, dead) == (list(range(COUNT)), [])
     assert done_s <= HOUR_S + 62, "it goes on within a minute of the return"
     said = [record.getMessage() for record in caplog.records]

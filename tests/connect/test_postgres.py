@@ -33,30 +33,32 @@ def source(url: str, **settings: Any) -> Any:
     return configured(PostgresSource, {"url": url, "tables": "things", "topic": "{table}", **settings})
 
 
-async def until(ledger: MemoryOffsetStore, task: "asyncio.Task[None]", count: int) -> list[tuple[str | None, Any]]:
+async def until(
+    offset_store: MemoryOffsetStore, task: "asyncio.Task[None]", count: int
+) -> list[tuple[str | None, Any]]:
     """Wait for so many records, and return their keys and values."""
-    while len(ledger.seen) < count:
+    while len(offset_store.seen) < count:
         if task.done():
             task.result()
         await asyncio.sleep(0.01)
-    return [(key and key.decode(), value and json.loads(value, parse_float=str)) for _, key, value in ledger.seen]
+    return [(key and key.decode(), value and json.loads(value, parse_float=str)) for _, key, value in offset_store.seen]
 
 
-async def caught_up(ledger: MemoryOffsetStore, task: "asyncio.Task[None]") -> None:
+async def caught_up(offset_store: MemoryOffsetStore, task: "asyncio.Task[None]") -> None:
     """Wait until a source has stored that it has nothing left to copy."""
     while not any(
-        each["copied"] == dict.fromkeys(each["tables"], True) for each in (await ledger.positions()).values()
+        each["copied"] == dict.fromkeys(each["tables"], True) for each in (await offset_store.positions()).values()
     ):
         if task.done():
             task.result()
         await asyncio.sleep(0.01)
 
 
-def begin(url: str, ledger: MemoryOffsetStore, **settings: Any) -> "asyncio.Task[None]":
-    def bury(outputs: Any, bad: Exception) -> None:
+def begin(url: str, offset_store: MemoryOffsetStore, **settings: Any) -> "asyncio.Task[None]":
+    def write_dead_letters(outputs: Any, bad: Exception) -> None:
         outputs.send(Record("dead", json.dumps(str(bad))))
 
-    task = SourceTask(source(url, **settings), ledger, bury, again_s=0.01, quiet_commit_s=0)
+    task = SourceTask(source(url, **settings), offset_store, write_dead_letters, again_s=0.01, quiet_commit_s=0)
     return asyncio.create_task(task.run())
 
 
@@ -69,9 +71,9 @@ async def end(task: "asyncio.Task[None]") -> None:
 async def test_rows_and_changes_come_once_though_the_source_stops(url: str, database: Any) -> None:
     await database.execute(TABLE)
     await database.execute("INSERT INTO things (id, name) SELECT n, 'old ' || n FROM generate_series(1, 1200) n")
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger)
-    found = await until(ledger, task, 1200)
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store)
+    found = await until(offset_store, task, 1200)
     assert [value["name"] for _, value in found] == [f"old {number}" for number in range(1, 1201)]
     for round_ in range(5):
         async with database.transaction():
@@ -79,10 +81,10 @@ async def test_rows_and_changes_come_once_though_the_source_stops(url: str, data
             await database.execute("UPDATE things SET name = 'changed' WHERE id = 1")
             await database.execute("UPDATE things SET id = %s WHERE id = %s", (3000 + round_, 2000 + round_))
             await database.execute("DELETE FROM things WHERE id = %s", (10 + round_,))
-        await until(ledger, task, 1200 + round_ * 5 + 2)
+        await until(offset_store, task, 1200 + round_ * 5 + 2)
         await end(task)  # perhaps in the middle of the transaction
-        task = begin(url, ledger)
-    found = (await until(ledger, task, 1225))[1200:]
+        task = begin(url, offset_store)
+    found = (await until(offset_store, task, 1225))[1200:]
     await end(task)
     expected: list[tuple[str, str | None]] = []
     for round_ in range(5):
@@ -99,14 +101,14 @@ async def test_values_keep_every_digit_in_rows_and_in_changes(url: str, database
         """ '{"a": [1.10]}', repeat('x', 10000), '\\x00ff'"""
     )
     await database.execute(f"INSERT INTO things VALUES ({row})")
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger)
-    await until(ledger, task, 1)
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store)
+    await until(offset_store, task, 1)
     await database.execute("DELETE FROM things")
     await database.execute(f"INSERT INTO things VALUES ({row})")
     await database.execute("UPDATE things SET price = 'NaN'")
     await database.execute("TRUNCATE things")
-    (_, first), (_, gone), (_, second), (_, third), truncated = await until(ledger, task, 5)
+    (_, first), (_, gone), (_, second), (_, third), truncated = await until(offset_store, task, 5)
     await end(task)
     assert first == second
     assert gone is None
@@ -198,9 +200,9 @@ async def test_a_preview_leaves_the_position_of_a_stopped_source_alone(url: str,
     rows = ['public.things 1 {"id":1}', 'public.things 2 {"id":2}']
     assert await preview(shown, "", 5) == rows
     assert await slots() == []
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger)
-    await until(ledger, task, 2)
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store)
+    await until(offset_store, task, 2)
     await end(task)
     before = await slots()
     assert before
@@ -258,23 +260,23 @@ async def test_pieces_and_changes_come_to_the_same_table_though_the_source_stops
     )
     await database.execute("INSERT INTO things SELECT i, chr(65 + i % 7), 0 FROM generate_series(1, 1000) i")
     await database.execute("INSERT INTO more SELECT generate_series(1, 120)")
-    ledger, chance, changes = MemoryOffsetStore(), random.Random(7), 0
+    offset_store, rng, changes = MemoryOffsetStore(), random.Random(7), 0
 
     async def change() -> None:
         nonlocal changes
         async with await psycopg.AsyncConnection.connect(url) as other:
             while True:
-                number = chance.randrange(1, 1100)
-                await other.execute("DELETE FROM things WHERE a = %s", (chance.randrange(1, 1100),))
+                number = rng.randrange(1, 1100)
+                await other.execute("DELETE FROM things WHERE a = %s", (rng.randrange(1, 1100),))
                 await other.execute("UPDATE things SET n = n + 1 WHERE mod(a, 50) = %s", (number % 50,))
                 upsert = "INSERT INTO things VALUES (%s, %s, -1) ON CONFLICT (b, a) DO UPDATE SET n = -1"
                 await other.execute(upsert, (number, chr(65 + number % 7)))
-                await (other.commit() if chance.random() < 0.8 else other.rollback())
+                await (other.commit() if rng.random() < 0.8 else other.rollback())
                 changes += 1
 
     changing = asyncio.create_task(change())
     for stop in range(12):
-        task = begin(url, ledger, tables="things" if stop < 6 else "things, more")
+        task = begin(url, offset_store, tables="things" if stop < 6 else "things, more")
         before = changes
         while changes < before + 10:
             await asyncio.sleep(0)
@@ -284,10 +286,10 @@ async def test_pieces_and_changes_come_to_the_same_table_though_the_source_stops
     changing.cancel()
     await asyncio.wait([changing])
     await database.execute("INSERT INTO more VALUES (0)")
-    task = begin(url, ledger, tables="things, more")
+    task = begin(url, offset_store, tables="things, more")
 
     def table(topic: str) -> dict[bytes | None, Any]:
-        last = {key: value for name, key, value in ledger.seen if name == topic}
+        last = {key: value for name, key, value in offset_store.seen if name == topic}
         return {key: json.loads(value) for key, value in last.items() if value is not None}
 
     while b"0" not in table("more") or len(table("more")) < 121:
@@ -319,16 +321,16 @@ async def test_tables_that_nobody_reads_do_not_fill_the_servers_disk(
 @limited
 async def test_a_slot_that_has_lost_changes_is_no_silent_gap(url: str, database: Any) -> None:
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger)
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store)
     await database.execute("INSERT INTO things VALUES (1)")
-    await until(ledger, task, 1)
+    await until(offset_store, task, 1)
     await end(task)
     drops = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active"
     while not (await database.execute(drops)).rowcount:  # until the server has noticed that the source has ended
         await asyncio.sleep(0.01)
     with pytest.raises(ConfigError, match="the server has no slot ottla, so changes are missing"):
-        await begin(url, ledger)
+        await begin(url, offset_store)
 
 
 @limited
@@ -363,12 +365,12 @@ async def test_two_sources_do_not_take_a_slot_from_each_other(
 ) -> None:
     monkeypatch.setattr("ottla.connect.connectors.postgres.publication.FREE_S", 0.1)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger)
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store)
     await database.execute("INSERT INTO things VALUES (1)")
-    await until(ledger, task, 1)
+    await until(offset_store, task, 1)
     with pytest.raises(OttlaError, match="another connection reads the slot ottla"):
         await begin(url, MemoryOffsetStore())
     await database.execute("INSERT INTO things VALUES (2)")
-    await until(ledger, task, 2)
+    await until(offset_store, task, 2)
     await end(task)

@@ -46,18 +46,18 @@ async def test_a_large_column_that_an_update_did_not_touch_is_absent_and_sinks_l
     await database.execute(f"CREATE TABLE things ({COLUMNS}); CREATE TABLE copies ({COLUMNS})")
     await database.execute("ALTER TABLE things ALTER large SET STORAGE EXTERNAL")
     await database.execute("INSERT INTO things VALUES (1, 'old', repeat('x', 10000))")
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger, unchanged_columns="omit")
-    await until(ledger, task, 1)
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store, unchanged_columns="omit")
+    await until(offset_store, task, 1)
     await database.execute("UPDATE things SET name = 'new'")
-    assert (await until(ledger, task, 2))[1] == ("1", {"id": 1, "name": "new"})
-    for record in ledger.records:  # in two batches
+    assert (await until(offset_store, task, 2))[1] == ("1", {"id": 1, "name": "new"})
+    for record in offset_store.records:  # in two batches
         assert (await write(url, [record])).done == 1
     assert await rows(database, "copies") == await rows(database, "things") == [(1, "new", "x" * 10000)]
 
     await database.execute("ALTER TABLE things REPLICA IDENTITY FULL")  # for sinks that replace whole documents
     await database.execute("UPDATE things SET name = 'newer'; DELETE FROM things")
-    found = (await until(ledger, task, 4))[2:]
+    found = (await until(offset_store, task, 4))[2:]
     await end(task)
     assert found == [("1", {"id": 1, "name": "newer", "large": "x" * 10000}), ("1", None)]
 
@@ -65,14 +65,14 @@ async def test_a_large_column_that_an_update_did_not_touch_is_absent_and_sinks_l
 @limited
 async def test_a_column_that_is_added_in_mid_stream_arrives(url: str, database: Any) -> None:
     await database.execute(f"CREATE TABLE things ({COLUMNS}); INSERT INTO things VALUES (1)")
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger, migrations="warn")
-    await until(ledger, task, 1)
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store, migrations="warn")
+    await until(offset_store, task, 1)
     await database.execute("UPDATE things SET name = 'new'")
-    await until(ledger, task, 2)
+    await until(offset_store, task, 2)
     await database.execute("ALTER TABLE things ADD color text DEFAULT 'red'; INSERT INTO things VALUES (2)")
     await database.execute("UPDATE things SET color = 'blue' WHERE id = 1")
-    found = (await until(ledger, task, 4))[2:]
+    found = (await until(offset_store, task, 4))[2:]
     await end(task)
     assert [(key, value["color"]) for key, value in found] == [("2", "red"), ("1", "blue")]
 
@@ -87,17 +87,17 @@ async def test_extreme_values_come_back_and_the_last_change_of_a_key_wins(url: s
         "(3, 123456789012345678901234567890.123456789, 0.1, '1900-01-01 00:00:00+00', '9999-12-31', null, false)",
     ]
     await database.execute(f"INSERT INTO things VALUES {', '.join(values)}")
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger)
-    await until(ledger, task, 3)
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store)
+    await until(offset_store, task, 3)
     async with database.transaction():
         await database.execute("DELETE FROM things")
         await database.execute(f"INSERT INTO things VALUES {', '.join(values)}")
         for price in (1, 2, 3):
             await database.execute("UPDATE things SET price = %s WHERE id = 3", (price,))
-    await until(ledger, task, 12)
+    await until(offset_store, task, 12)
     await end(task)
-    assert (await write(url, ledger.records)).done == 12  # all of them as one batch
+    assert (await write(url, offset_store.records)).done == 12  # all of them as one batch
     text = "SELECT t::text FROM {} t ORDER BY id"
     copies, things = [await (await database.execute(text.format(name))).fetchall() for name in ("copies", "things")]
     assert copies == things
@@ -137,10 +137,10 @@ async def test_a_removed_source_leaves_no_slot_and_a_stopped_one_says_what_it_ho
     url: str, database: Any
 ) -> None:
     await database.execute(f"CREATE TABLE things ({COLUMNS}); INSERT INTO things VALUES (1)")
-    ledger, stopped = MemoryOffsetStore(), source(url)
+    offset_store, stopped = MemoryOffsetStore(), source(url)
     assert await stopped.held_back() is None
-    task = begin(url, ledger)
-    await until(ledger, task, 1)
+    task = begin(url, offset_store)
+    await until(offset_store, task, 1)
     await end(task)
     before = await stopped.held_back()
     await database.execute("INSERT INTO things SELECT i, repeat(md5(i::text), 50) FROM generate_series(2, 1000) i")

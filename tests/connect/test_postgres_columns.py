@@ -39,20 +39,20 @@ VALUES = {
 """For the object id of each type, texts as PostgreSQL writes them."""
 
 
-def rows(chance: random.Random, kinds: list[int], count: int) -> Iterator[PlainRow]:
-    usual = chance.random() < 0.5
+def rows(rng: random.Random, kinds: list[int], count: int) -> Iterator[PlainRow]:
+    usual = rng.random() < 0.5
     for _ in range(count):
-        texts = [VALUES[kind][0] if usual else chance.choice([*VALUES[kind], None]) for kind in kinds]
+        texts = [VALUES[kind][0] if usual else rng.choice([*VALUES[kind], None]) for kind in kinds]
         yield [None if text is None else text.encode() for text in texts]
 
 
 @pytest.mark.parametrize("seed", range(40))
 def test_a_column_at_a_time_gives_the_same_json_as_a_value_at_a_time(seed: int) -> None:
-    chance = random.Random(seed)
-    kinds = [25, 25, *chance.choices(list(VALUES), k=4)]
+    rng = random.Random(seed)
+    kinds = [25, 25, *rng.choices(list(VALUES), k=4)]
     columns = {f'c%b"{n}': ColumnType(kind, -1, "", "b") for n, kind in enumerate(kinds)}
     names = tuple(columns)[: 1 + seed % 2]
-    given = [[b"k%d" % n, *row[1:]] for n, row in enumerate(rows(chance, kinds, 50))]
+    given = [[b"k%d" % n, *row[1:]] for n, row in enumerate(rows(rng, kinds, 50))]
     if seed % 2:
         given = [[row[0], row[1] or b"x", *row[2:]] for row in given]
     keys, values, _ = RowFormat(TableSchema("public", "t", "t", columns, names), names).written(given, range(6))
@@ -117,9 +117,9 @@ async def test_rows_that_exist_are_changed_by_a_batch_of_new_ones(url: str, data
 
 @pytest.mark.parametrize("bytes_max", [0, 1, 5, 12, 1_000])
 def test_a_batch_is_cut_by_its_size_between_records(bytes_max: int) -> None:
-    chance, left = random.Random(bytes_max), []
+    rng, left = random.Random(bytes_max), []
     for partition in range(3):
-        values: list[bytes | None] = [chance.choice([None, b"x" * chance.randrange(8)]) for _ in range(10)]
+        values: list[bytes | None] = [rng.choice([None, b"x" * rng.randrange(8)]) for _ in range(10)]
         columns = list(range(10)), [0] * 10, [None] * 10, values, [()] * 10
         left.append(RecordColumns[bytes, bytes]("t", partition, *columns))
     expected = [(columns.partition, offset) for columns in left for offset in columns.offsets]
@@ -158,7 +158,7 @@ async def test_a_record_that_is_no_row_is_a_dead_letter_wherever_it_is(value: by
 async def test_any_changes_give_the_same_rows_in_both_ways(seed: int, url: str, database: Any) -> None:
     from ottla.connect.connectors.postgres import PostgresSink
 
-    chance, sinks = random.Random(seed), list[Any]()
+    rng, sinks = random.Random(seed), list[Any]()
     for table in ("fast", "general"):
         await database.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, a int DEFAULT 1, b int DEFAULT 2)")
         sinks.append(configured(PostgresSink, {"url": url, "table": table}))
@@ -166,13 +166,13 @@ async def test_any_changes_give_the_same_rows_in_both_ways(seed: int, url: str, 
     offset = 0
     for _ in range(60):
         records = []
-        is_partial = seed % 2 and chance.random() < 0.3
-        for _ in range(chance.randrange(1, 9)):
-            number = chance.randrange(2 if is_partial else 30)
-            fields = {"a": chance.randrange(99), "b": chance.randrange(99)}
-            if is_partial and chance.random() < 0.9:
-                del fields[chance.choice("ab")]
-            value = None if chance.random() < 0.2 else msgspec.json.encode({"id": number, **fields})
+        is_partial = seed % 2 and rng.random() < 0.3
+        for _ in range(rng.randrange(1, 9)):
+            number = rng.randrange(2 if is_partial else 30)
+            fields = {"a": rng.randrange(99), "b": rng.randrange(99)}
+            if is_partial and rng.random() < 0.9:
+                del fields[rng.choice("ab")]
+            value = None if rng.random() < 0.2 else msgspec.json.encode({"id": number, **fields})
             records.append(Record("t", value, b"%d" % number, partition=0, offset=offset))
             offset += 1
         sinks[1]._copied.fail()
@@ -235,14 +235,14 @@ async def test_a_transaction_goes_on_in_its_middle(url: str, database: Any, monk
 async def test_many_updates_with_either_identity(identity: str, url: str, database: Any) -> None:
     await database.execute("CREATE TABLE things (large text, id int PRIMARY KEY, n int)")
     await database.execute(f"ALTER TABLE things ALTER large SET STORAGE EXTERNAL, REPLICA IDENTITY {identity}")
-    ledger = MemoryOffsetStore()
-    task = begin(url, ledger, unchanged_columns="omit")
+    offset_store = MemoryOffsetStore()
+    task = begin(url, offset_store, unchanged_columns="omit")
     await database.execute("INSERT INTO things SELECT repeat('x', 3000), i, 0 FROM generate_series(1, 40) i")
-    await until(ledger, task, 40)
-    await caught_up(ledger, task)
-    del ledger.records[40:]  # rows that both the copy and the changes have brought
+    await until(offset_store, task, 40)
+    await caught_up(offset_store, task)
+    del offset_store.records[40:]  # rows that both the copy and the changes have brought
     await database.execute("UPDATE things SET n = 1; UPDATE things SET id = id + 100 WHERE id > 20")
-    found = (await until(ledger, task, 120))[40:]
+    found = (await until(offset_store, task, 120))[40:]
     await end(task)
     large = {"large": "x" * 3000} if identity == "FULL" else {}
     assert found[:40] == [(str(n), {**large, "id": n, "n": 1}) for n in range(1, 41)]

@@ -34,15 +34,15 @@ async def test_every_row_is_there_though_the_source_dies_before_it_has_stored_th
     monkeypatch.setattr("ottla.connect.connectors.postgres.snapshot.ROWS", 10)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
     await database.execute("INSERT INTO things SELECT generate_series(11, 35)")
-    ledger = DyingLedger()
+    offset_store = DyingLedger()
     for number, dies_at in enumerate((1, 2, 1, 1, 1)):  # the first one has just created the slot
         await database.execute("INSERT INTO things VALUES (%s)", (number,))
-        ledger.dies_at = dies_at
+        offset_store.dies_at = dies_at
         with pytest.raises(ConnectionError, match="killed"):
-            await begin(url, ledger)
-    task = begin(url, ledger)
+            await begin(url, offset_store)
+    task = begin(url, offset_store)
     expected = {b"%d" % number for number in (*range(5), *range(11, 36))}
-    while {key for _, key, _ in ledger.seen} != expected:
+    while {key for _, key, _ in offset_store.seen} != expected:
         assert not task.done()
         await asyncio.sleep(0.01)
     await end(task)
@@ -79,18 +79,18 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
     await database.execute("INSERT INTO things VALUES (1, 'old'), (2, 'old')")
     await database.execute("ALTER ROLE tester SET synchronous_commit = local")
     await database.execute("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
-    ledger = MemoryOffsetStore()
+    offset_store = MemoryOffsetStore()
     try:
         await database.execute("SELECT pg_reload_conf()")
-        task = begin(url, ledger)
-        await until(ledger, task, 2)
+        task = begin(url, offset_store)
+        await until(offset_store, task, 2)
     finally:
         await database.execute("ALTER SYSTEM RESET synchronous_standby_names")
         await database.execute("SELECT pg_reload_conf()")
         await database.execute("ALTER ROLE tester RESET synchronous_commit")
     await asyncio.wait(hanging)
-    await caught_up(ledger, task)
+    await caught_up(offset_store, task)
     await database.execute("INSERT INTO things VALUES (3, 'last')")
-    found = await until(ledger, task, 3)
+    found = await until(offset_store, task, 3)
     await end(task)
     assert [(key, value["name"]) for key, value in found] == [("1", "old"), ("2", "new"), ("3", "last")]

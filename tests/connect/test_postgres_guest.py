@@ -34,14 +34,14 @@ class Reading:
     """A source with its ledger, which can be started again and again."""
 
     def __init__(self, url, name="shop", **settings):
-        self.name, self.ledger = name, MemoryOffsetStore()
+        self.name, self.offset_store = name, MemoryOffsetStore()
         self.settings = {"use": "postgres-source", "url": url, "tables": "things", "topic": "{table}", **settings}
 
     def make(self):
         return check_connector(self.name, self.settings).make()
 
     async def __aenter__(self):
-        self.task = SourceTask(self.make(), self.ledger, self._bury, again_s=0.01, quiet_commit_s=0)
+        self.task = SourceTask(self.make(), self.offset_store, self._write_dead_letters, again_s=0.01, quiet_commit_s=0)
         self.running = asyncio.create_task(self.task.run())
         return self
 
@@ -50,7 +50,7 @@ class Reading:
         await asyncio.wait([self.running])
         _ = self.running.cancelled() or self.running.exception()
 
-    def _bury(self, outputs, bad):
+    def _write_dead_letters(self, outputs, bad):
         raise AssertionError(bad)
 
     async def until(self, condition):
@@ -72,12 +72,12 @@ class Reading:
         return str(raised.value)
 
     async def position(self):
-        return (await self.ledger.positions())[unit_key("", "")]
+        return (await self.offset_store.positions())[unit_key("", "")]
 
     def table(self, topic="things"):
         """Return the rows of the newest generation, as lists of their values."""
         rows, generation = {}, 0
-        for record in (each for each in self.ledger.records if each.topic == topic):
+        for record in (each for each in self.offset_store.records if each.topic == topic):
             if (newer := parse_table(header(record.headers, TABLE)).generation) != generation:
                 rows, generation = {}, newer
             rows[record.key] = record.json
@@ -204,7 +204,7 @@ async def test_a_slot_for_failover_stays_one_after_a_reset(url, database):
         async with source:
             await source.until(lambda: source.task.is_idle)
         assert await value(database, "SELECT failover FROM pg_replication_slots")
-        source.ledger.stored.clear()
+        source.offset_store.stored.clear()
         source.settings["failover"] = False
 
 
@@ -216,14 +216,14 @@ async def test_the_position_of_many_tables_is_stored_in_parts(url, database):
     )
     async with Reading(url, tables=names) as source:
         await source.until(lambda: source.task.is_idle)
-        before = dict(source.ledger.stored)
+        before = dict(source.offset_store.stored)
         await database.execute("INSERT INTO t3 VALUES (2)")
         await source.has([[1], [2]], "t3")
-    assert [len(each) < 200 for key, each in source.ledger.stored.items() if each is not before[key]] == [True]
+    assert [len(each) < 200 for key, each in source.offset_store.stored.items() if each is not before[key]] == [True]
     await database.execute("ALTER TABLE t7 ADD n int DEFAULT 5")
     async with source:
         await source.until(lambda: source.task.is_idle)
-    assert [topic for topic, _, _ in source.ledger.seen[30:]] == ["t3", "t7"]
+    assert [topic for topic, _, _ in source.offset_store.seen[30:]] == ["t3", "t7"]
 
 
 @limited
@@ -235,12 +235,12 @@ async def test_a_row_that_sinks_cannot_have_is_whole_although_values_are_omitted
     await database.execute("ALTER TABLE things ATTACH PARTITION part DEFAULT; UPDATE things SET n = 1")
     async with source:
         await source.until(lambda: source.task.is_idle)
-    assert all("body" in record.json for record in source.ledger.records)
+    assert all("body" in record.json for record in source.offset_store.records)
     await database.execute("UPDATE things SET n = 2")
-    source.ledger.stored[unit_key("", "")] = position_value({**await source.position(), "obsolete": True})
+    source.offset_store.stored[unit_key("", "")] = position_value({**await source.position(), "obsolete": True})
     async with source:
-        await source.until(lambda: source.task.is_idle and source.ledger.records[-1].json["n"] == 2)
-    assert "body" in source.ledger.records[-1].json
+        await source.until(lambda: source.task.is_idle and source.offset_store.records[-1].json["n"] == 2)
+    assert "body" in source.offset_store.records[-1].json
 
 
 @limited
@@ -250,7 +250,7 @@ async def test_values_for_a_schema_have_their_unchanged_columns(url, database):
     async with Reading(url, unchanged_columns="omit", use_schema=True) as source:
         await source.has([[1, "early", body]])
         await database.execute("UPDATE things SET note = 'late'")
-        await source.until(lambda: len(source.ledger.records) == 2)
+        await source.until(lambda: len(source.offset_store.records) == 2)
     assert source.table() == [[1, "late", body]]
 
 
@@ -340,7 +340,7 @@ async def test_a_slot_that_was_made_again_is_a_gap_and_a_reset_replaces_all_rows
     await database.execute("UPDATE things SET id = 2; DELETE FROM more")
     await database.execute("SELECT pg_create_logical_replication_slot('ottla', 'pgoutput')")
     assert "so changes are missing. The slot was made again" in await source.refusal()
-    source.ledger.stored.clear()
+    source.offset_store.stored.clear()
     async with source:
         await asyncio.gather(source.has([[2, "early"]]), source.has([], "more"))
 
@@ -359,7 +359,7 @@ async def test_a_migration_during_the_start_after_a_reset_is_no_failure(url, dat
         return await sample(*arguments)
 
     monkeypatch.setattr(SnapshotReader, "sample", migrated)
-    source.ledger.stored.clear()
+    source.offset_store.stored.clear()
     async with source:
         await source.has([[1, "late"]])
 
@@ -411,7 +411,7 @@ async def test_a_position_of_another_server_is_refused(url, database):
     await database.execute(THINGS)
     async with Reading(url) as source:
         await source.has([[1, "early"]])
-    source.ledger.stored[unit_key("", "")] = position_value({**await source.position(), "system": "1"})
+    source.offset_store.stored[unit_key("", "")] = position_value({**await source.position(), "system": "1"})
     assert "belongs to another server" in await source.refusal()
 
 
@@ -425,10 +425,12 @@ async def test_a_released_position_keeps_its_slot_and_the_bytes_of_its_records(u
     changes = "INSERT INTO things VALUES (2); UPDATE things SET id = 3 WHERE id = 2; INSERT INTO things VALUES (4)"
     await database.execute(f"{changes}; UPDATE things SET n = 1 WHERE id = 1")
     source = Reading(url)
-    source.ledger.stored[unit_key("", "")] = position_value({"lsn": lsn, "copied": {"public.things": True}, "rows": 3})
+    source.offset_store.stored[unit_key("", "")] = position_value(
+        {"lsn": lsn, "copied": {"public.things": True}, "rows": 3}
+    )
     async with source:
         await source.until(lambda: source.task.is_idle)
-    assert source.ledger.seen == [
+    assert source.offset_store.seen == [
         ("things", b"4", b'{"id":4,"n":null,"body":null}'),
         ("things", b"1", b'{"id":1,"n":1}'),
     ]
@@ -466,14 +468,14 @@ async def test_an_excluded_column_reaches_no_topic_even_after_it_is_renamed(url,
     assert "which is no column" in await Reading(url, exclude_columns="things.not").refusal()
     assert "in the primary key" in await Reading(url, exclude_columns="*.*.id").refusal()
     async with Reading(url, exclude_columns="things.note", format="debezium") as source:
-        await source.until(lambda: source.ledger.records)
+        await source.until(lambda: source.offset_store.records)
         await database.execute("UPDATE things SET note = 'early, too'")
-        await source.until(lambda: len(source.ledger.records) == 2)
+        await source.until(lambda: len(source.offset_store.records) == 2)
         await database.execute("ALTER TABLE things RENAME note TO remark; UPDATE things SET remark = 'early again'")
         with pytest.raises(ConfigError, match=r"was renamed to public\.things\.remark"):
             await source.running
-    assert "early" not in repr(source.ledger.records)
-    assert "note" not in repr(source.ledger.records)
+    assert "early" not in repr(source.offset_store.records)
+    assert "note" not in repr(source.offset_store.records)
 
 
 @pytest.mark.parametrize(
@@ -495,8 +497,8 @@ async def test_an_excluded_column_stays_excluded_under_other_names(migration, ur
     else:
         async with source:
             await source.until(lambda: source.task.is_idle)
-        assert len(source.ledger.records) > 1
-    assert "early" not in repr(source.ledger.records)
+        assert len(source.offset_store.records) > 1
+    assert "early" not in repr(source.offset_store.records)
 
 
 @pytest.mark.parametrize(
@@ -516,7 +518,7 @@ async def test_a_time_in_which_changes_were_not_published_is_no_gap(publication,
     await database.execute("VACUUM FULL things")
     async with source:
         await source.until(lambda: source.task.is_idle)
-    assert len(source.ledger.records) == 1
+    assert len(source.offset_store.records) == 1
     await database.execute(f"ALTER {before}")
     await database.execute(f"DELETE FROM {'away.' * ('away' in before)}things; ALTER {after}")
     async with source:
@@ -557,7 +559,7 @@ async def test_another_topic_or_format_gets_all_rows(url, database):
         source.settings |= settings
         async with source:
             await source.until(lambda: source.task.is_idle)
-    found = [(each.topic, header(each.headers, TRUNCATE) is None) for each in source.ledger.records]
+    found = [(each.topic, header(each.headers, TRUNCATE) is None) for each in source.offset_store.records]
     assert found == [("things", True), *[("new", False), ("new", True)] * 2]
 
 
@@ -569,11 +571,13 @@ async def test_a_new_label_copies_one_table_again(url, database):
         source.settings["snapshots"] = {"more": label} if label else {}
         async with source:
             await source.until(lambda: source.task.is_idle)
-        assert [[topic for topic, _, _ in source.ledger.seen].count(each) for each in ("things", "more")] == counts
+        assert [
+            [topic for topic, _, _ in source.offset_store.seen].count(each) for each in ("things", "more")
+        ] == counts
     source.settings |= {"snapshots": {"more": "c"}, "snapshots_replace": True}
     async with source:
         await source.until(lambda: source.task.is_idle)
-    assert [header(record.headers, TRUNCATE) for record in source.ledger.records[4:]] == [b"", None]
+    assert [header(record.headers, TRUNCATE) for record in source.offset_store.records[4:]] == [b"", None]
 
 
 @pytest.mark.parametrize(
@@ -600,7 +604,7 @@ async def test_a_table_is_copied_again_only_if_a_migration_changes_its_rows(migr
     async with source:
         await source.until(lambda: source.task.is_idle)
     assert source.table() == [copied or [1, "early", "sad"]]
-    assert (len(source.ledger.records) == 1) == (copied is None)
+    assert (len(source.offset_store.records) == 1) == (copied is None)
 
 
 @limited
@@ -617,12 +621,12 @@ async def test_a_new_partition_repeats_no_row_and_an_attached_one_only_its_own(u
             "ALTER TABLE things ATTACH PARTITION high FOR VALUES FROM (9) TO (99)"
         )
         await source.has([[1], [10]])
-    assert len(source.ledger.records) == 2
+    assert len(source.offset_store.records) == 2
     await database.execute("DROP TABLE low")
     source.settings["migrations"] = "warn"
     async with source:
         await source.until(lambda: source.task.is_idle)
-    assert len(source.ledger.records) == 2
+    assert len(source.offset_store.records) == 2
     assert "does not copy public.things again, so its topic may differ: a partition was detached" in caplog.text
 
 
@@ -640,14 +644,14 @@ async def test_headers_name_the_key_the_types_and_what_values_cannot_say(url, da
     await database.execute(f"UPDATE things SET a = 2; TRUNCATE things; {inserted}; UPDATE things SET n = 5")
     async with source:
         await source.until(lambda: source.task.is_idle)
-    copied, gone, moved, truncated, new, updated = source.ledger.records
+    copied, gone, moved, truncated, new, updated = source.offset_store.records
     assert copied.key == gone.key == new.key == '["1","10.0.0.1"]'
     assert copied.value == new.value == updated.value
     assert copied.value.startswith('{"a":1,"b":"10.0.0.1","doc":null,"flag":true,"n":"5","price":1.00,"body":"c4')
-    assert {header(each.headers, KEY) for each in source.ledger.records} == {b'["a","b"]'}
+    assert {header(each.headers, KEY) for each in source.offset_store.records} == {b'["a","b"]'}
     assert {header(each.headers, NULLS) for each in (copied, moved, new, updated)} == {b'["doc"]'}
-    assert [each for each in source.ledger.records if header(each.headers, OBSOLETE) is not None] == [moved]
-    assert [each for each in source.ledger.records if header(each.headers, TRUNCATE) is not None] == [truncated]
+    assert [each for each in source.offset_store.records if header(each.headers, OBSOLETE) is not None] == [moved]
+    assert [each for each in source.offset_store.records if header(each.headers, TRUNCATE) is not None] == [truncated]
     first, second = (parse_table(header(each.headers, TABLE)) for each in (copied, new))
     assert (first.truncated, second.truncated, first.generation < second.generation) == (False, True, True)
     assert list(first.columns.values()) == ["integer", "inet", "jsonb", "boolean", "integer", "numeric(5,2)", "text"]
@@ -690,6 +694,6 @@ async def test_a_key_whose_operators_are_in_another_schema_is_copied_in_its_orde
         await database.execute("INSERT INTO things VALUES ('a'), ('B'), ('c')")
         async with Reading(url) as source:
             await source.until(lambda: source.task.is_idle)
-        assert [record.key for record in source.ledger.records] == ["a", "B", "c"]
+        assert [record.key for record in source.offset_store.records] == ["a", "B", "c"]
     finally:
         await database.execute("DROP SCHEMA extensions CASCADE")

@@ -38,9 +38,9 @@ async def test_a_killed_source_loses_and_repeats_nothing(url: str, monkeypatch: 
     assert found == [("orders", b"%d" % number, b'{"id":"%d","what":"tea"}' % number) for number in range(5)]
     settings = {"url": url, "streams": ["raw"], "topic": "t"}
     assert await read_source(configured(RedisSource, {**settings, "value": "data"})) == [("t", None, b"\xff")]
-    [(topic, _, why)] = await read_source(configured(RedisSource, settings))
+    [(topic, _, reason)] = await read_source(configured(RedisSource, settings))
     assert topic == "dead"
-    assert b"a field is no text" in (why or b"")
+    assert b"a field is no text" in (reason or b"")
 
 
 @limited
@@ -126,11 +126,11 @@ async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
     from ottla.connect.connectors.redis import RedisSource, connectors
 
     monkeypatch.setattr(connectors, "WAIT_MS", None)
-    ledger = testing.MemoryOffsetStore()
+    offset_store = testing.MemoryOffsetStore()
 
     async def read() -> list[bytes | None]:
-        before, made = len(ledger.seen), configured(RedisSource, {"url": url, "streams": "short", "value": "v"})
-        return [value for _, _, value in await read_source(made, ledger)][before:]
+        before, made = len(offset_store.seen), configured(RedisSource, {"url": url, "streams": "short", "value": "v"})
+        return [value for _, _, value in await read_source(made, offset_store)][before:]
 
     async with Redis.from_url(url) as client:
         for numbers, expected in (([1, 2], [b"1", b"2"]), ([3, 4], [b"3", b"4"]), ([5, 6, 7, 8, 9], [b"8", b"9"])):
@@ -142,7 +142,7 @@ async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
         await client.delete("short")
         await client.xadd("short", {"other": "x"}, id="1-0")
         assert await read() == [b"the entry has no field v"]
-        ledger.stored = dict.fromkeys(ledger.stored, b'{"position":"1-0"}')  # a released one
+        offset_store.stored = dict.fromkeys(offset_store.stored, b'{"position":"1-0"}')  # a released one
         await client.xadd("short", {"v": "next"})
         assert await read() == [b"next"]
 
@@ -179,7 +179,7 @@ async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
     from ottla.connect.connectors.redis import RedisSource, connectors
 
     monkeypatch.setattr(connectors, "WAIT_MS", None)
-    ledger = testing.MemoryOffsetStore()
+    offset_store = testing.MemoryOffsetStore()
     async with Redis.from_url(url) as client:
 
         async def read(*numbers: int, deleted: str = "99-0") -> list[bytes | None]:
@@ -187,8 +187,11 @@ async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
                 await client.xadd("gaps", {"v": number}, id=f"{number}-0")
             await client.xdel("gaps", deleted)
             caplog.clear()
-            before, made = len(ledger.seen), configured(RedisSource, {"url": url, "streams": "gaps", "value": "v"})
-            return [value for _, _, value in await read_source(made, ledger)][before:]
+            before, made = (
+                len(offset_store.seen),
+                configured(RedisSource, {"url": url, "streams": "gaps", "value": "v"}),
+            )
+            return [value for _, _, value in await read_source(made, offset_store)][before:]
 
         assert await read(1, 2) == [b"1", b"2"]
         assert await read(3, deleted="2-0") == [b"3"]
@@ -213,14 +216,17 @@ async def test_a_stream_that_is_created_again_with_the_same_ids_is_read_from_its
     from ottla.connect.connectors.redis import RedisSource, connectors
 
     monkeypatch.setattr(connectors, "WAIT_MS", None)
-    ledger = testing.MemoryOffsetStore()
+    offset_store = testing.MemoryOffsetStore()
     async with Redis.from_url(url) as client:
 
         async def read(*values: str) -> list[bytes | None]:
             for value in values:
                 await client.execute_command("XADD", "again", f"{value[1]}-0", "v", value, "x", "1", "x", "2")
-            before, made = len(ledger.seen), configured(RedisSource, {"url": url, "streams": "again", "value": "v"})
-            return [value for _, _, value in await read_source(made, ledger)][before:]
+            before, made = (
+                len(offset_store.seen),
+                configured(RedisSource, {"url": url, "streams": "again", "value": "v"}),
+            )
+            return [value for _, _, value in await read_source(made, offset_store)][before:]
 
         assert await read("a1") == [b"a1"]
         assert await read("a2") == [b"a2"]

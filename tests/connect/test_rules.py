@@ -109,7 +109,7 @@ def test_each_new_failure_is_logged_at_once(caplog):
     loop = SimulatedLoop(seed=1)
     with pytest.raises(ConfigError):
         loop.run_until_complete(Supervisor("copy", work).run())
-    loop.bury()
+    loop.write_dead_letters()
     assert caplog.messages == [
         "copy failed, and tries again: ValueError: a",
         "copy failed, and tries again: KeyError: 'b'",
@@ -172,12 +172,12 @@ async def events_of(sink, records, transform=UNCHANGED):
     async def join(_):
         yield Inputs()
 
-    async def bury(bad):
+    async def write_dead_letters(bad):
         sink.events += [f"dead {each.record.value.decode()}" for each in bad]
 
     left = [records]
     with pytest.raises(EOFError):
-        await SinkTask(sink, join, bury, transform).run()
+        await SinkTask(sink, join, write_dead_letters, transform).run()
     return sink.events
 
 
@@ -255,8 +255,8 @@ class Scripted(Source):
 
 @limited
 async def test_a_source_is_idle_from_caught_up_until_its_next_record():
-    source, ledger = Scripted(), MemoryOffsetStore()
-    async with running(SourceTask(source, ledger, None, quiet_commit_s=0)) as task:
+    source, offset_store = Scripted(), MemoryOffsetStore()
+    async with running(SourceTask(source, offset_store, None, quiet_commit_s=0)) as task:
         await source.give(CaughtUp())
         await source.give(Position(1))
         await until(lambda: task.is_idle)
@@ -312,12 +312,12 @@ async def test_a_source_without_tolerance_stores_nothing_after_its_last_position
             raise ValueError("no")
         return [record]
 
-    source, ledger = Pages(), MemoryOffsetStore()
+    source, offset_store = Pages(), MemoryOffsetStore()
     source.errors_tolerance = "none"
     with pytest.raises(ConfigError, match=r"a record for t after position 1 cannot be written.*ValueError: no"):
-        await SourceTask(source, ledger, None, refuse).run()
-    assert [record.value for record in ledger.records] == ["0a", "0b", "0c"]
-    assert list((await ledger.positions()).values()) == [1]
+        await SourceTask(source, offset_store, None, refuse).run()
+    assert [record.value for record in offset_store.records] == ["0a", "0b", "0c"]
+    assert list((await offset_store.positions()).values()) == [1]
 
 
 @limited

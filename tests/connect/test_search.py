@@ -82,8 +82,8 @@ async def check_moved_keys(url: str) -> None:
         await sink.open()
         for numbers, expected in (([0, 1, 2], 2), ([0], 2), ([3], 3), ([4, 5, 6], 6), ([3], 6)):
             await sink.write(Batch(records[number] for number in numbers))
-            async with http.get("/stock/_source/a") as answer:
-                assert await answer.json() == {"n": expected}
+            async with http.get("/stock/_source/a") as response:
+                assert await response.json() == {"n": expected}
         with pytest.raises(Bad, match="cannot name a document"):
             await sink.write(Batch([Record("stock", b"{}", b"k" * 513, offset=9)]))
         await sink.close()
@@ -96,8 +96,8 @@ async def check_documents(url: str) -> None:
         async def read() -> dict[str, Any]:
             """Return all documents, and delete the index."""
             await client.post("/people/_refresh")
-            async with client.get("/people/_search?size=100") as answer:
-                found = (await answer.json())["hits"]["hits"]
+            async with client.get("/people/_search?size=100") as response:
+                found = (await response.json())["hits"]["hits"]
             await client.delete("/people")
             return {each["_id"]: each["_source"] for each in found}
 
@@ -149,7 +149,7 @@ async def check_held(url: str) -> None:
             await client.post("/held/_open")
             await sink.write(batch)
             await client.post("/held/_refresh")
-            async with client.get("/held/_count") as answer:
-                assert (await answer.json())["count"] == 2
+            async with client.get("/held/_count") as response:
+                assert (await response.json())["count"] == 2
     finally:
         await sink.close()

@@ -56,5 +56,5 @@ async def test_a_webhook_above_the_limit_of_its_topic_gets_413(client, name):
     async with asyncio.timeout(60), running(client, source) as (task, until), ClientSession() as sender:
         await until(lambda: task.is_idle)
         for size, status in ((1990, 413), (1700, 204)):
-            async with sender.post(f"http://{address}/", data=b"x" * size) as answer:
-                assert answer.status == status
+            async with sender.post(f"http://{address}/", data=b"x" * size) as response:
+                assert response.status == status

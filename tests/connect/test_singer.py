@@ -63,11 +63,11 @@ def tap(command: str, **config: Any) -> SingerTap:
 
 @limited
 async def test_a_tap_goes_on_where_it_was(commands: tuple[str, str]) -> None:
-    ledger = MemoryOffsetStore()
-    assert await read_source(tap(commands[0], until=2), ledger) == [
+    offset_store = MemoryOffsetStore()
+    assert await read_source(tap(commands[0], until=2), offset_store) == [
         ("people", b"%d" % n, b'{"id":%d}' % n) for n in (0, 1)
     ]
-    assert len(await read_source(tap(commands[0], until=5), ledger)) == 5
+    assert len(await read_source(tap(commands[0], until=5), offset_store)) == 5
 
 
 @limited

@@ -52,10 +52,10 @@ def begin(sink: Slow, member: Member) -> "asyncio.Task[None]":
     async def join(opened: Sink) -> AsyncIterator[SinkGroupInputs]:
         yield SinkGroupInputs(member, opened)  # type: ignore[arg-type]
 
-    async def bury(bad: list[Bad]) -> None:
+    async def write_dead_letters(bad: list[Bad]) -> None:
         raise AssertionError(bad)
 
-    return asyncio.create_task(SinkTask(sink, join, bury).run())
+    return asyncio.create_task(SinkTask(sink, join, write_dead_letters).run())
 
 
 @pytest.mark.parametrize("is_confirmed", [True, False])

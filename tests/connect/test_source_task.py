@@ -32,12 +32,12 @@ def refuse(record: Record) -> list[Record]:
 @pytest.mark.parametrize("transform", [drop, refuse])
 @limited
 async def test_a_stream_of_which_nothing_is_left_still_moves_on(transform: Any) -> None:
-    ledger, dead = MemoryOffsetStore(), []
-    task = SourceTask(Numbers(), ledger, lambda _, bad: dead.append(bad), transform, again_s=0, quiet_commit_s=0)
+    offset_store, dead = MemoryOffsetStore(), []
+    task = SourceTask(Numbers(), offset_store, lambda _, bad: dead.append(bad), transform, again_s=0, quiet_commit_s=0)
     running = asyncio.create_task(task.run())
-    while (await ledger.positions()) != {unit_key("", ""): 100} and not running.done():
+    while (await offset_store.positions()) != {unit_key("", ""): 100} and not running.done():
         await asyncio.sleep(0)
     running.cancel()
     await asyncio.wait([running])
-    assert await ledger.positions() == {unit_key("", ""): 100}
-    assert (ledger.seen, len(dead)) == ([], 100 if transform is refuse else 0)
+    assert await offset_store.positions() == {unit_key("", ""): 100}
+    assert (offset_store.seen, len(dead)) == ([], 100 if transform is refuse else 0)

@@ -58,12 +58,12 @@ async def test_a_killed_source_loses_and_repeats_nothing(file: str) -> None:
 async def test_a_growing_column_shows_changes_also_those_of_the_same_moment(file: str) -> None:
     settings = {"file": file, "tables": "people", "column": "at"}
     run(file, "INSERT INTO people (id, name, at) VALUES (1, 'a', 1), (2, 'b', 1), (9, 'no time', NULL)")
-    ledger = MemoryOffsetStore()
-    await read_source(configured(SqliteSource, settings), ledger)
+    offset_store = MemoryOffsetStore()
+    await read_source(configured(SqliteSource, settings), offset_store)
     run(file, "INSERT INTO people (id, name, at) VALUES (0, 'c', 1)")  # committed later, in the same second
     run(file, "UPDATE people SET name = 'B', at = 2 WHERE id = 2")
-    await read_source(configured(SqliteSource, settings), ledger)
-    assert [key for _, key, _ in ledger.seen] == [b"1", b"2", b"0", b"2"]
+    await read_source(configured(SqliteSource, settings), offset_store)
+    assert [key for _, key, _ in offset_store.seen] == [b"1", b"2", b"0", b"2"]
 
 
 @limited

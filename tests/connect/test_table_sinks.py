@@ -325,17 +325,17 @@ async def test_a_table_of_sqlite_is_copied_with_its_blobs_and_generated_columns(
 @limited
 async def test_unique_values_are_exchanged_across_partitions_and_batches(copy, seed):
     await copy.sql("CREATE TABLE things (id int PRIMARY KEY, name text NOT NULL UNIQUE, own int)")
-    chance, names = random.Random(seed), [f"g{n}" for n in range(12)]
+    rng, names = random.Random(seed), [f"g{n}" for n in range(12)]
     await copy.write(*(person(n, name, partition=n % 3) for n, name in enumerate(names)))
     await copy.sql("UPDATE things SET own = id")
     queues = [[], [], []]
     for _ in range(2):
-        chance.shuffle(names)
+        rng.shuffle(names)
         for n, name in enumerate(names):
             queues[n % 3].append(person(n, name, partition=n % 3))
     while queues := [queue for queue in queues if queue]:
-        queue = chance.choice(queues)
-        writer = await copy.write(*(queue.pop(0) for _ in range(min(len(queue), chance.randint(1, 4)))))
+        queue = rng.choice(queues)
+        writer = await copy.write(*(queue.pop(0) for _ in range(min(len(queue), rng.randint(1, 4)))))
         assert len(await copy.rows()) == 12
     assert await copy.rows() == sorted(((n, name, n) for n, name in enumerate(names)), key=repr)
     assert not writer.pending

@@ -56,17 +56,17 @@ async def test_a_source_writes_avro_and_buries_what_does_not_fit(servers: LocalC
                 {"number": 3, "note": ""},
             ]
         async with client.consumer("dlq.connect-shop") as consumer:
-            letter = await anext(consumer)
+            dead_letter = await anext(consumer)
         running.cancel()
         await asyncio.wait([running])
-    why = (
+    reason = (
         'the value does not fit the newest schema of orders-value: number is "many" and must be an integer of 64 bits.'
     )
-    assert (letter.value, dict(letter.headers)["__connect.errors.exception.message"]) == (
+    assert (dead_letter.value, dict(dead_letter.headers)["__connect.errors.exception.message"]) == (
         b'{"number": "many"}',
-        why.encode(),
+        reason.encode(),
     )
-    assert (await preview(connector, ",".join(servers), 5))[1] == f"dead letter: {why}"
+    assert (await preview(connector, ",".join(servers), 5))[1] == f"dead letter: {reason}"
 
 
 @limited

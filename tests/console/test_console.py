@@ -241,8 +241,8 @@ def test_a_queue_shows_its_jobs(page: Page, servers: LocalCluster) -> None:
 
     by_sdk(servers, fill_queue)
     lease = f"http://{next(iter(servers))}/v1/queues/mails/groups/senders/leases"
-    answer = page.request.post(lease, data={"limit": 1, "wait_s": 20})
-    assert len(answer.json()["jobs"]) == 1
+    response = page.request.post(lease, data={"limit": 1, "wait_s": 20})
+    assert len(response.json()["jobs"]) == 1
     page.goto(url(servers, "groups/senders"))
     expect(page.get_by_role("heading", name="Jobs in mails")).to_be_visible()
     expect(page.get_by_role("row", name="0-0 1")).to_be_visible()

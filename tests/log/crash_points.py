@@ -26,7 +26,7 @@ from ottla.log.partition.leader_epochs import LeaderEpochCache
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.partition.producer_state import ProducerStateManager
 from tests.log.builders import DATA, NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, end_of, whole
-from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
 STEPS = 40
 
@@ -71,7 +71,7 @@ class CrashPoint:
         self._goes_on(manager, log)
 
     def _open(self) -> tuple[LogManager, PartitionLog]:
-        manager = LogManager(self.storage, DATA, HandClock(), SeededChance(), reserve_bytes=0)
+        manager = LogManager(self.storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
         manager.read_clean_shutdown()
         return manager, manager.get_or_create(PARTITION, TOPIC_ID, self.config)
 

@@ -14,7 +14,7 @@ from ottla.log.model import BrokerEpoch, LeaderEpoch
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, DIRECTORY, NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
 from tests.log.crash_points import check_consistent
-from tests.simulation.crashing_storage import CrashingStorage, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 
 SEGMENT_BYTES = 700
 BESIDE = (".index", ".timeindex", ".snapshot", "leader-epoch-checkpoint")
@@ -158,7 +158,7 @@ def test_any_bytes_in_the_directorys_checkpoints(data: bytes) -> None:
         storage.mkdir(DATA)
         storage.open(DATA / name, create=True).append(data)
         with contextlib.suppress(CorruptCheckpoint):
-            manager = LogManager(storage, DATA, HandClock(), SeededChance(), reserve_bytes=0)
+            manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
             manager.read_clean_shutdown()
             manager.get_or_create(PARTITION, TOPIC_ID)
 
@@ -166,7 +166,7 @@ def test_any_bytes_in_the_directorys_checkpoints(data: bytes) -> None:
 @pytest.mark.parametrize("seed", range(30))
 def test_what_is_refused_is_quarantined_and_the_replica_starts_empty(seed: int) -> None:
     storage = CrashingStorage()
-    manager = LogManager(storage, DATA, HandClock(), SeededChance(), reserve_bytes=0)
+    manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     config = LogConfig(segment_bytes=SEGMENT_BYTES, index_interval_bytes=150)
     log = manager.get_or_create(PARTITION, TOPIC_ID, config)
     for _ in range(20):
@@ -177,7 +177,7 @@ def test_what_is_refused_is_quarantined_and_the_replica_starts_empty(seed: int) 
     before = {
         name: storage.read_bytes(DIRECTORY / name) for name in storage.listdir(DIRECTORY) if name.endswith(".log")
     }
-    manager = LogManager(storage, DATA, HandClock(), SeededChance(seed), reserve_bytes=0)
+    manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(seed), reserve_bytes=0)
     manager.read_clean_shutdown()
     log = manager.get_or_create(PARTITION, TOPIC_ID, config)
     if not manager.quarantined:
@@ -191,7 +191,7 @@ def test_what_is_refused_is_quarantined_and_the_replica_starts_empty(seed: int) 
     log.append_as_follower(batch(1, base_offset=0, epoch=3))
     manager.damage_reported()
     manager.write_clean_shutdown(BrokerEpoch(2))
-    manager = LogManager(storage, DATA, HandClock(), SeededChance(seed), reserve_bytes=0)
+    manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(seed), reserve_bytes=0)
     manager.read_clean_shutdown()
     assert manager.get_or_create(PARTITION, TOPIC_ID, config).log_end_offset == 1
     assert manager.quarantined == []

@@ -11,7 +11,7 @@ from ottla.log.environment.randomness import RandomSource
 from ottla.log.model import Offset
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, HandClock
-from tests.simulation.crashing_storage import CrashingStorage, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ def drive(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 def manager_of(storage: CrashingStorage, clock: HandClock | None = None) -> LogManager:
-    return LogManager(storage, DATA, clock or HandClock(), SeededChance(), reserve_bytes=0)
+    return LogManager(storage, DATA, clock or HandClock(), SeededRandomSource(), reserve_bytes=0)
 
 
 def housekeeper_of(
@@ -40,7 +40,7 @@ def housekeeper_of(
     clock: HandClock | None = None,
     *,
     memory_bytes: int = 1 << 20,
-    chance: RandomSource | None = None,
+    rng: RandomSource | None = None,
     run_blocking: RunBlocking = inline,
     must_rest: Callable[[], bool] = lambda: False,
     make_room: Callable[[], None] = lambda: None,
@@ -49,7 +49,7 @@ def housekeeper_of(
         logs=manager,
         storage=storage,
         clock=clock or HandClock(),
-        chance=chance or SeededChance(),
+        rng=rng or SeededRandomSource(),
         high_watermark=high_watermark,
         run_blocking=run_blocking,
         settings=LogCleanerSettings(dedupe_buffer_bytes=memory_bytes),

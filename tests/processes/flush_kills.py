@@ -36,7 +36,7 @@ LOADED_S = (0.2, 1.5)
 """The range of the time from the return of all writes to the next kill."""
 
 
-async def kill_all(cluster: Cluster, kills: int, chance: random.Random) -> tuple[dict[str, LoadReport], list[float]]:
+async def kill_all(cluster: Cluster, kills: int, rng: random.Random) -> tuple[dict[str, LoadReport], list[float]]:
     """Return the report of each policy's load, and the seconds from each start until writes went on everywhere."""
     async with connect(cluster.servers) as client:
         for name, config in POLICIES.items():
@@ -49,7 +49,7 @@ async def kill_all(cluster: Cluster, kills: int, chance: random.Random) -> tuple
     try:
         await _all_resumed(loads)
         for _ in range(kills):
-            await asyncio.sleep(chance.uniform(*LOADED_S))
+            await asyncio.sleep(rng.uniform(*LOADED_S))
             await asyncio.gather(*(node.kill() for node in cluster))
             started_at = time.monotonic()
             await cluster.start()

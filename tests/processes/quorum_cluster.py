@@ -32,7 +32,7 @@ class Voter:
         self._reading: asyncio.Task[None] | None = None
         self._ready = asyncio.Event()
         self._alive = False  # until its output ends, after which no answer can come
-        self._answers: dict[str, asyncio.Queue[Any]] = {}
+        self._responses: dict[str, asyncio.Queue[Any]] = {}
         self._proposals: dict[int, asyncio.Future[str]] = {}
 
     @property
@@ -77,7 +77,7 @@ class Voter:
                 case "ok" | "failed" | "unknown":
                     self._proposals.pop(int(rest.split()[0])).set_result(word)
                 case _:
-                    self._answers.setdefault(word, asyncio.Queue()).put_nowait(json.loads(rest))
+                    self._responses.setdefault(word, asyncio.Queue()).put_nowait(json.loads(rest))
         self._alive = False
         for future in self._proposals.values():
             future.set_result("unknown")  # it died before it answered
@@ -93,7 +93,7 @@ class Voter:
         """Send a line, and return the answer, which begins with the same word."""
         self._say(line)
         async with asyncio.timeout(timeout_s):
-            return await self._answers.setdefault(line.partition(" ")[0], asyncio.Queue()).get()
+            return await self._responses.setdefault(line.partition(" ")[0], asyncio.Queue()).get()
 
     async def propose(self, request: int) -> str:
         """Return `ok`, `failed` or `unknown`. The last is also the result if the voter dies before it answers."""

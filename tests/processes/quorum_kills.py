@@ -35,7 +35,7 @@ class Outcomes:
 
     ok: set[int] = field(default_factory=set)
     failed: set[int] = field(default_factory=set)
-    answers: Counter[str] = field(default_factory=Counter)
+    responses: Counter[str] = field(default_factory=Counter)
     unknown_resolved: int = 0
 
 
@@ -62,20 +62,20 @@ class Proposers:
         while not self._stopping:
             request, self._next = self._next, self._next + 1
             term = self._cluster.heard.term
-            answer = await self._attempt(request, stray=request % STRAY_EVERY == 0)
-            if answer == "failed":
+            response = await self._attempt(request, stray=request % STRAY_EVERY == 0)
+            if response == "failed":
                 self.outcomes.failed.add(request)  # it is never proposed again, and must not be there
                 await self._until_it_may_help(term)
                 continue
-            if answer == "unknown":
+            if response == "unknown":
                 await self._resolve(request)
             self.outcomes.ok.add(request)
 
     async def _attempt(self, request: int, *, stray: bool = False) -> str:
         voter = random.choice(self._cluster.voters) if stray else await self._cluster.leader()
-        answer = await voter.propose(request)
-        self.outcomes.answers[answer] += 1
-        return answer
+        response = await voter.propose(request)
+        self.outcomes.responses[response] += 1
+        return response
 
     async def _resolve(self, request: int) -> None:
         """Propose a request under the same id until it is OK.
@@ -99,9 +99,9 @@ class Proposers:
 
     async def until_ok(self, count: int) -> None:
         """Wait until ``count`` more requests are OK."""
-        target = self.outcomes.answers["ok"] + count
+        target = self.outcomes.responses["ok"] + count
         async with asyncio.timeout(60):
-            while self.outcomes.answers["ok"] < target:
+            while self.outcomes.responses["ok"] < target:
                 await asyncio.sleep(0.002)
 
 

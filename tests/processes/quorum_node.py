@@ -123,7 +123,7 @@ class QuorumNode:
             directory=directory,
             storage=SystemStorage(),
             clock=self._clock,
-            chance=SystemRandomSource(),
+            rng=SystemRandomSource(),
             secret=b"a secret of the tests",
             apply=self._ledger.apply,
             state=StateHooks(self._ledger.capture, self._ledger.restore),

@@ -119,9 +119,9 @@ async def test_bad_frames_get_a_coded_error_and_the_stream_ends(node, frame):
     ):
         await ws.send_bytes(frame)
         async with asyncio.timeout(120):
-            answer = await ws.receive()
-            assert answer.type is aiohttp.WSMsgType.BINARY
-            number, message, _ = decode_response(answer.data)
+            response = await ws.receive()
+            assert response.type is aiohttp.WSMsgType.BINARY
+            number, message, _ = decode_response(response.data)
             assert number == 0
             assert isinstance(message, ErrorResponse)
             assert message.error is ErrorCode.INVALID_REQUEST
@@ -152,8 +152,8 @@ async def test_a_frame_over_the_limit_ends_the_stream(node):
         async with asyncio.timeout(120):
             with contextlib.suppress(aiohttp.ClientError, ConnectionError):
                 await ws.send_bytes(b"x" * (40 << 20))
-            answer = await ws.receive()
-            assert answer.type is not aiohttp.WSMsgType.BINARY
+            response = await ws.receive()
+            assert response.type is not aiohttp.WSMsgType.BINARY
     await assert_unharmed(node)
 
 
@@ -177,9 +177,9 @@ def flipped(data: bytes, at: int) -> bytes:
 )
 async def test_bad_batches_are_refused_and_the_stream_goes_on(node, stream, data, error):
     target = ProducePartition(await topic_id(node), 0, len(data))
-    answer = (await stream.request(ProduceRequest(-1, 5_000, (target,)), (data,), timeout_s=20)).message
-    assert isinstance(answer, ProduceResponse)
-    found = answer.partitions[0]
+    response = (await stream.request(ProduceRequest(-1, 5_000, (target,)), (data,), timeout_s=20)).message
+    assert isinstance(response, ProduceResponse)
+    found = response.partitions[0]
     assert found.error in (error, ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT, ErrorCode.INVALID_RECORD)
     assert found.message
     await assert_unharmed(node)
@@ -190,8 +190,8 @@ async def test_an_oversize_batch_is_refused(node, stream):
     builder.append(None, b"x" * (2 << 20), timestamp_ms=1)
     data = builder.build()
     target = ProducePartition(await topic_id(node), 0, len(data))
-    answer = (await stream.request(ProduceRequest(-1, 5_000, (target,)), (data,), timeout_s=20)).message
-    assert answer.partitions[0].error is ErrorCode.MESSAGE_TOO_LARGE
+    response = (await stream.request(ProduceRequest(-1, 5_000, (target,)), (data,), timeout_s=20)).message
+    assert response.partitions[0].error is ErrorCode.MESSAGE_TOO_LARGE
     await assert_unharmed(node)
 
 
@@ -203,8 +203,8 @@ async def test_unknown_topics_partitions_and_acks(node, stream):
         (known, 0, 7, ErrorCode.INVALID_REQUIRED_ACKS),
     ):
         request = ProduceRequest(acks, 5_000, (ProducePartition(topic, partition, len(data)),))
-        answer = (await stream.request(request, (data,), timeout_s=20)).message
-        assert answer.partitions[0].error is error
+        response = (await stream.request(request, (data,), timeout_s=20)).message
+        assert response.partitions[0].error is error
     fetched = (await stream.request(FetchRequest(0, 1, 1000, (FetchPartition(known, 0, 99),)), timeout_s=20)).message
     assert isinstance(fetched, FetchResponse)
     assert fetched.partitions[0].error is ErrorCode.OFFSET_OUT_OF_RANGE

@@ -28,8 +28,8 @@ async def ottla(node: NodeProcess, *arguments: str) -> tuple[int, str]:
 
 
 def get(node: NodeProcess, path: str) -> dict:
-    with urllib.request.urlopen(f"http://{node.address}{path}", timeout=20) as answer:
-        return json.load(answer)
+    with urllib.request.urlopen(f"http://{node.address}{path}", timeout=20) as response:
+        return json.load(response)
 
 
 async def test_a_group_is_set_shown_kept_and_removed(tmp_path: Path) -> None:

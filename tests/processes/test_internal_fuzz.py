@@ -79,12 +79,12 @@ async def until_closed(ws: aiohttp.ClientWebSocketResponse) -> list[bytes]:
 async def test_without_a_proof_nothing_changes(cluster, tmp_path):
     rng, harmful = random.Random(11), pickles(tmp_path / "made")
     node = cluster.node(1)
-    peer, chance = identity_of(cluster.node(2)), SystemRandomSource()
+    peer, random_source = identity_of(cluster.node(2)), SystemRandomSource()
     before = of_disk(node)
     async with aiohttp.ClientSession(f"http://{node.address}") as session:
         for number in range(150):
             purpose = rng.choice(tuple(PATHS))
-            hello = ClientHandshake(peer, purpose, SECRET if number % 3 else b"guessed", chance).hello()
+            hello = ClientHandshake(peer, purpose, SECRET if number % 3 else b"guessed", random_source).hello()
             first = hello if rng.random() < 0.5 else mutate(rng, hello, harmful)
             absurd = struct.pack(">Q", 0) + encode(RequestVote(rng.choice((9, 2**62 - 1)), 999, 9, True))
             second = rng.choice([absurd, *harmful, msgspec.msgpack.encode({"type": "proof", "proof": bytes(32)})])

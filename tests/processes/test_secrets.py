@@ -31,8 +31,8 @@ def http(address: str, path: str, authorization: str = "", body: Any = None) -> 
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"http://{address}{path}", data, headers)
     try:
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            return bytes(answer.read())
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return bytes(response.read())
     except urllib.error.HTTPError as refused:
         return bytes(refused.read())
 

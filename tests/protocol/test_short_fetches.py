@@ -7,9 +7,9 @@ from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.compact_fetch import (
     SHORT,
     PartitionNumbers,
-    decode_answer,
+    decode_compact_response,
     decode_question,
-    encode_answer,
+    encode_compact_response,
     encode_question,
 )
 from ottla.protocol.fetch import ReplicaFetchRequest
@@ -28,9 +28,9 @@ def test_a_question_is_read_as_it_was_written(positions):
 @given(st.lists(st.tuples(U32, U32, st.binary(max_size=40), U64, U64), max_size=5))
 def test_an_answer_is_read_as_it_was_written(parts):
     news = [(number, epoch, len(data), high, start) for number, epoch, data, high, start in parts]
-    message = encode_answer(news) + b"".join(part[2] for part in parts)
+    message = encode_compact_response(news) + b"".join(part[2] for part in parts)
     assert message[0] >= SHORT
-    found = decode_answer(message)
+    found = decode_compact_response(message)
     assert list(found.news) == news
     assert [bytes(each) for each in found.batches] == [part[2] for part in parts]
 
@@ -41,18 +41,23 @@ def test_no_frame_is_taken_for_a_short_message():
 
 @given(st.binary(max_size=80))
 def test_other_bytes_are_refused(message):
-    for decode, encoded in ((decode_question, encode_question([(1, 2)])), (decode_answer, encode_answer([]))):
+    for decode, encoded in (
+        (decode_question, encode_question([(1, 2)])),
+        (decode_compact_response, encode_compact_response([])),
+    ):
         if message[:1] != encoded[:1]:
             with pytest.raises(BadFrame):
                 decode(message)
 
 
-@pytest.mark.parametrize("bad", [encode_answer([(1, 1, 5, 0, 0)]), encode_answer([(1, 1, 0, 0, 0)]) + b"more"], ids=str)
+@pytest.mark.parametrize(
+    "bad", [encode_compact_response([(1, 1, 5, 0, 0)]), encode_compact_response([(1, 1, 0, 0, 0)]) + b"more"], ids=str
+)
 def test_an_answer_has_exactly_the_bytes_that_it_announces(bad):
     with pytest.raises(BadFrame):
-        decode_answer(bad)
+        decode_compact_response(bad)
     with pytest.raises(BadFrame):
-        decode_answer(bad[:-9])
+        decode_compact_response(bad[:-9])
 
 
 def test_numbers_are_never_given_twice():

@@ -216,8 +216,8 @@ def _take_back_a_candidate(world: ChangingWorld) -> None:
     world.run(0.015)  # two steps: the request arrives, and the voter stands
     (candidate,) = (world.voters[i] for i in leader.core.voters if world.voters[i].core.term > term)
     world.isolate(candidate.id)
-    if (why := world.change(leader, leader.core.voters.without(candidate.id), lambda outcome: None)) is not None:
-        raise Boom(f"a voter that is cut off cannot be removed: {why}")
+    if (reason := world.change(leader, leader.core.voters.without(candidate.id), lambda outcome: None)) is not None:
+        raise Boom(f"a voter that is cut off cannot be removed: {reason}")
     world.run(0.3, 0.03)
     world.mesh()
     world.run(world.random.uniform(0.1, 2), 0.03)

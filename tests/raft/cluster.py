@@ -40,7 +40,7 @@ def _load_crashing_storage() -> Any:
 _crashing_storage = _load_crashing_storage()
 CrashingStorage = _crashing_storage.CrashingStorage
 PowerCut = _crashing_storage.PowerCut
-SeededChance = _crashing_storage.SeededChance
+SeededRandomSource = _crashing_storage.SeededRandomSource
 
 WAL_DIRECTORY = Path("/data/wal")
 SNAPSHOT_DIRECTORY = Path("/data/snapshots")
@@ -217,7 +217,7 @@ class Voter:
             wal=self.wal,
             transport=Wire(world, node_id),
             clock=VirtualClock(world),
-            chance=SeededChance(world.random.randrange(1 << 30)),
+            rng=SeededRandomSource(world.random.randrange(1 << 30)),
             apply=self._apply,
             timing=ElectionTiming(),
             snapshot=None if snapshot is None else snapshot.id,

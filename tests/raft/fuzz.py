@@ -73,43 +73,43 @@ def _start(world: World, node_id: int) -> None:
 
 
 def _live(world: World, node_id: int) -> None:
-    voter, chance = world.voters[node_id], world.random
-    if chance.random() < 0.4:
+    voter, rng = world.voters[node_id], world.random
+    if rng.random() < 0.4:
         voter.finish_sync()
-    if chance.random() < 0.3:
+    if rng.random() < 0.3:
         voter.install_snapshot()
-    if chance.random() < 0.8:
+    if rng.random() < 0.8:
         voter.tick()
-    if chance.random() < 0.8:
+    if rng.random() < 0.8:
         voter.begin_sync()
     if world.compaction is not None:
-        if chance.random() < 0.2:
+        if rng.random() < 0.2:
             voter.write_snapshot()
-        if chance.random() < 0.5:
-            voter.fetch_snapshot(chance.choice((100, 1000, 10_000)))
+        if rng.random() < 0.5:
+            voter.fetch_snapshot(rng.choice((100, 1000, 10_000)))
 
 
 def _one_step(world: World, commands: "itertools.count[int]", power: bool, crashes: bool) -> None:
-    chance = world.random
-    world.now += chance.choice((0.002, 0.005, 0.01, 0.03, 0.06))
-    for i in chance.sample(world.ids, len(world.ids)):
+    rng = world.random
+    world.now += rng.choice((0.002, 0.005, 0.01, 0.03, 0.06))
+    for i in rng.sample(world.ids, len(world.ids)):
         if i in world.voters:
             _surviving(world, i, lambda i=i: _live(world, i))
     for link in sorted(world.up):
-        if chance.random() < 0.7 and link in world.up:
-            _surviving(world, link[1], lambda link=link: world.deliver(link, chance.choice((1, 1, 2, 5, None))))
-    if chance.random() < 0.4:
+        if rng.random() < 0.7 and link in world.up:
+            _surviving(world, link[1], lambda link=link: world.deliver(link, rng.choice((1, 1, 2, 5, None))))
+    if rng.random() < 0.4:
         for voter in world.voters.values():
             if voter.core.is_leader:
-                for _ in range(chance.choice((1, 1, 3, 12))):
+                for _ in range(rng.choice((1, 1, 3, 12))):
                     voter.propose(b"%d" % next(commands) + b"z" * 100)
     _one_fault(world, power, crashes)
 
 
 def _one_fault(world: World, power: bool, crashes: bool) -> None:
-    chance = world.random
-    dice = chance.random()
-    a, b = chance.sample(world.ids, 2)
+    rng = world.random
+    dice = rng.random()
+    a, b = rng.sample(world.ids, 2)
     if dice < 0.03:
         world.link(a, b, False)
     elif dice < 0.09:
@@ -117,7 +117,7 @@ def _one_fault(world: World, power: bool, crashes: bool) -> None:
             world.link(a, b, True)
     elif dice < 0.11 and crashes:
         if a in world.voters:
-            world.crash(a, power=power and chance.random() < 0.7)
+            world.crash(a, power=power and rng.random() < 0.7)
     elif dice < 0.115 and crashes and power:
         for i in list(world.voters):  # all nodes lose their power
             world.crash(i, power=True)
@@ -130,7 +130,7 @@ def _one_fault(world: World, power: bool, crashes: bool) -> None:
                         world.link(i, j, True)
                 break
     elif dice < 0.18 and crashes and power and world.compaction is not None:
-        world.disks[a].cut_power_at(chance.randrange(1, 12))
+        world.disks[a].cut_power_at(rng.randrange(1, 12))
 
 
 def _make_peace(world: World) -> None:

@@ -39,7 +39,7 @@ from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.feature_levels import FIRST, KNOWN
 from tests.simulation.loop import SimulatedLoop
 
-from .cluster import Boom, CrashingStorage, SeededChance, VirtualClock
+from .cluster import Boom, CrashingStorage, SeededRandomSource, VirtualClock
 from .watched_voters import WatchedVoter, WatchedWorld
 
 STEP_S = 0.05
@@ -94,7 +94,7 @@ class Node(WatchedVoter):
             settings=SETTINGS,
             probe=world.accepts_connections,
             voters=lambda: self.voters.keys(),
-            seats=VoterManager(self, VoterPolicy(replace_s=REPLACE_S)),
+            voter_manager=VoterManager(self, VoterPolicy(replace_s=REPLACE_S)),
         )
         for work in (self.controller.run(), self.seal.run(), self._stay_registered()):
             world.watch(world.loop.spawn(self.process, work))
@@ -168,14 +168,14 @@ class Node(WatchedVoter):
 
 async def _outcome(begin: Callable[[Callable[[Applied], None]], str | None], timeout_s: float | None) -> Proposal:
     future: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
-    if (why := begin(lambda applied: None if future.done() else future.set_result(applied))) is not None:
-        return failed(why)
+    if (reason := begin(lambda applied: None if future.done() else future.set_result(applied))) is not None:
+        return failed(reason)
     await asyncio.wait([future], timeout=timeout_s)
     return proposal_of(future.result()) if future.done() else Proposal(ProposalStatus.UNKNOWN, None, None, "TIMEOUT")
 
 
 def _opened(disk: Any) -> LockedDirectory:
-    with open_directory(DATA, disk, SeededChance()) as directory:
+    with open_directory(DATA, disk, SeededRandomSource()) as directory:
         return directory
 
 
@@ -194,7 +194,7 @@ class KeptWorld(WatchedWorld):
             directory = _opened(host.disk)
             directory.save(replace(directory.identity, format_version=level))
         self.broken: BaseException | None = None  # controllers log errors and go on, so the first is kept here
-        self.wish: int | None = None  # the number of voters that the operator has set
+        self.policy: int | None = None  # the number of voters that the operator has set
         self.former_wishes: list[int | None] = []  # those that may still be in force
         self.is_finalizing = False
         self.leader_dies_in_change = False
@@ -265,17 +265,17 @@ class KeptWorld(WatchedWorld):
     def change(self, leader: WatchedVoter, wanted: VoterSet, done: Callable[[Applied], None]) -> str | None:
         old = self.newest(leader)[1]
         try:
-            why = super().change(leader, wanted, done)
+            reason = super().change(leader, wanted, done)
         except Boom as boom:
             self._breaks(boom)
             raise
-        if why is None:
+        if reason is None:
             if (wrong := self._why_unfounded(old, frozenset(wanted))) is not None:
                 self._breaks(Boom(f"the voters {sorted(old)} became {sorted(wanted)}, but {wrong}"))
             if self.leader_dies_in_change:
                 self.leader_dies_in_change = False
                 self.loop.call_later(self.random.uniform(0, 0.25), self.stop, leader.id)
-        return why
+        return reason
 
     def _why_unfounded(self, old: frozenset[int], new: frozenset[int]) -> str | None:
         for node in self.members():
@@ -286,21 +286,21 @@ class KeptWorld(WatchedWorld):
                 return f"node {node} is no member"
         for node in old - new:
             host = self.hosts[node]
-            if not host.is_member or len(old) > min(map(self._enough, [self.wish, *self.former_wishes])):
+            if not host.is_member or len(old) > min(map(self._enough, [self.policy, *self.former_wishes])):
                 return None
             if host.absence_s(self.now) < REPLACE_S - NOTICED_S / 2:
                 return f"node {node} was away for {host.absence_s(self.now):.1f} s only"
             spare = [self.hosts[other] for other in self.members() if other not in old]
             if not any(each.away_since is None or self.now - each.away_since < NOTICED_S for each in spare):
                 return f"no node can replace node {node}"
-            if len(new) < self._enough(self.wish) - 1 and len(new) % 2:
+            if len(new) < self._enough(self.policy) - 1 and len(new) % 2:
                 return "the voter that was removed before is not replaced yet"
         return None
 
-    def _enough(self, wish: int | None) -> int:
+    def _enough(self, policy: int | None) -> int:
         """Return the number of voters that the operator wants, or that suits the members."""
         members = len(self.members())
-        return wish or (1 if members < 3 else 3 if members < 5 else 5)
+        return policy or (1 if members < 3 else 3 if members < 5 else 5)
 
     def judge_command(self, body: Body) -> None:
         """Check a command that a controller proposes."""
@@ -323,7 +323,7 @@ class KeptWorld(WatchedWorld):
         listed = sorted(leader.machine.image.brokers)
         if listed != members:
             return f"the cluster lists {listed}, but its members are {members}"
-        wanted = min(self._enough(self.wish), len(members) - 1 + len(members) % 2)
+        wanted = min(self._enough(self.policy), len(members) - 1 + len(members) % 2)
         if index > leader.commit_index or not voters <= set(members) or len(voters) != wanted:
             return f"{sorted(voters)} vote, but {wanted} of {members} should"
         return None
@@ -333,7 +333,7 @@ class Operator:
     """Does one random thing after another. After each, all nodes return, and the voters must become complete."""
 
     def __init__(self, world: KeptWorld) -> None:
-        self.world, self.chance = world, world.random
+        self.world, self.rng = world, world.random
 
     async def work(self, scenes: int) -> None:
         world = self.world
@@ -341,12 +341,12 @@ class Operator:
         if world.founded_level == 1:
             await self._upgrade()
         else:
-            world.leader_dies_in_change = self.chance.random() < 0.5
+            world.leader_dies_in_change = self.rng.random() < 0.5
         await self._settle()
         choices = (self._deaths, self._restarts, self._decommission, self._other_number, self._other_leader)
         for _ in range(scenes):
-            world.leader_dies_in_change = self.chance.random() < 0.4
-            await self.chance.choice(choices)()
+            world.leader_dies_in_change = self.rng.random() < 0.4
+            await self.rng.choice(choices)()
             await self._settle()
         await asyncio.sleep(NOTICED_S)
         records = len(world.written)
@@ -355,13 +355,13 @@ class Operator:
             raise Boom("the voters go on changing, although nothing happens")
 
     async def _pause(self, least_s: float, most_s: float) -> None:
-        await asyncio.sleep(self.chance.uniform(least_s, most_s))
+        await asyncio.sleep(self.rng.uniform(least_s, most_s))
 
     async def _until(self, why_not: Callable[[], str | None], meanwhile: Callable[[], None] = lambda: None) -> None:
         deadline = self.world.now + SETTLED_S
-        while (why := why_not()) is not None:
+        while (reason := why_not()) is not None:
             if self.world.now > deadline:
-                raise Boom(f"after {SETTLED_S:g} s without a fault {why}")
+                raise Boom(f"after {SETTLED_S:g} s without a fault {reason}")
             await asyncio.sleep(0.3)
             meanwhile()
 
@@ -378,7 +378,7 @@ class Operator:
         leader = self.world.active()
         return leader is not None and await self.world.ask(leader, body) == Done()
 
-    async def _insist(self, body: Body) -> None:
+    async def _retry_forever(self, body: Body) -> None:
         for _ in range(50):
             if await self._submit(body):
                 return
@@ -391,19 +391,19 @@ class Operator:
     def _some_voters(self, most: int) -> list[int]:
         leader = self.world.active()
         voters = self.world.members() if leader is None else list(leader.voters)
-        return self.chance.sample(voters, self.chance.randint(1, min(most, len(voters))))
+        return self.rng.sample(voters, self.rng.randint(1, min(most, len(voters))))
 
     async def _deaths(self) -> None:
         """Voters die or are cut off, together or one long after the other. Sometimes another node dies, too."""
-        apart_s = self.chance.choice((0.0, 1.0, REPLACE_S + 2))
-        for node in [*self._some_voters(3), *self.chance.sample(self.world.members(), self.chance.randrange(2))]:
-            self.chance.choice((self.world.stop, self.world.cut_off))(node)
+        apart_s = self.rng.choice((0.0, 1.0, REPLACE_S + 2))
+        for node in [*self._some_voters(3), *self.rng.sample(self.world.members(), self.rng.randrange(2))]:
+            self.rng.choice((self.world.stop, self.world.cut_off))(node)
             await asyncio.sleep(apart_s)
         await self._pause(REPLACE_S - apart_s, REPLACE_S + 3 - apart_s)
 
     async def _restarts(self) -> None:
         """All nodes restart, about a second apart."""
-        for node in self.chance.sample(self.world.members(), len(self.world.members())):
+        for node in self.rng.sample(self.world.members(), len(self.world.members())):
             self.world.stop(node)
             await self._pause(0.5, 1.5)
             self.world.bring_back(node)
@@ -412,12 +412,12 @@ class Operator:
         """A voter is stopped and removed. Later its machine starts it again."""
         world, (node,) = self.world, self._some_voters(1)
         leader = world.active()
-        if leader is None or len(leader.voters) < 3 or len(world.members()) <= max(3, world.wish or 0):
+        if leader is None or len(leader.voters) < 3 or len(world.members()) <= max(3, world.policy or 0):
             return
         world.hosts[node].is_retired = True
         world.stop(node)
         await self._pause(1, 3)
-        await self._insist(RetireNode(BrokerId(node)))
+        await self._retry_forever(RetireNode(BrokerId(node)))
         await self._pause(0, 1)
         world.bring_back(node)
         await self._pause(1, 2)
@@ -425,10 +425,12 @@ class Operator:
     async def _other_number(self) -> None:
         """The operator sets the number of voters. Sometimes the leader dies right afterwards."""
         world = self.world
-        world.former_wishes.append(world.wish)
-        world.wish = self.chance.choice([number for number in (1, 3, 5) if number <= len(world.members())])
-        await self._insist(AlterConfigs2(None, "", (LongConfigChange("quorum.voters", "set", str(world.wish)),)))
-        if self.chance.random() < 0.3 and (leader := world.active()) is not None:
+        world.former_wishes.append(world.policy)
+        world.policy = self.rng.choice([number for number in (1, 3, 5) if number <= len(world.members())])
+        await self._retry_forever(
+            AlterConfigs2(None, "", (LongConfigChange("quorum.voters", "set", str(world.policy)),))
+        )
+        if self.rng.random() < 0.3 and (leader := world.active()) is not None:
             world.stop(leader.id)
             await self._pause(1, 3)
 
@@ -452,18 +454,18 @@ class Operator:
             await self._pause(0.1, 0.5)
             world.bring_back(node)
 
-        for node in self.chance.sample(world.ids, len(world.ids)):
+        for node in self.rng.sample(world.ids, len(world.ids)):
             await install(node, is_new=True)
-            if self.chance.random() < 0.3 and not all(host.is_new for host in world.hosts.values()):
+            if self.rng.random() < 0.3 and not all(host.is_new for host in world.hosts.values()):
                 await finalize(self._submit)
         await self._pause(1, 3)
-        node, mishap = self.chance.choice(world.ids), self.chance.choice(("back", "down", "down later", ""))
+        node, mishap = self.rng.choice(world.ids), self.rng.choice(("back", "down", "down later", ""))
         if mishap in ("back", "down"):
             await install(node, is_new=False) if mishap == "back" else world.stop(node)
             await self._pause(NOTICED_S, NOTICED_S + 1)
             await finalize(self._submit)
             await install(node, is_new=True)
-        await finalize(self._insist)
+        await finalize(self._retry_forever)
         if mishap == "down later":
             world.stop(node)
             await self._pause(1, 4)

@@ -49,19 +49,19 @@ for line in open(sys.argv[1]):
 """
 
 
-def random_command(chance: Random, image: MetadataImage) -> Command:
+def random_command(rng: Random, image: MetadataImage) -> Command:
     """Return a command that may fit the image or not."""
-    broker: Any = chance.randint(1, 5)
-    epoch: Any = image.brokers[broker].broker_epoch if broker in image.brokers and chance.random() < 0.9 else 0
-    name = chance.choice("abc")
+    broker: Any = rng.randint(1, 5)
+    epoch: Any = image.brokers[broker].broker_epoch if broker in image.brokers and rng.random() < 0.9 else 0
+    name = rng.choice("abc")
     topic: Any = name * 22
-    number, count, (key, value) = chance.randrange(3), chance.randrange(5), chance.choice(CONFIGS)
-    some: Any = tuple(chance.sample(range(1, 6), chance.randint(1, 3)))
-    run: Any = (broker, f"run {image.index}", f"d{broker}", "h", 1, chance.choice((None, "r")), chance.random() < 0.3)
+    number, count, (key, value) = rng.randrange(3), rng.randrange(5), rng.choice(CONFIGS)
+    some: Any = tuple(rng.sample(range(1, 6), rng.randint(1, 3)))
+    run: Any = (broker, f"run {image.index}", f"d{broker}", "h", 1, rng.choice((None, "r")), rng.random() < 0.3)
     state = image.partition(topic, number)
     epochs: Any = (0, 0) if state is None else (state.leader_epoch, state.partition_epoch)
     members = tuple((each, image.brokers[each].broker_epoch) for each in some if each in image.brokers)
-    directory: Any = f"d{chance.randint(1, 9)}"
+    directory: Any = f"d{rng.randint(1, 9)}"
     bodies: list[kinds.Body] = [
         kinds.RegisterBroker3(*run, previous_broker_epoch=epoch),
         *[kinds.UnfenceBroker(broker, epoch)] * 4,
@@ -74,12 +74,12 @@ def random_command(chance: Random, image: MetadataImage) -> Command:
         kinds.CreateTopicWithConfigs(name, topic, count, len(some), configs={key: value}),
         kinds.CreatePartitions(topic, count, number),
         kinds.DeleteTopic(topic),
-        kinds.AlterConfigs(chance.choice((topic, None)), "", (ConfigChange(key, "set", value),)),
+        kinds.AlterConfigs(rng.choice((topic, None)), "", (ConfigChange(key, "set", value),)),
         kinds.AlterPartition(topic, number, *epochs, members),
         kinds.AlterPartitionReassignments((kinds.Reassignment(topic, number, some),)),
         kinds.ElectLeaders((kinds.Election(topic, number),), unclean=count < 2),
         kinds.AllocateProducerIds(count),
-        chance.choice(  # the first release does not know these
+        rng.choice(  # the first release does not know these
             (
                 kinds.RetireNode(broker),
                 kinds.RegisterBroker4(*run, machine="m"),
@@ -87,16 +87,16 @@ def random_command(chance: Random, image: MetadataImage) -> Command:
             )
         ),
     ]
-    body = bodies[0] if len(image.brokers) < 3 else chance.choice(bodies)
-    requester = Requester(broker, epoch, image.index // 3) if epoch and chance.random() < 0.7 else None
-    return Command(0, requester, body, f"change {image.index // 3}" if chance.random() < 0.2 else None)
+    body = bodies[0] if len(image.brokers) < 3 else rng.choice(bodies)
+    requester = Requester(broker, epoch, image.index // 3) if epoch and rng.random() < 0.7 else None
+    return Command(0, requester, body, f"change {image.index // 3}" if rng.random() < 0.2 else None)
 
 
 def _history(seed: int) -> Iterator[tuple[bytes, MetadataImage]]:
     """Yield each command of a seed, and this release's image after it."""
-    chance, machine = Random(seed), MetadataStateMachine(empty_image("c"))
+    rng, machine = Random(seed), MetadataStateMachine(empty_image("c"))
     for index in range(1, COMMANDS + 1):
-        command = encode_command(random_command(chance, machine.image))
+        command = encode_command(random_command(rng, machine.image))
         machine.apply(index, 1, command)
         yield command, machine.image
 

@@ -39,7 +39,7 @@ from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, ProducerI
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.identity import FIRST_GENERATION
 
-from .cluster import Boom, CrashingStorage, PowerCut, SeededChance
+from .cluster import Boom, CrashingStorage, PowerCut, SeededRandomSource
 
 DATA = Path("/data")
 TOPIC = TopicId("A" * 22)
@@ -74,8 +74,8 @@ class Brokers:
 class Quorum:
     """One generation of the quorum, with random commands of brokers and clients."""
 
-    def __init__(self, chance: Random, brokers: Brokers, image: MetadataImage, term: int) -> None:
-        self.chance, self.brokers, self.term = chance, brokers, term
+    def __init__(self, rng: Random, brokers: Brokers, image: MetadataImage, term: int) -> None:
+        self.rng, self.brokers, self.term = rng, brokers, term
         self.entries: list[tuple[bytes, int, int]] = []
         self._partitions = self._partitions_in(image)
         self.machine = MetadataStateMachine(image, self._look)
@@ -113,7 +113,7 @@ class Quorum:
 
     def live(self, steps: int) -> None:
         for _ in range(steps):
-            broker, dice = self.machine.image.brokers[self.chance.choice(BROKERS)], self.chance.random()
+            broker, dice = self.machine.image.brokers[self.rng.choice(BROKERS)], self.rng.random()
             if dice < 0.15:
                 self.do(FenceBroker(broker.broker_id, broker.broker_epoch))
             elif dice < 0.3:
@@ -129,7 +129,7 @@ class Quorum:
                 assert isinstance(block, ProducerIdBlock), block
                 self.brokers.given(self, "the producer ids from", block.start)
             else:
-                self._write(self.chance.randrange(len(self._partitions)))
+                self._write(self.rng.randrange(len(self._partitions)))
 
     def _write(self, number: int) -> None:
         """Append a record. Some followers fetch it, and the leader asks to have just those in sync."""
@@ -138,10 +138,10 @@ class Quorum:
             return
         log = (*brokers.logs.get((state.leader, number), ()), next(brokers.counter))
         running = [replica for replica in state.replicas if image.brokers[replica].active]
-        holders = [replica for replica in running if replica == state.leader or self.chance.random() < 0.7]
+        holders = [replica for replica in running if replica == state.leader or self.rng.random() < 0.7]
         for replica in holders:
             brokers.logs[replica, number], brokers.epochs[replica, number] = log, state.leader_epoch
-        if set(holders) != set(state.isr) and self.chance.random() < 0.7:
+        if set(holders) != set(state.isr) and self.rng.random() < 0.7:
             members = tuple((replica, image.brokers[replica].broker_epoch) for replica in holders)
             requester = Requester(state.leader, image.brokers[state.leader].broker_epoch, next(brokers.counter))
             self.do(AlterPartition(TOPIC, number, state.leader_epoch, state.partition_epoch, members), requester)
@@ -157,7 +157,7 @@ class Quorum:
     def elect_by_logs(self) -> None:
         """Let the brokers return one after the other, and report their logs in time."""
         elections, now_s, brokers = LogElections(), 0.0, self.brokers
-        for broker in self.chance.sample(BROKERS, len(BROKERS)):
+        for broker in self.rng.sample(BROKERS, len(BROKERS)):
             self.start(broker)
             ends = [
                 LogEnd(TOPIC, number, LeaderEpoch(brokers.epochs.get(key, -1)), Offset(len(brokers.logs.get(key, ()))))
@@ -165,7 +165,7 @@ class Quorum:
                 if (key := (broker, number)) and broker in state.replicas
             ]
             elections.note(LogReport(broker, self.machine.image.brokers[broker].broker_epoch, ends, is_last=True))
-            now_s += self.chance.uniform(1, 5)
+            now_s += self.rng.uniform(1, 5)
             for _ in self._partitions:
                 if (body := elections.next(self.machine.image, now_s)) is not None:
                     self.do(body)
@@ -174,7 +174,7 @@ class Quorum:
 
 
 def _opened(disk: CrashingStorage) -> LockedDirectory:
-    with open_directory(DATA, disk, SeededChance()) as directory:
+    with open_directory(DATA, disk, SeededRandomSource()) as directory:
         return directory
 
 
@@ -193,17 +193,17 @@ def _disk_with(seed: int, entries: Sequence[tuple[bytes, int, int]]) -> Crashing
     return disk
 
 
-def _recover(disk: CrashingStorage, chance: Random) -> tuple[MetadataImage, int]:
+def _recover(disk: CrashingStorage, rng: Random) -> tuple[MetadataImage, int]:
     """Repeat the recovery until the identity names a new generation. Returns its first image and term."""
     while (generation := _opened(disk).identity.generation) == FIRST_GENERATION:
-        disk.cut_power_at(chance.randint(1, 80))
+        disk.cut_power_at(rng.randint(1, 80))
         try:
-            heir, tag = unsafe_recovery.RecoverableMetadata("c", 2), f"{chance.getrandbits(32):x}"
-            unsafe_recovery.begin_generation(_opened(disk), FIRST_GENERATION, VoterEndpoint("h", 1), heir, tag)
+            recoverable, tag = unsafe_recovery.RecoverableMetadata("c", 2), f"{rng.getrandbits(32):x}"
+            unsafe_recovery.begin_generation(_opened(disk), FIRST_GENERATION, VoterEndpoint("h", 1), recoverable, tag)
         except PowerCut:
             pass
         finally:
-            disk = disk.crash(chance.randrange(1 << 30))
+            disk = disk.crash(rng.randrange(1 << 30))
     home = DATA / generation.directory
     wal, snapshot = open_log(home / "wal", disk, SnapshotStore(home / "snapshots", disk, generation.name_of("c")))
     wal.close()
@@ -214,18 +214,18 @@ def _recover(disk: CrashingStorage, chance: Random) -> tuple[MetadataImage, int]
 
 def live_through_recovery(seed: int) -> None:
     """Run a history. Raises Boom."""
-    chance, brokers = Random(seed), Brokers()
-    old = Quorum(chance, brokers, empty_image("c", 2), term=1)
+    rng, brokers = Random(seed), Brokers()
+    old = Quorum(rng, brokers, empty_image("c", 2), term=1)
     for broker in BROKERS:
         old.start(broker)
     old.do(CreateTopic("t", TOPIC, PARTITIONS, 3))
-    old.live(chance.randrange(60))
+    old.live(rng.randrange(60))
     disk = _disk_with(seed, old.entries)
-    old.live(chance.randrange(60))
-    if chance.random() < 0.3:
+    old.live(rng.randrange(60))
+    if rng.random() < 0.3:
         old.grow()
-    new = Quorum(chance, brokers, *_recover(disk, chance))
+    new = Quorum(rng, brokers, *_recover(disk, rng))
     new.elect_by_logs()
-    if chance.random() < 0.3:
+    if rng.random() < 0.3:
         new.grow()
     new.live(60)

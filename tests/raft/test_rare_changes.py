@@ -36,17 +36,17 @@ def test_a_new_leader_does_not_count_on_a_voter_that_it_has_never_heard() -> Non
     world = World(1, 3)
     dead = world.run_to_leader().id
     world.crash(dead, power=True)
-    heir = world.run_to_leader()
-    assert "OTTLA-QUORUM-UNSAFE" in str(change(heir, set_of(heir.id, dead)))
+    recoverable = world.run_to_leader()
+    assert "OTTLA-QUORUM-UNSAFE" in str(change(recoverable, set_of(recoverable.id, dead)))
 
 
 def test_a_removed_voter_that_loses_its_power_is_dialled_no_more() -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        seats = Seats(cluster)
-        await seats.begin()
-        follower = seats.follower()
+        voter_manager = Seats(cluster)
+        await voter_manager.begin()
+        follower = voter_manager.follower()
         assert follower is not None
-        await seats.set_number(1)
+        await voter_manager.set_number(1)
         await asyncio.sleep(1)  # it is removed, and not an observer yet
         cluster.power_loss(follower.host)
         await asyncio.sleep(2 * FORGOTTEN_S)

@@ -39,11 +39,11 @@ class WatchedVoter(Voter):
             self.answered_at, self.acknowledged = {}, {}
         self.watcher.judge(self, committed)
 
-    def note_answer(self, sender: int, answer: NextIndex) -> None:
-        if answer.term == self.led_term:
+    def note_answer(self, sender: int, response: NextIndex) -> None:
+        if response.term == self.led_term:
             self.answered_at[sender] = self.world.now
-            if answer.success:
-                self.acknowledged[sender] = max(self.acknowledged.get(sender, 0), answer.next_index - 1)
+            if response.success:
+                self.acknowledged[sender] = max(self.acknowledged.get(sender, 0), response.next_index - 1)
 
     def heard_within(self, seconds: float) -> set[int]:
         """Return this leader and the nodes that have answered it."""
@@ -125,15 +125,15 @@ class WatchedWorld(World):
         last, old = self.newest(leader)
         record = (leader.wal.last_index + 1, leader.core.term, frozenset(wanted))
         try:
-            why = leader.core.change_voters(wanted, done)
+            reason = leader.core.change_voters(wanted, done)
         except PowerCut:  # the record may be on the disk all the same
             self._note(record)
             raise
-        if why is None:
+        if reason is None:
             self._note(record)
             if (wrong := self._why_wrong(leader, last, old, frozenset(wanted))) is not None:
                 raise Boom(f"node {leader.id} changed {sorted(old)} to {sorted(wanted)}, but {wrong}")
-        return why
+        return reason
 
     def _note(self, record: tuple[int, int, frozenset[int]]) -> None:
         self.written = sorted([*self.written, record], key=lambda each: each[:2])

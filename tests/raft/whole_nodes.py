@@ -49,8 +49,8 @@ def live(seed: int, story: Story, **options: Any) -> None:
 
 def _running(cluster: SimulatedCluster) -> Iterator[tuple[Member, Components]]:
     for member in cluster.running():
-        if member.node is not None and member.node.parts is not None:
-            yield member, member.node.parts
+        if member.node is not None and member.node.components is not None:
+            yield member, member.node.components
 
 
 async def _as(host: str, cluster: SimulatedCluster, work: Coroutine[Any, Any, T]) -> T:
@@ -64,7 +64,7 @@ class Seats:
     """Of four nodes, one or three vote in turn. Nodes restart, get other addresses, and die once they are removed."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        self.cluster, self.chance = cluster, seeded(cluster.seed, "seats")
+        self.cluster, self.rng = cluster, seeded(cluster.seed, "seats")
         self.wanted = 3
         self._promised: dict[str, tuple[int, int | None]] = {}  # term and vote, by host
         self._used_at: dict[str, float] = {}  # when a node last ran at an address
@@ -85,7 +85,7 @@ class Seats:
     async def run(self) -> None:
         await self.begin()
         for _ in range(3):
-            await self.chance.choice((self._other_number, self._other_number, self._move))()
+            await self.rng.choice((self._other_number, self._other_number, self._move))()
             await self.cluster.until(self._is_settled, "settled", 30)
 
     def _check(self) -> None:
@@ -129,9 +129,9 @@ class Seats:
 
     def follower(self) -> Member | None:
         """Return one of the voters that do not lead."""
-        seats = ((member, parts.quorum) for member, parts in _running(self.cluster))
-        found = [member for member, seat in seats if seat.takes_part and not seat.is_leader]
-        return self.chance.choice(found) if found else None
+        voter_manager = ((member, parts.quorum) for member, parts in _running(self.cluster))
+        found = [member for member, seat in voter_manager if seat.takes_part and not seat.is_leader]
+        return self.rng.choice(found) if found else None
 
     async def set_number(self, voters: int) -> None:
         async def ask() -> None:
@@ -145,9 +145,9 @@ class Seats:
         """Let three voters become one, or the other way round. A removed one may be away for some time."""
         follower = self.follower()
         await self.set_number(4 - self.wanted)
-        if follower is not None and self.chance.random() < 0.6:
-            await asyncio.sleep(self.chance.uniform(1, 3))
-            self.chance.choice((self.cluster.kill, self.cluster.power_loss))(follower.host)
+        if follower is not None and self.rng.random() < 0.6:
+            await asyncio.sleep(self.rng.uniform(1, 3))
+            self.rng.choice((self.cluster.kill, self.cluster.power_loss))(follower.host)
             await asyncio.sleep(FORGOTTEN_S + 4)
             self.cluster.start(follower.host)
 
@@ -205,21 +205,21 @@ class Restoring:
     """A group reads along while leaders change and a backup is made. The backup is restored beside the original."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        self.cluster, self.chance = cluster, seeded(cluster.seed, "backup")
+        self.cluster, self.rng = cluster, seeded(cluster.seed, "backup")
         self.handled = 0
 
     async def run(self) -> None:
-        cluster, chance, place = self.cluster, self.chance, Memory()
+        cluster, rng, place = self.cluster, self.rng, Memory()
         cluster.start_all()
         await cluster.until_ready()
         working = cluster.loop.spawn(CLIENT, self._write_and_read())
         await cluster.until(lambda: self.handled > 0, "reading")
-        for _ in range(chance.randrange(3)):
+        for _ in range(rng.randrange(3)):
             await self._restart_leader("t")
         handled = self.handled
         await cluster.until(lambda: self.handled > handled, "reading again")
         for host in cluster.hosts:
-            cluster.slow_link(OPERATOR, host, chance.choice((0.001, 0.05, 0.2)))
+            cluster.slow_link(OPERATOR, host, rng.choice((0.001, 0.05, 0.2)))
         await _as(OPERATOR, cluster, self._back_up(place))
         working.cancel()
         cluster.heal()
@@ -238,7 +238,7 @@ class Restoring:
                     await anext(aiter(consumer))
                     await consumer.commit()
                     self.handled += 1
-                    await asyncio.sleep(self.chance.uniform(0, 0.1))
+                    await asyncio.sleep(self.rng.uniform(0, 0.1))
 
     async def _restart_leader(self, topic: str) -> None:
         running = list(_running(self.cluster))
@@ -292,11 +292,11 @@ def live_through_restore(seed: int) -> None:
 
 async def _damage(cluster: SimulatedCluster) -> None:
     """Damage a log with one to three replicas, of which another one may be down."""
-    chance, records = seeded(cluster.seed, "damage"), 10
+    rng, records = seeded(cluster.seed, "damage"), 10
 
     async def write() -> None:
         async with connect(cluster.servers) as client, client.producer() as producer:
-            await client.admin.create_topic("t", partitions=1, replication=chance.randint(1, 3))
+            await client.admin.create_topic("t", partitions=1, replication=rng.randint(1, 3))
             for _ in range(records):
                 await producer.send("t", b"value")
 
@@ -306,15 +306,15 @@ async def _damage(cluster: SimulatedCluster) -> None:
     cluster.start_all()
     await cluster.until_ready()
     await _as(CLIENT, cluster, write())
-    victim, *others = chance.sample(sorted(logs()), len(logs()))
-    if others and chance.random() < 0.6:
+    victim, *others = rng.sample(sorted(logs()), len(logs()))
+    if others and rng.random() < 0.6:
         cluster.kill(others.pop())
-        await asyncio.sleep(chance.uniform(2, 4))
-    while rot_log(cluster.members[victim].storage, logs()[victim], chance) is None:
+        await asyncio.sleep(rng.uniform(2, 4))
+    while rot_log(cluster.members[victim].storage, logs()[victim], rng) is None:
         pass
     parts = next(parts for member, parts in _running(cluster) if member.host == victim)
     await cluster.until(lambda: bool(parts.manager.offline or parts.logs.quarantined), "found")
-    await asyncio.sleep(chance.uniform(2, 4))
+    await asyncio.sleep(rng.uniform(2, 4))
     has_another = any(log.log_end_offset == records for host, log in logs().items() if host != victim)
     if parts.logs.quarantined and not has_another:
         raise Violation(f"{victim} has set its log aside, but no other node that runs has the records")

@@ -39,23 +39,23 @@ for line in open(sys.argv[1]):
 """
 
 
-def _config_command(chance: Random) -> Command:
+def _config_command(rng: Random) -> Command:
     def change(rules: Any, kind: type[ConfigChange] = LongConfigChange) -> Any:
         lists = [name for name in sorted(rules) if rules[name].kind == "list"]
-        name = chance.choice(lists if chance.random() < 0.3 else [*sorted(rules), *LATER_NAMES])
-        return kind(name, chance.choice(("set", "set", "delete", "append", "subtract")), chance.choice(VALUES))
+        name = rng.choice(lists if rng.random() < 0.3 else [*sorted(rules), *LATER_NAMES])
+        return kind(name, rng.choice(("set", "set", "delete", "append", "subtract")), rng.choice(VALUES))
 
-    tables, name = tables_at(LEVEL), chance.choice("abc")
+    tables, name = tables_at(LEVEL), rng.choice("abc")
     topic: Any = name * 22
     of_topic, of_group = change(tables.topic), change(GROUP_CONFIGS, ConfigChange)
     configs = {of_topic.key: of_topic.value}
     bodies: list[kinds.Body] = [
         kinds.CreateTopic3(name, topic, 1, 1, configs=configs),
-        kinds.CreateTopic3(name, topic, 1, 1, configs={"segment.jitter.ms": "9", "segment.ms": chance.choice("89")}),
-        *[kinds.AlterConfigs2(topic, "", (of_topic,), chance.random() < 0.1)] * 4,
-        kinds.AlterConfigs2(None, chance.choice(("", "1")), (change(tables.broker),)),
+        kinds.CreateTopic3(name, topic, 1, 1, configs={"segment.jitter.ms": "9", "segment.ms": rng.choice("89")}),
+        *[kinds.AlterConfigs2(topic, "", (of_topic,), rng.random() < 0.1)] * 4,
+        kinds.AlterConfigs2(None, rng.choice(("", "1")), (change(tables.broker),)),
         kinds.AlterGroupConfigs(name, (of_group,)),
-        chance.choice(  # that release does not know these
+        rng.choice(  # that release does not know these
             (
                 kinds.CreateTopic4(name, topic, 1, 1, configs=configs),
                 kinds.AlterConfigs3(topic, "", (of_topic,)),
@@ -63,15 +63,15 @@ def _config_command(chance: Random) -> Command:
             )
         ),
     ]
-    return Command(0, None, chance.choice(bodies), chance.choice((None, f"change {chance.random()}")))
+    return Command(0, None, rng.choice(bodies), rng.choice((None, f"change {rng.random()}")))
 
 
 def _history(seed: int) -> Iterator[tuple[bytes, bytes, MetadataImage]]:
     """Yield each command of a seed, with this release's result and image."""
-    chance, machine = Random(seed), MetadataStateMachine(empty_image("c", LEVEL))
+    rng, machine = Random(seed), MetadataStateMachine(empty_image("c", LEVEL))
     for index in range(1, COMMANDS + 1):
-        is_config = index > 30 and chance.random() < 0.6
-        command = encode_command(_config_command(chance) if is_config else random_command(chance, machine.image))
+        is_config = index > 30 and rng.random() < 0.6
+        command = encode_command(_config_command(rng) if is_config else random_command(rng, machine.image))
         yield command, machine.apply(index, 1, command), machine.image
 
 

@@ -47,9 +47,9 @@ def _handshake() -> dict[str, bytes]:
     proof = handshake._prove(b"secret", b"introducer", b"first hello", b"second hello")
     return {
         "hello": introduction.hello(),
-        "answer": (answer := acceptance.hello(introduction.hello())),
-        "proof": introduction.answer(answer),
-        "welcome": acceptance.proof(introduction.answer(answer)),
+        "answer": (response := acceptance.hello(introduction.hello())),
+        "proof": introduction.respond(response),
+        "welcome": acceptance.proof(introduction.respond(response)),
         "proof-with-secret": msgspec.msgpack.encode(handshake._Proof(proof)),
         "refused": handshake.refusal(handshake.HandshakeRefused(handshake.WRONG_SECRET, "why")),
     }

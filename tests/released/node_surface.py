@@ -68,13 +68,13 @@ def describe_node() -> dict[str, Surface]:
     with noting_routers() as routers, cluster(kafka=True) as servers:
         address = servers.servers[0]
         path = f"/v3/clusters/-/topics/{TOPIC}/records"
-        answers = {f"POST {path}": _answer(f"http://{address}{path}", json.dumps(RECORD).encode())}
+        responses = {f"POST {path}": _handle(f"http://{address}{path}", json.dumps(RECORD).encode())}
         with _member(address):
-            answers |= {f"GET {path}": _answer(f"http://{address}{path}") for path in REQUESTS}
-            answers |= {f"ottla {command} -o json": _shown_by(command, address) for command in COMMANDS}
+            responses |= {f"GET {path}": _handle(f"http://{address}{path}") for path in REQUESTS}
+            responses |= {f"ottla {command} -o json": _shown_by(command, address) for command in COMMANDS}
         return {
             "routes": describe_routes(routers),
-            "answers": answers,
+            "answers": responses,
             "operations": _operations(f"http://{address}/openapi.json"),
             "metrics": _metrics(f"http://{address}/metrics"),
             "kafka metrics": _metrics(f"http://{address}/metrics/kafka"),
@@ -120,11 +120,11 @@ def describe_routes(routers: list[UrlDispatcher]) -> Surface:
     return {path: {**entry, "methods": sorted(set(entry["methods"]))} for path, entry in sorted(found.items())}
 
 
-def _answer(url: str, body: bytes | None = None) -> Entry:
+def _handle(url: str, body: bytes | None = None) -> Entry:
     request = urllib.request.Request(url, body, {"content-type": "application/json"})
     try:
-        with urllib.request.urlopen(request, timeout=20) as answer:
-            return {"is": "answer", "status": answer.status, "shows": _names(json.load(answer))}
+        with urllib.request.urlopen(request, timeout=20) as response:
+            return {"is": "answer", "status": response.status, "shows": _names(json.load(response))}
     except urllib.error.HTTPError as refusal:
         return {"is": "answer", "status": refusal.code, "shows": _names(json.load(refusal))}
 
@@ -156,8 +156,8 @@ def _paths(document: Any, within: str) -> Iterator[str]:
 
 def _operations(url: str) -> Surface:
     """Return the query parameters of each operation of the REST API, and the fields of its request and response."""
-    with urllib.request.urlopen(url, timeout=20) as answer:
-        document = json.load(answer)
+    with urllib.request.urlopen(url, timeout=20) as response:
+        document = json.load(response)
     schemas, found = document["components"]["schemas"], {}
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
@@ -184,8 +184,8 @@ def _fields(schema: Any, within: str, schemas: dict[str, Any], seen: tuple[str, 
 
 
 def _metrics(url: str) -> Surface:
-    with urllib.request.urlopen(url, timeout=20) as answer:
-        families = list(text_string_to_metric_families(answer.read().decode()))
+    with urllib.request.urlopen(url, timeout=20) as response:
+        families = list(text_string_to_metric_families(response.read().decode()))
     return {
         family.name: {
             "is": "metric",

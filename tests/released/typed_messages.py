@@ -134,8 +134,8 @@ def short_messages() -> dict[str, str]:
     return {
         "one position": compact_fetch.encode_question(positions[:1]).hex(),
         "two positions": compact_fetch.encode_question(positions).hex(),
-        "one partition": compact_fetch.encode_one_answer(1, 2, *news[0][3:], b"abc").hex(),
-        "two partitions": compact_fetch.encode_answer(news).hex(),
+        "one partition": compact_fetch.encode_one_response(1, 2, *news[0][3:], b"abc").hex(),
+        "two partitions": compact_fetch.encode_compact_response(news).hex(),
     }
 
 

@@ -115,8 +115,8 @@ def main() -> None:
         pairs = [[json.dumps(reader), json.dumps(writer)] for reader, writer in itertools.product(group, group)]
         command = ["java", "-cp", f"{sys.argv[1]}/*", str(HERE / "JavaAvro.java")]
         answered = subprocess.run(command, input=json.dumps(pairs).encode(), capture_output=True, check=True)
-        answers = json.loads(answered.stdout)
-        rows = [answers[at : at + len(group)] for at in range(0, len(answers), len(group))]
+        responses = json.loads(answered.stdout)
+        rows = [responses[at : at + len(group)] for at in range(0, len(responses), len(group))]
         recorded += [
             {
                 "text": row[0].get("text"),

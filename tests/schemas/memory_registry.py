@@ -37,13 +37,13 @@ class MemoryRegistry:
         request = SchemasRequest(method, path, dict(pairs), json.dumps(body).encode(), properties=properties)
         try:
             decide = asyncio.run(Preparation(_at_once, lambda: self.level).prepare(self.table, asked_in(request)))
-            answer = decide(self.table)
+            response = decide(self.table)
         except RegistryError as refusal:
             self.message = f"{refusal} {refusal.hint}"
             return refusal.code
-        for record in answer.records:
+        for record in response.records:
             self._write(encode_key(record), encode_value(record))
-        return answer.document
+        return response.document
 
     def _write(self, key: bytes, value: bytes | None) -> None:
         self.log.append((key, value))

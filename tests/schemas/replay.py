@@ -28,10 +28,10 @@ def differences(url: str, file: Path) -> list[str]:
     found = []
     for each in conversation["requests"]:
         method, _, path = each["send"].partition(" ")
-        status, answer = _ask(method, url.rstrip("/") + filled(path, known), _body(filled(each.get("body"), known)))
-        if status != each.get("status", 200) or ("answer" in each and not fits(each["answer"], answer, known)):
+        status, response = _ask(method, url.rstrip("/") + filled(path, known), _body(filled(each.get("body"), known)))
+        if status != each.get("status", 200) or ("answer" in each and not fits(each["answer"], response, known)):
             expected = f"{each.get('status', 200)} {json.dumps(filled(each.get('answer', '...'), known))}"
-            found.append(f"{method} {filled(path, known)}: expected {expected}, got {status} {json.dumps(answer)}")
+            found.append(f"{method} {filled(path, known)}: expected {expected}, got {status} {json.dumps(response)}")
     return found
 
 
@@ -49,21 +49,21 @@ def filled(given: Any, known: dict[str, Any]) -> Any:
     return NAME.sub(lambda match: str(known.get(match[1], match[0])), given)
 
 
-def fits(expected: Any, answer: Any, known: dict[str, Any]) -> bool:
+def fits(expected: Any, response: Any, known: dict[str, Any]) -> bool:
     """Return whether an answer has the expected parts, and note the values that get their names now."""
     if isinstance(expected, dict):
-        return isinstance(answer, dict) and all(
-            name in answer and fits(value, answer[name], known) for name, value in expected.items()
+        return isinstance(response, dict) and all(
+            name in response and fits(value, response[name], known) for name, value in expected.items()
         )
     if isinstance(expected, list):
         return (
-            isinstance(answer, list)
-            and len(answer) == len(expected)
-            and all(fits(one, other, known) for one, other in zip(expected, answer, strict=True))
+            isinstance(response, list)
+            and len(response) == len(expected)
+            and all(fits(one, other, known) for one, other in zip(expected, response, strict=True))
         )
     if isinstance(expected, str) and (name := NAME.fullmatch(expected)) is not None:
-        return bool(known.setdefault(name[1], answer) == answer)
-    return bool(filled(expected, known) == answer)
+        return bool(known.setdefault(name[1], response) == response)
+    return bool(filled(expected, known) == response)
 
 
 def _body(given: Any) -> bytes | None:

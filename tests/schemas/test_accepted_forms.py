@@ -43,7 +43,7 @@ def test_small_jobs_have_a_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subprocess_runner, "TIMEOUT_S", -1)
     known = RegisteredSchema("JSON", blocks(2, {}))
     with pytest.raises(InvalidSchema, match="could not be checked within"):
-        subprocess_runner.do_here_or_aside(Compare("FULL", False, known, ((1, known),)), list)
+        subprocess_runner.run_here_or_in_subprocess(Compare("FULL", False, known, ((1, known),)), list)
 
 
 def test_references_in_a_bundle_are_relative_to_their_part() -> None:

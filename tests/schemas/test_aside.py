@@ -8,7 +8,7 @@ from ottla.schemas import subprocess_runner
 from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
 from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
-from ottla.schemas.subprocess_runner import do_here_or_aside
+from ottla.schemas.subprocess_runner import run_here_or_in_subprocess
 
 COUNT = 1_000
 
@@ -27,8 +27,8 @@ def of_size(kind: str) -> RegisteredSchema:
 
 def test_another_process_gives_the_same_answers() -> None:
     old, new = of_size("integer"), of_size("string")
-    assert do_here_or_aside(Normalize(old), StoredSchema) == StoredSchema(old.text.schema, old.text.schema)
-    found: list[CompatibilityResult] = do_here_or_aside(
+    assert run_here_or_in_subprocess(Normalize(old), StoredSchema) == StoredSchema(old.text.schema, old.text.schema)
+    found: list[CompatibilityResult] = run_here_or_in_subprocess(
         Compare("FULL", False, new, ((7, old),)), list[CompatibilityResult]
     )
     assert [(each.version, each.reads_old, len(each.breaks)) for each in found] == [
@@ -48,10 +48,10 @@ def test_another_process_gives_the_same_answers() -> None:
 )
 def test_a_megabyte_of_nonsense_is_refused(kind: str, text: str) -> None:
     with pytest.raises(InvalidSchema, match=r"\w"):
-        do_here_or_aside(Normalize(RegisteredSchema(kind, SchemaText(text))), StoredSchema)
+        run_here_or_in_subprocess(Normalize(RegisteredSchema(kind, SchemaText(text))), StoredSchema)
 
 
 def test_what_takes_too_long_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subprocess_runner, "TIMEOUT_S", 0.001)
     with pytest.raises(InvalidSchema, match="could not be checked within"):
-        do_here_or_aside(Normalize(of_size("string")), StoredSchema)
+        run_here_or_in_subprocess(Normalize(of_size("string")), StoredSchema)

@@ -19,11 +19,11 @@ async def test_only_deletions_are_not_repeated(
     manager: Any = SimpleNamespace(image=None, clock=SystemClock())
     none: Any = None
     parts = coordinators.SchemaComponents(manager, none, none, none, none, 1)
-    answers = [SchemasResponse(500, b'{"error_code":50002}'), SchemasResponse(200, b"{}")]
+    responses = [SchemasResponse(500, b'{"error_code":50002}'), SchemasResponse(200, b"{}")]
 
-    async def answer(request: SchemasRequest) -> SchemasResponse:
-        return answers.pop(0)
+    async def handle(request: SchemasRequest) -> SchemasResponse:
+        return responses.pop(0)
 
-    parts._registrar = SimpleNamespace(answer=answer)  # type: ignore[assignment]
+    parts._registrar = SimpleNamespace(answer=handle)  # type: ignore[assignment]
     request = SchemasRequest(method, ("subjects", "a", "versions"), {}, b"")
-    assert [(await parts.answer(request)).status for _ in statuses] == statuses
+    assert [(await parts.handle(request)).status for _ in statuses] == statuses

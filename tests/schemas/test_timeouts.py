@@ -33,8 +33,8 @@ async def test_a_request_that_gets_no_thread_says_so(monkeypatch: pytest.MonkeyP
     busy = coordinator.SchemaCoordinator.__new__(coordinator.SchemaCoordinator)
     busy._preparation = Preparation(lambda call: asyncio.Event().wait())
     request = SchemasRequest("POST", ("subjects", "a", "versions"), {}, b'{"schema": "int"}')
-    answer = json.loads((await asyncio.wait_for(busy._decided(None, request), 10)).body)
-    assert (answer["error_code"], "busy checking schemas" in answer["message"]) == (50002, True)
+    response = json.loads((await asyncio.wait_for(busy._decided(None, request), 10)).body)
+    assert (response["error_code"], "busy checking schemas" in response["message"]) == (50002, True)
 
 
 async def test_status_503_has_an_error_code(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -49,7 +49,7 @@ async def test_status_503_has_an_error_code(monkeypatch: pytest.MonkeyPatch) -> 
 
     monkeypatch.setattr(http, "read_body", read_body)
     monkeypatch.setattr(http, "current_caller", lambda: SimpleNamespace(mode="on"))
-    response = await http.SchemaHandlers(client, "", lambda request: None).answer(
+    response = await http.SchemaHandlers(client, "", lambda request: None).handle(
         make_mocked_request("GET", "/subjects")
     )
     message = "the registry did not answer within 10 seconds: timed out"

@@ -275,12 +275,12 @@ async def test_a_topic_refuses_records_without_a_registered_schema(servers, regi
         elsewhere = registry.get_latest_version("other-value").schema_id
         own = registry.register_schema("t-elsewhere", Schema('"string"', "AVRO"))
         async with client.producer() as producer:
-            for value, why in (
+            for value, reason in (
                 (b'{"number": 1}', "the value of record 0 in the batch has no schema id"),
                 (b"\0\0\0\xff\xff1", "has the schema 65535, which is not in the registry"),
                 (b"\0" + own.to_bytes(4, "big"), f"has the schema {own}, which belongs to t-elsewhere"),
             ):
-                with pytest.raises(ottla.RequestFailed, match=why) as refused:
+                with pytest.raises(ottla.RequestFailed, match=reason) as refused:
                     await producer.send("checked", value)
                 assert refused.value.error == ottla.ErrorCode.INVALID_RECORD
             await producer.send("checked", b"\0" + elsewhere.to_bytes(4, "big"))  # the same schema, and so the same id

@@ -36,7 +36,7 @@ class PowerCut(BaseException):
     """
 
 
-class SeededChance:
+class SeededRandomSource:
     """A Chance whose results depend only on its seed."""
 
     def __init__(self, seed: int = 0) -> None:
@@ -78,14 +78,14 @@ class _FileNode:
         self.durable = bytes(self.current)
         self.pending.clear()
 
-    def crash(self, chance: RandomSource, holes: bool) -> None:
+    def crash(self, rng: RandomSource, holes: bool) -> None:
         """Keep the durable bytes and a prefix of the unsynced changes, the last of them torn."""
         content = bytearray(self.durable)
-        kept = chance.randbelow(len(self.pending) + 1)
+        kept = rng.randbelow(len(self.pending) + 1)
         for change in self.pending[:kept]:
-            _apply(content, _with_hole(change, chance) if holes else change)
+            _apply(content, _with_hole(change, rng) if holes else change)
         if kept < len(self.pending) and isinstance(torn := self.pending[kept], _Write):
-            _apply(content, _Write(torn.position, torn.data[: chance.randbelow(len(torn.data) + 1)]))
+            _apply(content, _Write(torn.position, torn.data[: rng.randbelow(len(torn.data) + 1)]))
         self.durable = bytes(content)
         self.current = content
         self.pending = []
@@ -100,11 +100,11 @@ def _apply(content: bytearray, change: _Write | _Cut) -> None:
         content[change.position : change.position + len(change.data)] = change.data
 
 
-def _with_hole(change: _Write | _Cut, chance: RandomSource) -> _Write | _Cut:
+def _with_hole(change: _Write | _Cut, rng: RandomSource) -> _Write | _Cut:
     """Return the change with a sector of zeros: the disk has the file's new length, but not this part of its data."""
-    if isinstance(change, _Cut) or not change.data or chance.random() < 0.7:
+    if isinstance(change, _Cut) or not change.data or rng.random() < 0.7:
         return change
-    start = chance.randbelow(len(change.data))
+    start = rng.randbelow(len(change.data))
     data = bytearray(change.data)
     data[start : start + SECTOR] = bytes(len(data[start : start + SECTOR]))
     return _Write(change.position, bytes(data))
@@ -125,15 +125,15 @@ class _DirectoryNode:
         self.durable = dict(self.current)
         self.pending.clear()
 
-    def crash(self, chance: RandomSource, holes: bool) -> None:
+    def crash(self, rng: RandomSource, holes: bool) -> None:
         """Keep a prefix of the unsynced changes, since metadata journals are ordered. Then crash the nodes below."""
-        kept = chance.randbelow(len(self.pending) + 1)
+        kept = rng.randbelow(len(self.pending) + 1)
         for change in self.pending[:kept]:
             _rename(self.durable, change)
         self.current = dict(self.durable)
         self.pending = []
         for name in sorted(self.durable):
-            self.durable[name].crash(chance, holes)
+            self.durable[name].crash(rng, holes)
 
 
 _Node = _FileNode | _DirectoryNode
@@ -246,18 +246,18 @@ class CrashingStorage:
 
     # The test's side
 
-    def crash(self, chance: RandomSource | int | None = None) -> "CrashingStorage":
+    def crash(self, rng: RandomSource | int | None = None) -> "CrashingStorage":
         """Cut the power, and return the storage that the next boot finds.
 
-        ``chance`` (or a seed) decides what survived.
+        ``rng`` (or a seed) decides what survived.
         """
         self.dead = True
         self._boot += 1
-        if chance is None:
-            chance = SeededChance(hash((self._seed, self._boot)))
-        elif isinstance(chance, int):
-            chance = SeededChance(chance)
-        self._root.crash(chance, self.holes)
+        if rng is None:
+            rng = SeededRandomSource(hash((self._seed, self._boot)))
+        elif isinstance(rng, int):
+            rng = SeededRandomSource(rng)
+        self._root.crash(rng, self.holes)
         return self._reborn()
 
     def kill(self) -> "CrashingStorage":

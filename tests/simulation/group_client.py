@@ -82,8 +82,8 @@ class GroupClient:
             address = self._servers[self._turn % len(self._servers)]
             try:
                 connection = await self._connection(address)
-                answer = await connection.request(FindCoordinatorRequest((self.group,)), timeout_s=TIMEOUT_S)
-                (found,) = answer.message.coordinators
+                response = await connection.request(FindCoordinatorRequest((self.group,)), timeout_s=TIMEOUT_S)
+                (found,) = response.message.coordinators
                 if found.error is ErrorCode.NONE:
                     return f"{found.host}:{found.port}"
             except (ConnectionLost, AttributeError):
@@ -182,8 +182,8 @@ class ClassicMember:
     async def beat(self) -> None:
         """Send a heartbeat, or all requests of a rebalance."""
         if self.in_step:
-            answer = await self.client.ask(HeartbeatRequest(self.client.group, self.generation, self.member_id))
-            self._check(answer.error)
+            response = await self.client.ask(HeartbeatRequest(self.client.group, self.generation, self.member_id))
+            self._check(response.error)
             return
         told = encode_subscription(MemberSubscription(tuple(self.topics), self._owned, max(0, self.generation)))
         joined = await self.client.ask(

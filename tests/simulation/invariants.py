@@ -50,8 +50,8 @@ class Invariants:
 
     def _nodes(self) -> Iterator[tuple[str, Components]]:
         for member in self._cluster.running():
-            if member.process is not None and member.node is not None and member.node.parts is not None:
-                yield member.process, member.node.parts
+            if member.process is not None and member.node is not None and member.node.components is not None:
+                yield member.process, member.node.components
 
     def _check_raft(self, process: str, parts: Components) -> None:
         if parts.quorum.is_leader:
@@ -192,8 +192,8 @@ def check_equal_logs(cluster: SimulatedCluster) -> None:
     copies: dict[Any, dict[str, Any]] = {}
     for member in cluster.running():
         assert member.node is not None
-        assert member.node.parts is not None
-        for key, replica in member.node.parts.manager.replicas.items():
+        assert member.node.components is not None
+        for key, replica in member.node.components.manager.replicas.items():
             copies.setdefault(key, {})[member.host] = replica
     for key, replicas in copies.items():
         end = min(replica.high_watermark for replica in replicas.values())
@@ -216,8 +216,8 @@ def check_no_strays(cluster: SimulatedCluster) -> None:
     """Check at rest that no disk has files of removed replicas."""
     for member in cluster.running():
         assert member.node is not None
-        assert member.node.parts is not None
-        for manager in member.node.parts.logs.managers:
+        assert member.node.components is not None
+        for manager in member.node.components.logs.managers:
             strays = [name for name in member.storage.listdir(manager.path) if name.endswith(STRAY_SUFFIX)]
             if strays:
                 raise Violation(f"{member.host} has files of removed replicas: {strays}")
@@ -226,9 +226,9 @@ def check_no_strays(cluster: SimulatedCluster) -> None:
 def transactions_ended(cluster: SimulatedCluster) -> bool:
     """Return whether no transaction is open, and none that was decided lacks a marker."""
     for member in cluster.running():
-        if member.node is None or member.node.parts is None:
+        if member.node is None or member.node.components is None:
             return False
-        parts = member.node.parts
+        parts = member.node.components
         for shard in parts.transactions.coordinator.shards():
             states = {transaction.state for transaction in shard.state.transactions.values()}
             if not shard.loaded or shard.state.decided or TransactionState.ONGOING in states:
@@ -246,8 +246,8 @@ def check_producers(cluster: SimulatedCluster) -> None:
     """
     for member in cluster.running():
         assert member.node is not None
-        assert member.node.parts is not None
-        for replica in member.node.parts.manager.replicas.values():
+        assert member.node.components is not None
+        for replica in member.node.components.manager.replicas.values():
             rebuilt, whole = (
                 ProducerStateManager(),
                 not replica.log.config.compacts and not replica.log.log_start_offset,

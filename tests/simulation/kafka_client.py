@@ -114,8 +114,8 @@ class KafkaClient:
             timeout=timedelta(seconds=TRY_S),
             topic_data=(topic_class(name=self._topic, partition_data=(partition_class(index=0, records=batch),)),),
         )
-        answer = await self._servers.ask(await self._leader(), produce)
-        [result] = answer.responses[0].partition_responses
+        response = await self._servers.ask(await self._leader(), produce)
+        [result] = response.responses[0].partition_responses
         if result.error_code:
             raise Lost(f"error {result.error_code}")
         return int(result.base_offset)

@@ -59,7 +59,7 @@ class KafkaTransactions:
 
     def be_patient(self, seconds: float) -> None:
         """Wait so long for the final answer to a request."""
-        self._patience_s, self._servers.try_s = seconds, min(TRY_S, seconds)
+        self._timeout_s, self._servers.try_s = seconds, min(TRY_S, seconds)
 
     async def begin(self) -> None:
         """Begin a transaction. The first time, this ends any open transaction of another producer with this id."""
@@ -67,8 +67,8 @@ class KafkaTransactions:
         if self._producer is not None:
             return
         init = request_class(ApiKey.INIT_PRODUCER_ID, 1)(transactional_id=self._id, transaction_timeout=self._timeout)
-        answer = await self._decided(lambda: self._of_coordinator(init))
-        self._producer = answer.producer_id, answer.producer_epoch
+        response = await self._decided(lambda: self._of_coordinator(init))
+        self._producer = response.producer_id, response.producer_epoch
         self._sequences.clear()
 
     async def send(self, topic: str, partition: int, value: bytes) -> int:
@@ -90,8 +90,8 @@ class KafkaTransactions:
         produce = self._produce(topic, partition, value, sequence)
 
         async def attempt() -> Any:
-            answer = await self._servers.ask(await self._servers.leader(topic, partition), produce)
-            return answer.responses[0].partition_responses[0]
+            response = await self._servers.ask(await self._servers.leader(topic, partition), produce)
+            return response.responses[0].partition_responses[0]
 
         return int((await self._decided(attempt)).base_offset)
 
@@ -123,8 +123,8 @@ class KafkaTransactions:
         commit = schema(**named, topics=(inner(schema, "topics")(name=topic, partitions=(committed,)),))
 
         async def attempt() -> Any:
-            answer = await self._servers.ask(await self._coordinator(group, OF_GROUPS), commit)
-            return answer.topics[0].partitions[0]
+            response = await self._servers.ask(await self._coordinator(group, OF_GROUPS), commit)
+            return response.topics[0].partitions[0]
 
         await self._decided(attempt)
 
@@ -153,8 +153,8 @@ class KafkaTransactions:
         fetch = schema(group_id=group, topics=(named,), require_stable=True)
 
         async def attempt() -> Any:
-            answer = await self._servers.ask(await self._coordinator(group, OF_GROUPS), fetch)
-            return answer if answer.error_code else answer.topics[0].partitions[0]
+            response = await self._servers.ask(await self._coordinator(group, OF_GROUPS), fetch)
+            return response if response.error_code else response.topics[0].partitions[0]
 
         offset = int((await self._decided(attempt)).committed_offset)
         return None if offset < 0 else offset
@@ -177,19 +177,21 @@ class KafkaTransactions:
         return found.host, found.port
 
     async def _decided(
-        self, attempt: Callable[[], Awaitable[Any]], error_of: Callable[[Any], int] = lambda answer: answer.error_code
+        self,
+        attempt: Callable[[], Awaitable[Any]],
+        error_of: Callable[[Any], int] = lambda response: response.error_code,
     ) -> Any:
         """Ask again and again until the answer is final."""
-        until_s, unsure = time.monotonic() + self._patience_s, False
+        until_s, unsure = time.monotonic() + self._timeout_s, False
         while True:
             try:
-                answer = await attempt()
+                response = await attempt()
             except Lost:
                 unsure = True
             else:
-                error = ErrorCode(error_of(answer))
+                error = ErrorCode(error_of(response))
                 if not error:
-                    return answer
+                    return response
                 if not error.retriable and error is not ErrorCode.CONCURRENT_TRANSACTIONS:
                     raise Declined(error, unsure=unsure)
                 unsure = unsure or error is not ErrorCode.CONCURRENT_TRANSACTIONS
@@ -198,5 +200,5 @@ class KafkaTransactions:
             await asyncio.sleep(RETRY_S)
 
 
-def _of_added(answer: Any) -> int:
-    return int(answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code)
+def _of_added(response: Any) -> int:
+    return int(response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code)

@@ -49,7 +49,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self.slow_disks: dict[str, float] = {}  # host -> seconds more at most, for any call of an executor there
         self.slowed: Counter[str] = Counter()  # host -> executor calls that its slow disk held up
         self.problems: list[str] = []  # exceptions that nobody retrieved, of live processes
-        self._chance = random.Random(f"loop {seed}")
+        self._rng = random.Random(f"loop {seed}")
         self._contexts: dict[str, contextvars.Context] = {}
         self._dead: set[str] = set()
         self._stopped: dict[str, list[asyncio.Handle]] = {}
@@ -175,12 +175,12 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         Its result takes another while. So a kill or a power cut may come before, between and after.
         """
         future: asyncio.Future[T] = self.create_future()
-        begin_s, end_s = self._chance.uniform(*EXECUTOR_DELAY_S), self._chance.uniform(*EXECUTOR_DELAY_S)
-        if self._chance.random() < SLOW_DISK_CHANCE:
-            begin_s += self._chance.uniform(0, SLOW_DISK_S)
+        begin_s, end_s = self._rng.uniform(*EXECUTOR_DELAY_S), self._rng.uniform(*EXECUTOR_DELAY_S)
+        if self._rng.random() < SLOW_DISK_CHANCE:
+            begin_s += self._rng.uniform(0, SLOW_DISK_S)
         slow_s = self.slow_disks.get(host_of(PROCESS.get()))
         if slow_s is not None:
-            begin_s += self._chance.uniform(0, slow_s)
+            begin_s += self._rng.uniform(0, slow_s)
             self.slowed[host_of(PROCESS.get())] += 1
         number = self._executors.setdefault(id(executor), next(self._numbers))
         self._graveyard.append(executor)  # no other executor may get its id

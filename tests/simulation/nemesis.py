@@ -22,7 +22,7 @@ class Nemesis:
     def __init__(self, cluster: SimulatedCluster, only: Collection[str] = ()) -> None:
         """``only`` names kinds of fault that replace the seed's preferences."""
         self._cluster = cluster
-        self._chance = seeded(cluster.seed, "nemesis")
+        self._rng = seeded(cluster.seed, "nemesis")
         self._faults: dict[str, Fault] = {
             "kill": self._kill,
             "kill_all": self._kill_all,
@@ -49,25 +49,25 @@ class Nemesis:
             "roll": self._roll,
         }
         names = list(self._faults)
-        self._weights = {name: self._chance.choice((0, 0, 1, 1, 3)) for name in names}
-        if self._chance.random() < 0.5:
-            few = self._chance.sample(names, 3)
+        self._weights = {name: self._rng.choice((0, 0, 1, 1, 3)) for name in names}
+        if self._rng.random() < 0.5:
+            few = self._rng.sample(names, 3)
             self._weights = {name: int(name in few) for name in names}
         if only:
             self._weights = {name: int(name in only) for name in self._faults}
         if not any(self._weights.values()):
             self._weights["kill"] = 1
         self._wounded: str | None = None  # the host whose disk lost data, until it surely has it back
-        self._pause_s = self._chance.choice((0.5, 2.0, 5.0))
+        self._pause_s = self._rng.choice((0.5, 2.0, 5.0))
 
     async def run(self, stop_at: float) -> None:
         """Cause one fault after another, and mostly mend it before the next."""
         names, weights = list(self._weights), list(self._weights.values())
         while self._cluster.loop.now < stop_at:
-            await asyncio.sleep(self._chance.expovariate(1 / self._pause_s))
-            (name,) = self._chance.choices(names, weights)
+            await asyncio.sleep(self._rng.expovariate(1 / self._pause_s))
+            (name,) = self._rng.choices(names, weights)
             await self._faults[name]()
-            if self._chance.random() < 0.7:
+            if self._rng.random() < 0.7:
                 await self._mend()
 
     async def _mend(self) -> None:
@@ -110,7 +110,7 @@ class Nemesis:
 
     def _end(self, host: str) -> None:
         """End a host by a kill or a power cut."""
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             self._lose_power(host)
         else:
             self._cluster.kill(host)
@@ -122,7 +122,7 @@ class Nemesis:
         self._cluster.resume(host)
 
     async def _isolate(self) -> None:
-        self._cluster.isolate(self._any(), clients_too=self._chance.random() < 0.3)
+        self._cluster.isolate(self._any(), clients_too=self._rng.random() < 0.3)
         await self._wait(0.5, 8)
 
     async def _isolate_leader(self) -> None:
@@ -146,17 +146,17 @@ class Nemesis:
 
     async def _slow(self) -> None:
         first, second = self._two()
-        self._cluster.slow_link(first, second, self._chance.choice((0.05, 0.5, 2.0)))
+        self._cluster.slow_link(first, second, self._rng.choice((0.05, 0.5, 2.0)))
         await self._wait(0.5, 8)
 
     async def _loss(self) -> None:
-        self._cluster.lose(self._chance.choice((0.05, 0.2, 0.5)))
+        self._cluster.lose(self._rng.choice((0.05, 0.2, 0.5)))
         await self._wait(0.5, 6)
 
     async def _strand(self) -> None:
         """Let data of old connections arrive after that of their successors."""
         first, second = self._two()
-        self._cluster.slow_link(first, second, self._chance.choice((0.5, 2.0)))
+        self._cluster.slow_link(first, second, self._rng.choice((0.5, 2.0)))
         await self._wait(0.2, 2)
         self._cluster.strand(first, second)
         await self._wait(0.2, 2)
@@ -168,11 +168,11 @@ class Nemesis:
             self._wounded = None
         if self._wounded in (None, host):
             self._wounded = host
-            self._cluster.cut_power_at(host, self._chance.randrange(1, 60))
+            self._cluster.cut_power_at(host, self._rng.randrange(1, 60))
         await self._wait(0.5, 4)
 
     async def _slow_disk(self) -> None:
-        self._cluster.slow_disk(self._any(), self._chance.choice((0.1, 0.5, 2.0)))
+        self._cluster.slow_disk(self._any(), self._rng.choice((0.1, 0.5, 2.0)))
         await self._wait(0.5, 6)
 
     async def _slow_then_end(self) -> None:
@@ -180,10 +180,10 @@ class Nemesis:
 
         Often this is the quorum's leader. A follower is cut off before, so that few others have the leader's data.
         """
-        host = self._raft_leader() if self._chance.random() < 0.7 else self._any()
-        self._cluster.slow_disk(host, self._chance.choice((0.5, 2.0)))
-        if self._chance.random() < 0.5:
-            other = self._chance.choice([one for one in self._cluster.hosts if one != host])
+        host = self._raft_leader() if self._rng.random() < 0.7 else self._any()
+        self._cluster.slow_disk(host, self._rng.choice((0.5, 2.0)))
+        if self._rng.random() < 0.5:
+            other = self._rng.choice([one for one in self._cluster.hosts if one != host])
             self._cluster.partition(_both(host, other))
         await self._wait(0.1, 4)
         self._end(host)
@@ -194,7 +194,7 @@ class Nemesis:
         await self._wait(0, 3)
 
     async def _skew(self) -> None:
-        self._cluster.skew(self._any(), self._chance.uniform(-600, 600))
+        self._cluster.skew(self._any(), self._rng.uniform(-600, 600))
 
     async def _restart(self) -> None:
         host = self._any()
@@ -215,12 +215,12 @@ class Nemesis:
             return await self._isolate()
         leader = f"b{partition.leader}"
         followers = [host for host in self._cluster.hosts if host != leader]
-        self._chance.shuffle(followers)
+        self._rng.shuffle(followers)
         self._cluster.partition({(followers[0], leader)})
         await self._wait(0.1, 7)
         self._cluster.isolate(leader)
         await self._wait(0.1, 7)
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             self._cluster.kill(followers[0])
             await self._wait(0, 1)
         self._cluster.heal()
@@ -257,10 +257,10 @@ class Nemesis:
 
     async def _swap(self) -> None:
         """Let one majority decide and another one continue. The only host in both loses its power between."""
-        common = self._raft_leader() if self._chance.random() < 0.6 else self._any()
+        common = self._raft_leader() if self._rng.random() < 0.6 else self._any()
         others = [host for host in self._some_order() if host != common]
         first, second = others[: len(others) // 2], others[len(others) // 2 :]
-        slow_s = self._chance.choice((0.0, 0.5, 2.0))
+        slow_s = self._rng.choice((0.0, 0.5, 2.0))
         if slow_s:
             self._cluster.slow_disk(common, slow_s)
         for outside in second:
@@ -277,8 +277,8 @@ class Nemesis:
 
     async def _storm(self) -> None:
         """Cut random directions everywhere, and mend them."""
-        for _ in range(self._chance.randrange(3, 8)):
-            self._cluster.partition({self._two() for _ in range(self._chance.randrange(1, 4))})
+        for _ in range(self._rng.randrange(3, 8)):
+            self._cluster.partition({self._two() for _ in range(self._rng.randrange(1, 4))})
             await self._wait(0.1, 3)
             self._cluster.heal()
             await self._wait(0, 0.3)
@@ -296,30 +296,34 @@ class Nemesis:
 
     def _some_partition(self) -> Partition | None:
         for member in self._cluster.running():
-            if member.node is not None and member.node.parts is not None:
-                topics = list(member.node.parts.manager.image.topics.values())
+            if member.node is not None and member.node.components is not None:
+                topics = list(member.node.components.manager.image.topics.values())
                 if topics:
-                    return self._chance.choice(self._chance.choice(topics).partitions)
+                    return self._rng.choice(self._rng.choice(topics).partitions)
         return None
 
     def _raft_leader(self) -> str:
         for member in self._cluster.running():
-            if member.node is not None and member.node.parts is not None and member.node.parts.quorum.is_leader:
+            if (
+                member.node is not None
+                and member.node.components is not None
+                and member.node.components.quorum.is_leader
+            ):
                 return member.host
         return self._any()
 
     def _any(self) -> str:
-        return self._chance.choice(self._cluster.hosts)
+        return self._rng.choice(self._cluster.hosts)
 
     def _two(self) -> tuple[str, str]:
-        first, second = self._chance.sample(self._cluster.hosts, 2)
+        first, second = self._rng.sample(self._cluster.hosts, 2)
         return first, second
 
     def _some_order(self) -> list[str]:
-        return self._chance.sample(self._cluster.hosts, len(self._cluster.hosts))
+        return self._rng.sample(self._cluster.hosts, len(self._cluster.hosts))
 
     async def _wait(self, least_s: float, most_s: float) -> None:
-        await asyncio.sleep(self._chance.uniform(least_s, most_s))
+        await asyncio.sleep(self._rng.uniform(least_s, most_s))
 
 
 def _both(first: str, second: str) -> set[Pair]:

@@ -269,7 +269,7 @@ class SimulatedTransport(asyncio.Transport):
 class Network:
     """Every listener and connection of a run. ``loss`` is the probability that a segment is sent again."""
 
-    def __init__(self, loop: "SimulatedLoop", chance: Random) -> None:
+    def __init__(self, loop: "SimulatedLoop", rng: Random) -> None:
         self.loop = loop
         self.loss = LOSS
         self.listeners: dict[Address, Listener] = {}
@@ -280,7 +280,7 @@ class Network:
         self.duplicated: dict[Pair, float] = {}  # chance that a WebSocket's binary frame comes twice, per direction
         self.stuck: tuple[bytes, float] | None = None  # the next message with these bytes is delayed by so many seconds
         self.effects: Counter[str] = Counter()  # the effects of faults on segments: stopped, slowed, resent, ...
-        self._chance = chance
+        self._rng = rng
         self._transports: dict[SimulatedTransport, None] = {}
         self._holding: dict[SimulatedTransport, None] = {}
         self._ports = itertools.count(40_000)
@@ -333,7 +333,7 @@ class Network:
             self._get_stuck(sender, self.stuck[1])
         self._fly(sender, data)
         again = self.duplicated.get((sender.host, sender.peer.host)) if self.duplicated else None
-        if again and isinstance(data, bytes) and data[0] == BINARY_FRAME and self._chance.random() < again:
+        if again and isinstance(data, bytes) and data[0] == BINARY_FRAME and self._rng.random() < again:
             self.effects["duplicated"] += 1
             self._fly(sender, data)
 
@@ -392,15 +392,15 @@ class Network:
         self._transports.pop(transport, None)
 
     def _delay(self, source: str, target: str) -> float:
-        delay = self._chance.uniform(*DELAY_S)
-        while self._chance.random() < self.loss:
+        delay = self._rng.uniform(*DELAY_S)
+        while self._rng.random() < self.loss:
             delay += RETRANSMISSION_S
             self.effects["resent"] += 1
         slow = self.slow.get((source, target)) if self.slow else None
         if slow is None:
             return delay
         self.effects["slowed"] += 1
-        return delay + self._chance.uniform(0, slow)
+        return delay + self._rng.uniform(0, slow)
 
     def _blocked(self, source: str, target: str) -> bool:
         return (source, target) in self.cuts or source in self.dark or target in self.dark

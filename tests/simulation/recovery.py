@@ -33,7 +33,7 @@ from ottla.raft.membership.unsafe_recovery import (
 )
 from tests.processes.load import Load, check_stored, read_stored
 
-from .crashing_storage import SeededChance
+from .crashing_storage import SeededRandomSource
 from .invariants import Invariants, check_equal_logs
 from .planted.recovery import RECOVERY
 from .world import CLIENT, Outcome, SimulatedCluster, Violation, ignore_logs, seeded, simulate
@@ -43,8 +43,8 @@ PARTITIONS = 3
 CHECK_EVERY_S = 0.05
 T = TypeVar("T")
 LED_S = 3.0
-PATIENCE_S = 10.0
-CHANCE = SeededChance(1)
+TIMEOUT_S = 10.0
+CHANCE = SeededRandomSource(1)
 SETTINGS = {"raft_snapshot_entries": 40, "raft_log_entries_kept": 5}
 
 
@@ -82,7 +82,7 @@ class AllGenerations:
 
     def check(self) -> None:
         for member in self._cluster.running():
-            parts = None if member.node is None else member.node.parts
+            parts = None if member.node is None else member.node.components
             if parts is None:
                 continue
             number = parts.generation.number
@@ -110,11 +110,11 @@ def _name(replica: Replica) -> tuple[object, object]:
 class Operator:
     """Repeats `ottla quorum recover --from N` until a quorum has a leader."""
 
-    def __init__(self, cluster: SimulatedCluster, host: str, chance: Random, interruption: str) -> None:
+    def __init__(self, cluster: SimulatedCluster, host: str, rng: Random, interruption: str) -> None:
         self.attempts = 0
         self._cluster = cluster
         self._host = host
-        self._chance = chance
+        self._rng = rng
         self._interruption = (
             interruption  # the event on the node in the first attempt: "", "full" (its disk), "kill" or "power"
         )
@@ -123,7 +123,7 @@ class Operator:
         url, led_since_s = f"http://{self._cluster.members[self._host].address}", None
         async with aiohttp.ClientSession() as session:
             while True:
-                await asyncio.sleep(self._chance.uniform(0.05, 0.5))
+                await asyncio.sleep(self._rng.uniform(0.05, 0.5))
                 if self._cluster.members[self._host].process is None:
                     self._cluster.start(self._host)
                 with contextlib.suppress(SurvivorUnreachable, RecoveryRefused, TimeoutError):
@@ -137,7 +137,7 @@ class Operator:
                     self.attempts += 1
                     if self._interruption:
                         self._interrupt()
-                    async with asyncio.timeout(PATIENCE_S):
+                    async with asyncio.timeout(TIMEOUT_S):
                         await ask_survivor(session, url, None, CHANCE, BeginRecovery(found.challenge, found.cluster_id))
                 self._cluster.members[self._host].storage.capacity = None
 
@@ -149,7 +149,7 @@ class Operator:
             self._interruption = ""
             return
         storage.on_power_cut = lambda: self._cluster._die(self._host, power=power)
-        storage.cut_power_at(self._chance.randint(1, 60))
+        storage.cut_power_at(self._rng.randint(1, 60))
         self._interruption = ""
 
 
@@ -158,28 +158,28 @@ class Recovery:
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
-        self.chance = chance = seeded(cluster.seed, "recovery")
+        self.rng = rng = seeded(cluster.seed, "recovery")
         voters = [member.host for member in cluster.members.values() if member.address in cluster._voters]
-        self.left = chance.choice(voters)
+        self.left = rng.choice(voters)
         others = [host for host in voters if host != self.left]
-        self.lost = chance.sample(others, chance.randint(len(voters) // 2 + 1, len(others)))
-        self.returned = chance.choice(("soon", "apart", "late"))
-        self.interruption = chance.choice(("", "full", "kill", "power"))
+        self.lost = rng.sample(others, rng.randint(len(voters) // 2 + 1, len(others)))
+        self.returned = rng.choice(("soon", "apart", "late"))
+        self.interruption = rng.choice(("", "full", "kill", "power"))
 
     async def run(self) -> Summary:
-        cluster, chance = self.cluster, self.chance
+        cluster, rng = self.cluster, self.rng
         cluster.loop.every(CHECK_EVERY_S, AllGenerations(cluster).check)
         cluster.start_all()
         await cluster.until_ready()
         load = await self._as_client(self._load())
-        await asyncio.sleep(chance.uniform(0.5, 5))
+        await asyncio.sleep(rng.uniform(0.5, 5))
         kept = self._kept_partitions() if cluster.in_sync() else set()
         safe = {number: values[:] for number, values in load.report.acknowledged.items()}
         # Only one replica may lose its power, because two could lose acknowledged records.
-        dark = chance.choice(self.lost) if self.interruption != "power" and chance.random() < 0.5 else None
+        dark = rng.choice(self.lost) if self.interruption != "power" and rng.random() < 0.5 else None
         for host in self.lost:
             (cluster.power_loss if host == dark else cluster.kill)(host)
-        operator = Operator(cluster, self.left, chance, self.interruption)
+        operator = Operator(cluster, self.left, rng, self.interruption)
         returning = cluster.loop.spawn("", self._return())
         await self._as_client(operator.recover())
         await returning
@@ -206,31 +206,31 @@ class Recovery:
 
     async def _return(self) -> None:
         """Start the lost nodes again, on the disks that they had."""
-        cluster, chance = self.cluster, self.chance
+        cluster, rng = self.cluster, self.rng
         if self.returned == "late":
             await cluster.until(self._has_leaders, "leaders of all partitions", 120)
         elif self.returned == "apart":
             rest = [host for host in cluster.hosts if host not in self.lost]
             cluster.partition({pair for a in self.lost for b in rest for pair in ((a, b), (b, a))})
         for host in self.lost:
-            await asyncio.sleep(chance.uniform(0, 2))
+            await asyncio.sleep(rng.uniform(0, 2))
             if cluster.members[host].process is None:
                 cluster.start(host)
         if self.returned == "apart":
-            await asyncio.sleep(chance.uniform(3, 20))
+            await asyncio.sleep(rng.uniform(3, 20))
             cluster.loop.network.heal()
 
     def _parts(self) -> list[Components]:
         nodes = [member.node for member in self.cluster.running() if member.node is not None]
-        return [node.parts for node in nodes if node.parts is not None]
+        return [node.components for node in nodes if node.components is not None]
 
     def _kept_partitions(self) -> set[int]:
         """Return the partitions of which the survivor has a copy in sync."""
         node = self.cluster.members[self.left].node
         assert node is not None
-        assert node.parts is not None
-        topic = node.parts.machine.image.topics[TOPIC]
-        return {number for number, state in enumerate(topic.partitions) if node.parts.node_id in state.isr}
+        assert node.components is not None
+        topic = node.components.machine.image.topics[TOPIC]
+        return {number for number, state in enumerate(topic.partitions) if node.components.node_id in state.isr}
 
     def _has_leaders(self) -> bool:
         """Return whether the new quorum has elected leaders for all partitions that have a replica now."""

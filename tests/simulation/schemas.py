@@ -65,10 +65,10 @@ class Ledger:
 class Program:
     """Uses one node until that fails, and then others."""
 
-    def __init__(self, client: Client, ledger: Ledger, chance: Random, number: int) -> None:
+    def __init__(self, client: Client, ledger: Ledger, rng: Random, number: int) -> None:
         self._client = client
         self._ledger = ledger
-        self._chance = chance
+        self._rng = rng
         self._number = number
 
     async def try_once(self, method: str, *path: str, **more: Any) -> Any:
@@ -83,9 +83,9 @@ class Program:
             return None
 
     async def surely(self, method: str, *path: str, **more: Any) -> Any:
-        while (answer := await self.try_once(method, *path, **more)) is None:
+        while (response := await self.try_once(method, *path, **more)) is None:
             await asyncio.sleep(0.2)
-        return answer
+        return response
 
     async def register(self, subject: str, name: str) -> int:
         """Register a schema, however often that needs to be repeated. Returns its version."""
@@ -99,8 +99,8 @@ class Program:
                 return
             if self._number == 0:
                 await self._take_a_step(turn + 1)
-            await self._chance.choice((self._share, self._look_up, self._delete))()
-            await asyncio.sleep(self._chance.random() * 0.2)
+            await self._rng.choice((self._share, self._look_up, self._delete))()
+            await asyncio.sleep(self._rng.random() * 0.2)
 
     async def watch(self, stopping: asyncio.Event) -> None:
         """Only read, so that no answer of a node that was cut off is missed."""
@@ -124,12 +124,12 @@ class Program:
                 self._ledger.means(found["id"], name_in(found["schema"]))
 
     async def _share(self) -> None:
-        subject, name = f"shared-{self._chance.randrange(SUBJECTS)}", f"Shared{self._chance.randrange(SHARED)}"
+        subject, name = f"shared-{self._rng.randrange(SUBJECTS)}", f"Shared{self._rng.randrange(SHARED)}"
         self._ledger.stored[subject, await self.register(subject, name)] = name
 
     async def _look_up(self) -> None:
         if self._ledger.meanings:
-            number = self._chance.choice(list(self._ledger.meanings))
+            number = self._rng.choice(list(self._ledger.meanings))
             try:
                 found = await self.try_once("GET", "schemas", "ids", str(number))
             except SchemaRefused:  # it was deleted for good

@@ -18,26 +18,26 @@ SCRUBBED = {"log_scrub_interval_ms": 500}
 
 def quarantined(member: Member) -> int:
     assert member.node is not None
-    assert member.node.parts is not None
-    return len(member.node.parts.logs.quarantined)
+    assert member.node.components is not None
+    return len(member.node.components.logs.quarantined)
 
 
-def log_to_damage(member: Member, chance: Random) -> PartitionLog:
+def log_to_damage(member: Member, rng: Random) -> PartitionLog:
     assert member.node is not None
-    assert member.node.parts is not None
-    return chance.choice([log for log in member.node.parts.logs.logs() if log.size_bytes])
+    assert member.node.components is not None
+    return rng.choice([log for log in member.node.components.logs.logs() if log.size_bytes])
 
 
 def a_log_rots(seed: int) -> Outcome:
     async def story(cluster: SimulatedCluster) -> None:
-        workload, chance = Workload(cluster), seeded(seed, "victim")
+        workload, rng = Workload(cluster), seeded(seed, "victim")
         cluster.start_all()
         await cluster.until_ready()
         await workload.start()
         await asyncio.sleep(3)
-        victim = cluster.members[chance.choice(cluster.hosts)]
+        victim = cluster.members[rng.choice(cluster.hosts)]
         process = victim.process
-        while rot_log(victim.storage, log_to_damage(victim, chance), chance) is None:
+        while rot_log(victim.storage, log_to_damage(victim, rng), rng) is None:
             pass
         await cluster.until(lambda: quarantined(victim) == 1, "set aside")
         await cluster.until(cluster.in_sync, "whole again")
@@ -68,10 +68,10 @@ def test_the_only_copy_is_left_alone() -> None:
         await cluster.loop.spawn(CLIENT, write(cluster))
         [member] = cluster.members.values()
         assert member.node is not None
-        assert member.node.parts is not None
+        assert member.node.components is not None
         while rot_log(member.storage, log_to_damage(member, seeded(1, "log")), seeded(1, "bytes")) is None:
             pass
-        manager = member.node.parts.manager
+        manager = member.node.components.manager
         await cluster.until(lambda: bool(manager.offline), "found")
         await asyncio.sleep(10)
         assert manager.offline

@@ -20,27 +20,27 @@ def a_disk_dies(seed: int, *, comes_back: bool) -> Outcome:
     """Let a disk of some node die under load. Later the node starts again with it, or with a new one."""
 
     async def story(cluster: SimulatedCluster) -> tuple[float, int]:
-        workload, chance = Workload(cluster), seeded(seed, "victim")
+        workload, rng = Workload(cluster), seeded(seed, "victim")
         cluster.start_all()
         await cluster.until_ready()
         await workload.start()
         await asyncio.sleep(3)
-        victim, disk = chance.choice(cluster.hosts), Path(chance.choice(("/disk1", "/disk2")))
+        victim, disk = rng.choice(cluster.hosts), Path(rng.choice(("/disk1", "/disk2")))
         member = cluster.members[victim]
         member.storage.break_below(disk)
         await asyncio.sleep(6)
         node = member.node
         assert node is not None, "the node lives on"
-        assert node.parts is not None
-        assert node.parts.logs.failed_count == 1
+        assert node.components is not None
+        assert node.components.logs.failed_count == 1
         record = read_run_record(member.storage, Path(f"/{victim}"))
         assert record is not None
         assert record.failed, "what was not synced may be gone: the next start must know"
-        offline = len(node.parts.manager.offline)
-        image = node.parts.machine.image
+        offline = len(node.components.manager.offline)
+        image = node.components.machine.image
         states = [state for topic in image.topics.values() for state in topic.partitions]
         assert all(state.leader is not None for state in states)
-        assert sum(node.parts.node_id in state.offline for state in states) == offline > 0
+        assert sum(node.components.node_id in state.offline for state in states) == offline > 0
         stall_s = workload.report.longest_stall_s()
         cluster.kill(victim)
         if comes_back:

@@ -16,14 +16,14 @@ DISKS = ("/disk1", "/disk2")
 
 
 async def move_for_ever(cluster: SimulatedCluster, seed: int, arrived: set[tuple[int, int, str]]) -> None:
-    chance = seeded(seed, "moves")
+    rng = seeded(seed, "moves")
     while True:
         with suppress(OttlaError):
             async with connect(cluster.servers) as client:
                 while True:
-                    node = chance.randint(1, len(cluster.hosts))
-                    await client.admin.move_to_directories(node, {(TOPIC, n): chance.choice(DISKS) for n in range(3)})
-                    await asyncio.sleep(0.2 * chance.random())
+                    node = rng.randint(1, len(cluster.hosts))
+                    await client.admin.move_to_directories(node, {(TOPIC, n): rng.choice(DISKS) for n in range(3)})
+                    await asyncio.sleep(0.2 * rng.random())
                     for each in await client.admin.log_directories(node):
                         logs = [log for log in each.logs if log.topic == TOPIC and not log.is_future]
                         arrived.update((node, log.partition, each.path) for log in logs)
@@ -34,17 +34,17 @@ async def move_for_ever(cluster: SimulatedCluster, seed: int, arrived: set[tuple
 @pytest.mark.parametrize("seed", range(4))
 def test_no_acknowledged_record_is_lost(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        workload, chance, arrived = Workload(cluster), seeded(seed, "victim"), set[tuple[int, int, str]]()
+        workload, rng, arrived = Workload(cluster), seeded(seed, "victim"), set[tuple[int, int, str]]()
         cluster.start_all()
         await cluster.until_ready()
         await workload.start()
         mover = cluster.loop.spawn("client#mover", move_for_ever(cluster, seed, arrived))
         for _ in range(5):
-            await asyncio.sleep(1 + chance.random())
-            victim = chance.choice(cluster.hosts)
+            await asyncio.sleep(1 + rng.random())
+            victim = rng.choice(cluster.hosts)
             disk = cluster.members[victim].storage
             await cluster.until(lambda disk=disk: is_moving(disk), "moving")  # type: ignore[misc]
-            (cluster.power_loss if chance.random() < 0.5 else cluster.kill)(victim)
+            (cluster.power_loss if rng.random() < 0.5 else cluster.kill)(victim)
             cluster.start(victim)
             await cluster.until(cluster.in_sync, "whole again")
         mover.cancel()
@@ -85,17 +85,17 @@ def test_the_only_replica_keeps_its_acknowledged_records(seed: int, flush: str) 
         return values
 
     async def story(cluster: SimulatedCluster) -> None:
-        chance, stopping, member = seeded(seed, "victim"), asyncio.Event(), cluster.members["b1"]
+        rng, stopping, member = seeded(seed, "victim"), asyncio.Event(), cluster.members["b1"]
         cluster.start_all()
         await cluster.until_ready()
         await cluster.loop.spawn("client", create(cluster))
         producer = cluster.loop.spawn("client", produce(cluster, stopping))
         mover = cluster.loop.spawn("client#mover", move_for_ever(cluster, seed, set()))
         for _ in range(8):
-            await asyncio.sleep(0.5 + chance.random())
+            await asyncio.sleep(0.5 + rng.random())
             await cluster.until(lambda: is_moving(member.storage), "moving")
             if flush == "ack":
-                cluster.cut_power_at("b1", chance.randint(1, 150))
+                cluster.cut_power_at("b1", rng.randint(1, 150))
                 await cluster.until(lambda: member.process is None, "dark")
             cluster.kill("b1")
             cluster.start("b1")

@@ -27,9 +27,9 @@ SETTINGS = {"group_consumer_heartbeat_interval_ms": 300, "group_consumer_session
 def coordinator_seen_by(cluster: SimulatedCluster, group: str, host: str) -> str | None:
     """Return the host that leads the group's partition, according to this node."""
     member = cluster.members[host]
-    if not member.ready or member.node is None or member.node.parts is None:
+    if not member.ready or member.node is None or member.node.components is None:
         return None
-    topic = member.node.parts.manager.image.topics.get(INTERNAL_TOPIC)
+    topic = member.node.components.manager.image.topics.get(INTERNAL_TOPIC)
     leader = None if topic is None else topic.partitions[partition_of(group, len(topic.partitions))].leader
     return None if leader is None else f"b{leader}"
 
@@ -197,10 +197,10 @@ def test_a_coordinator_that_does_not_know_it_was_deposed_tells_nothing_old() -> 
                 assert coordinator_seen_by(cluster, "billing", host) == host, "it has not heard of it"
                 rest = GroupClient(session, others, "billing")
                 await commit_surely(rest, 2)
-                answer = (await old.request(OffsetFetchRequest("billing", None), timeout_s=20)).message
+                response = (await old.request(OffsetFetchRequest("billing", None), timeout_s=20)).message
                 for each in (old, client, rest):
                     await each.close()
-                return answer
+                return response
 
         return await cluster.loop.spawn(CLIENT, ask())
 
@@ -303,11 +303,11 @@ def test_a_group_changes_over_and_back_while_its_coordinators_die(seed: int) -> 
         def kind() -> str:
             host = coordinator_of(cluster, "readers")
             node = None if host is None else cluster.members[host].node
-            if node is None or node.parts is None:
+            if node is None or node.components is None:
                 return ""
             found = [
                 shard.state.listed("readers").group_type
-                for shard in node.parts.groups.shards()
+                for shard in node.components.groups.shards()
                 if shard.loaded and "readers" in shard.state.groups
             ]
             return found[0] if found else ""

@@ -19,7 +19,7 @@ from .world import CLIENT, SimulatedCluster, simulate
 
 
 def quorum_of(cluster: SimulatedCluster, host: str) -> Any:
-    return cluster.members[host].node.parts.quorum
+    return cluster.members[host].node.components.quorum
 
 
 def quorum_leader(cluster: SimulatedCluster) -> str:

@@ -18,8 +18,8 @@ async def never_ends(run: RunRegistration) -> None:
 
 def quorum_of(member: Member):
     assert member.node is not None
-    assert member.node.parts is not None
-    return member.node.parts.quorum
+    assert member.node.components is not None
+    return member.node.components.quorum
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True], ids=["one start", "killed before it registers"])
@@ -46,7 +46,7 @@ def test_the_node_votes_again_and_does_not_lead_with_its_old_records(is_interrup
         *voters, observer = cluster.members.values()
         leader = next(member for member in voters if quorum_of(member).is_leader)
         voter = next(member for member in voters if member is not leader)
-        replicas = [member.node.parts.node_id for member in (voter, observer)]
+        replicas = [member.node.components.node_id for member in (voter, observer)]
         await cluster.loop.spawn(CLIENT, prepare(cluster, replicas))
         await asyncio.sleep(4)
         copy = voter.storage.copy()

@@ -34,7 +34,7 @@ def test_an_id_that_comes_back_is_noticed():
 
 def leader_as_seen_by(cluster, host):
     node = cluster.members[host].node
-    leader = node.parts.manager.image.topics[SCHEMA_TOPIC].partitions[0].leader
+    leader = node.components.manager.image.topics[SCHEMA_TOPIC].partitions[0].leader
     return None if leader is None else f"b{leader}"
 
 
@@ -61,9 +61,9 @@ async def ask_a_deposed_leader(cluster: SimulatedCluster):
                 await asyncio.sleep(0.05)
             await register([member.address for member in others], "Second")
             assert leader_as_seen_by(cluster, host) == host, "it has not heard of the other one"
-            answer = (await old.request(NEWEST, timeout_s=20)).message
+            response = (await old.request(NEWEST, timeout_s=20)).message
             await old.close()
-            return answer
+            return response
 
     return await cluster.loop.spawn(CLIENT, ask())
 

@@ -33,7 +33,7 @@ from ottla.broker.settings import Settings
 from ottla.client.errors import OttlaError
 from ottla.client.testing import _forget_handlers
 
-from .crashing_storage import CrashingStorage, SeededChance
+from .crashing_storage import CrashingStorage, SeededRandomSource
 from .loop import SimulatedLoop
 from .network import Pair, host_of
 from .patches import EPOCH_S, simulated_world
@@ -190,7 +190,7 @@ class SimulatedCluster:
             can_use_tls=False,
             storage=member.storage,
             clock=SimulatedClock(self.loop, lambda: member.skew_s),
-            chance=SeededChance(f"{self.seed} {seed}"),
+            rng=SeededRandomSource(f"{self.seed} {seed}"),
         )
         starting = asyncio.create_task(node.start())
         await asyncio.wait([starting, node.failed], return_when=asyncio.FIRST_COMPLETED)
@@ -254,8 +254,8 @@ class SimulatedCluster:
             self.loop.network.power_off(host)
         self.loop.network.process_died(process)
         if power:
-            chance = SeededChance(f"{self.seed} crash {process}")
-            member.storage = member.storage.crash(chance)
+            rng = SeededRandomSource(f"{self.seed} crash {process}")
+            member.storage = member.storage.crash(rng)
         else:
             member.storage = member.storage.kill()
         member.process = member.node = None
@@ -315,10 +315,10 @@ class SimulatedCluster:
         self.loop.network.slow.pop((first, second), None)
         self.faults += self.loop.network.strand(first, second) > 0
 
-    def lose(self, chance: float) -> None:
+    def lose(self, rng: float) -> None:
         """Lose each segment with this probability, each time it is sent."""
-        self.loop.trace.record("lose", chance, shown=True)
-        self.loop.network.loss = chance
+        self.loop.trace.record("lose", rng, shown=True)
+        self.loop.network.loss = rng
         self.faults += 1
 
     def cut_power_at(self, host: str, change: int) -> None:
@@ -380,8 +380,8 @@ class SimulatedCluster:
         """Return the state of each node, and the partitions without all their replicas, as a text."""
         parts = [f"{m.process or m.host + ' down'} {m.node.state if m.node else ''}" for m in self.members.values()]
         for member in self.running():
-            if member.node is not None and member.node.parts is not None:
-                for topic in member.node.parts.manager.image.topics.values():
+            if member.node is not None and member.node.components is not None:
+                for topic in member.node.components.manager.image.topics.values():
                     parts += [
                         f"{member.process} sees {topic.name}-{n}: {p}"
                         for n, p in enumerate(topic.partitions)
@@ -391,9 +391,9 @@ class SimulatedCluster:
 
 
 def _all_in_sync(node: Node | None) -> bool:
-    if node is None or node.parts is None:
+    if node is None or node.components is None:
         return False
-    image = node.parts.manager.image
+    image = node.components.manager.image
     partitions = [p for topic in image.topics.values() for p in topic.partitions]
     return all(set(p.isr) == set(p.replicas) and p.leader is not None for p in partitions)
 

@@ -37,7 +37,7 @@ def new_worker(files: Mapping[tuple[str, int], float] = MappingProxyType({})) ->
 @pytest.mark.parametrize("seed", range(50))
 def test_workers_come_and_go(seed: int) -> None:
     """After each change a few rebalances end in an even assignment, and no partition ever has two owners."""
-    chance, assignor = random.Random(seed), assignor_of(PROGRAM)
+    rng, assignor = random.Random(seed), assignor_of(PROGRAM)
     members = {"w0": new_worker()}
     for generation in range(1, 60):
         given = assignor.assign(members, PARTITIONS)
@@ -56,11 +56,11 @@ def test_workers_come_and_go(seed: int) -> None:
         assert counts[-1] - counts[0] <= 1
         for places in given.values():
             assert all((topic != "a") or TopicPartition("b", number) in places for topic, number in places)
-        if len(members) > 1 and chance.random() < 0.5:
-            del members[chance.choice(sorted(members))]
+        if len(members) > 1 and rng.random() < 0.5:
+            del members[rng.choice(sorted(members))]
         else:
-            some = chance.sample(sorted({(unit, n) for unit in UNITS for n in range(PARTITIONS[unit])}), 4)
-            members[f"w{generation}"] = new_worker({task: chance.random() for task in some} if seed % 2 else {})
+            some = rng.sample(sorted({(unit, n) for unit in UNITS for n in range(PARTITIONS[unit])}), 4)
+            members[f"w{generation}"] = new_worker({task: rng.random() for task in some} if seed % 2 else {})
 
 
 def test_tasks_go_where_their_stores_are() -> None:
@@ -96,14 +96,14 @@ def test_during_an_upgrade_a_task_goes_only_to_workers_that_know_it(seed: int) -
     """The new release reads one more topic, and keeps a store of the first ones."""
     new = (UnitProgram(("a", "b"), ("counts",)), *PROGRAM[1:], UnitProgram(("d",)))
     partitions = {**PARTITIONS, "d": 3}
-    chance, members = random.Random(seed), dict[str, MemberSubscription]()
+    rng, members = random.Random(seed), dict[str, MemberSubscription]()
 
     def join(name: str, program: tuple[UnitProgram, ...]) -> None:
         topics = tuple(topic for unit in program for topic in unit.topics)
         members[name] = MemberSubscription(topics, user_data=assignor_of(program).user_data())
 
     def settle() -> None:
-        leader = assignor_of(chance.choice([PROGRAM, new]))
+        leader = assignor_of(rng.choice([PROGRAM, new]))
         for generation in range(10):
             given = leader.assign(members, partitions)
             if all(given[name] == member.owned for name, member in members.items()):
@@ -134,7 +134,7 @@ def test_during_an_upgrade_a_task_goes_only_to_workers_that_know_it(seed: int) -
     for number in range(2):
         replace_one(f"1 old {number}", f"2 new {number + 1}", new)
     for number in range(3, 8):  # upgraded workers die, and an old one has room for their tasks
-        replace_one(chance.choice([name for name in members if "new" in name]), f"2 new {number}", new)
+        replace_one(rng.choice([name for name in members if "new" in name]), f"2 new {number}", new)
     replace_one("1 old 2", "2 new 8", new)
     counts = [len(tasks_of(member.owned)) for member in members.values()]
     assert max(counts) - min(counts) <= 1

@@ -26,23 +26,23 @@ def values(world: World, topic: str = "out") -> list[Any]:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_folds_begin_anew_whatever_the_watermark_batches_and_restarts(seed: int, tmp_path: Path) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     app = App("folds", idle="365d")
-    numbers = app.stream("in", key=str, value=int, disorder=chance.choice([0, "10m"]))
+    numbers = app.stream("in", key=str, value=int, disorder=rng.choice([0, "10m"]))
     numbers.count("a", ttl="5s").to("a")
     numbers.reduce("b", int.__add__, value=int, ttl="5s").to("b")
     numbers.aggregate("c", int, int.__add__, ttl="5s").to("c")
     numbers.agg("d", n=Sum(), ttl="5s").map(lambda row: row["n"]).to("d")
     model: dict[str, tuple[int, int]] = {}
     expected, second = [], 0
-    with opened(tmp_path) as storages, World(app, seed=seed, batch=chance.choice([1, 100]), storages=storages) as world:
+    with opened(tmp_path) as storages, World(app, seed=seed, batch=rng.choice([1, 100]), storages=storages) as world:
         for _ in range(60):
-            key, second = chance.choice("xyz"), second + chance.randrange(4)
+            key, second = rng.choice("xyz"), second + rng.randrange(4)
             count, written = model.get(key, (0, 0))
             model[key] = (count if second < written + 5 else 0) + 1, second
             expected.append((key, model[key][0]))
             send(world, "in", 1, second, key)
-            if chance.random() < 0.1:
+            if rng.random() < 0.1:
                 world.advance("1s")
                 world.crash()
         assert [world.read(topic) for topic in "abcd"] == [expected] * 4
@@ -50,15 +50,15 @@ def test_folds_begin_anew_whatever_the_watermark_batches_and_restarts(seed: int,
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_count_behind_key_by_and_a_table_expire_in_the_order_of_event_time(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     app = App("moved")
     moved = app.stream("in", key=str, value=int).key_by(lambda _: "all", key=str)
     moved.count("counts", ttl="3s").to("out")
     moved.table("newest", ttl="3s").to("changes")
     counts, changes, second = [0], [], 0
-    with app.test(partitions=3, seed=seed, workers=2, batch=chance.choice([3, 100])) as world:
+    with app.test(partitions=3, seed=seed, workers=2, batch=rng.choice([3, 100])) as world:
         for number in range(60):
-            pause = chance.randint(1, 3)
+            pause = rng.randint(1, 3)
             second += pause
             counts.append(1 if pause == 3 else counts[-1] + 1)
             changes += [None, number] if pause == 3 and number else [number]

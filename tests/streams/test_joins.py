@@ -16,12 +16,12 @@ def pair(first: Any, second: Any) -> list[Any]:
     return [first, second]
 
 
-def shaken(world: World, chance: random.Random) -> None:
+def shaken(world: World, rng: random.Random) -> None:
     """Let a worker die, or time pass, now and then."""
-    if chance.random() < 0.04:
+    if rng.random() < 0.04:
         world.crash()
-    if chance.random() < 0.04:
-        world.advance(chance.random() * 2)
+    if rng.random() < 0.04:
+        world.advance(rng.random() * 2)
 
 
 @pytest.mark.by_day(seed=5)
@@ -34,20 +34,20 @@ def test_a_stream_finds_the_value_of_its_time(seed: int) -> None:
     orders.left_join(customers, pair).to("bills")
     named = orders.key_by(lambda value: value.split()[0], key=str)
     named.join(customers, pair, name="named").to("named")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     versions: defaultdict[str, list[tuple[int, int]]] = defaultdict(list)
     expected = []
     with app.test(partitions=3, seed=seed) as world:
         for number in range(150):
-            key, time = f"k{chance.randrange(5)}", 10_000 + number * 100
-            if chance.random() < 0.4:
+            key, time = f"k{rng.randrange(5)}", 10_000 + number * 100
+            if rng.random() < 0.4:
                 world.send("customers", number, key=key, timestamp_ms=BEGAN_MS + time)
                 versions[key].append((time, number))
             else:
-                time -= chance.randrange(5_000)
+                time -= rng.randrange(5_000)
                 expected.append((key, f"{key} {number}", time))
                 world.send("orders", f"{key} {number}", key=key, timestamp_ms=BEGAN_MS + time)
-            shaken(world, chance)
+            shaken(world, rng)
         found = {value[0]: value[1] for _, value in world.read("bills")}
         named_found = {value[0]: value[1] for _, value in world.read("named")}
     model = {}
@@ -65,18 +65,18 @@ def test_joined_tables_follow_both_sides(seed: int) -> None:
     names = app.table("names", key=str, value=str)
     ages = app.table("ages", key=str, value=int)
     names.join(ages, pair).to("both")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     current: dict[str, dict[str, Any]] = {"names": {}, "ages": {}}
     with app.test(partitions=3, seed=seed) as world:
         for number in range(150):
-            topic, key = chance.choice(("names", "ages")), f"k{chance.randrange(5)}"
-            if chance.random() < 0.2:
+            topic, key = rng.choice(("names", "ages")), f"k{rng.randrange(5)}"
+            if rng.random() < 0.2:
                 value = None
                 current[topic].pop(key, None)
             else:
                 value = current[topic][key] = str(number) if topic == "names" else number
             world.send(topic, value, key=key, timestamp_ms=BEGAN_MS + number)
-            shaken(world, chance)
+            shaken(world, rng)
         last = dict(world.read("both"))
     expected = {key: [name, current["ages"][key]] for key, name in current["names"].items() if key in current["ages"]}
     assert {key: value for key, value in last.items() if value is not None} == expected
@@ -93,19 +93,19 @@ def test_a_foreign_key_finds_the_newest_partner(seed: int) -> None:
     profiles.to("profiles")
     app.stream("visits", key=str, value=int).left_join(profiles, pair).to("greetings")
     app.stream("parcels", value=str).join(regions, pair, on=lambda region: region).to("routes")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     current: dict[str, dict[str, Any]] = {"customers": {}, "regions": {}}
     with app.test(partitions=3, seed=seed) as world:
         for number in range(100):
-            if chance.random() < 0.3:
-                region = f"r{chance.randrange(3)}"
+            if rng.random() < 0.3:
+                region = f"r{rng.randrange(3)}"
                 current["regions"][region] = number
                 world.send("regions", number, key=region)
             else:
-                key, region = f"k{chance.randrange(5)}", f"r{chance.randrange(4)}"
+                key, region = f"k{rng.randrange(5)}", f"r{rng.randrange(4)}"
                 current["customers"][key] = region
                 world.send("customers", region, key=key)
-            shaken(world, chance)
+            shaken(world, rng)
         world.advance("5s")
         changes = world.read("profiles")
         world.send("visits", 1, key="k0")
@@ -133,15 +133,15 @@ def test_two_streams_find_partners_that_are_close_in_time(kind: str, seed: int) 
     orders = app.stream("orders", key=str, value=int, disorder="2s")
     payments = app.stream("payments", key=str, value=int, disorder="2s")
     getattr(orders, kind)(payments, pair, within="1s", grace="2s").to("paid")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     given: dict[str, list[tuple[str, int, int]]] = {"orders": [], "payments": []}
     with app.test(partitions=3, seed=seed) as world:
         for number in range(150):
-            topic, key = chance.choice(("orders", "payments")), f"k{chance.randrange(5)}"
-            time = max(0, number * 200 - chance.randrange(2_000))
+            topic, key = rng.choice(("orders", "payments")), f"k{rng.randrange(5)}"
+            time = max(0, number * 200 - rng.randrange(2_000))
             given[topic].append((key, time, number))
             world.send(topic, number, key=key, timestamp_ms=BEGAN_MS + time)
-            shaken(world, chance)
+            shaken(world, rng)
         world.advance("5m")
         found = [(key, *value) for key, value in world.read("paid")]
     pairs = [

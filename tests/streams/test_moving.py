@@ -167,15 +167,15 @@ def test_a_large_task_stays_until_another_worker_has_copied_it() -> None:
 class Moving:
     """A worker without tasks. It has a copy of a store after a number of questions."""
 
-    def __init__(self, roster: WorkerRegistry, session: aiohttp.ClientSession, ready_after: int) -> None:
+    def __init__(self, registry: WorkerRegistry, session: aiohttp.ClientSession, ready_after: int) -> None:
         self._asked = 0
         self._ready_after = ready_after
         app = App("moving")
         app.stream("in", key=str, value=int).count("counts")
-        others = OtherWorkers(roster, session)
+        others = OtherWorkers(registry, session)
         engine: Any = SimpleNamespace(tasks={})
-        self.answers = QueryService(app.graph, engine, {"in": 1}, others, lambda: 0, self._read)
-        self.routes = store_routes(self.answers, Events(None))  # type: ignore[arg-type]
+        self.responses = QueryService(app.graph, engine, {"in": 1}, others, lambda: 0, self._read)
+        self.routes = store_routes(self.responses, Events(None))  # type: ignore[arg-type]
 
     def _read(self, unit: str, number: int, store: str, spans: Any, limit: int) -> tuple[list[StoreEntry], int] | None:
         self._asked += 1
@@ -193,14 +193,14 @@ async def test_a_query_during_a_move_gets_an_answer_or_a_copys_with_its_age(monk
                         assert response.status == 200
                         assert response.headers["ottla-lag-ms"] == "1500"
                         assert b'"value":7' in await response.read()
-        monkeypatch.setattr(answers_module, "PATIENCE_S", 0.0)
+        monkeypatch.setattr(answers_module, "TIMEOUT_S", 0.0)
         async with http_port("127.0.0.1:0", None) as address:  # type: ignore[arg-type]
-            roster = WorkerRegistry()
+            registry = WorkerRegistry()
             tasks = (TaskEntry("in", 0, RUNNING, 0),)
-            roster.entries[b"w"] = WorkerEntry("moving", "w", "m", "host-7", this_network(), address, tasks)
-            moving = Moving(roster, session, 1_000)
+            registry.entries[b"w"] = WorkerEntry("moving", "w", "m", "host-7", this_network(), address, tasks)
+            moving = Moving(registry, session, 1_000)
             with pytest.raises(ottla.OttlaError, match=r"host-7 .* does not answer") as refused:
-                await moving.answers.entry(moving.answers.spec_of("counts"), b"a")
+                await moving.responses.entry(moving.responses.spec_of("counts"), b"a")
             assert not refused.value.retriable
 
 

@@ -71,7 +71,7 @@ def example(monkeypatch):
 @pytest.mark.parametrize("seed", range(5))
 def test_each_query_equals_sqlite(example, seed):
     events, app = example
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with closing(sqlite3.connect(":memory:")) as database, app.test(partitions=3, workers=2, seed=seed) as world:
         database.executescript(SCHEMA)
         for number, event in enumerate(events.generate(1_000, BEGAN_MS, seed=seed, step_ms=STEP_MS)):
@@ -80,7 +80,7 @@ def test_each_query_equals_sqlite(example, seed):
             world.send(event.topic, event.value, key=event.key, timestamp_ms=event.time_ms)
             if number % 400 == 150:
                 world.crash()
-            elif chance.random() < 0.005:
+            elif rng.random() < 0.005:
                 world.advance(0.2)
         world.advance("4m")  # the input was live, so the wall clock closes its last windows
         found = {}

@@ -17,7 +17,7 @@ from ottla.streams.runtime import internal_topics
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.steps.topic_limits import TIMESTAMP
 from ottla.streams.tools.checks import CHANGED, MISSING, REFUSALS, REFUSED, STAYS, plan
-from ottla.streams.tools.dead_letters import retry, waiting_letters
+from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from tests.client.time_limit import limited
 
 from .test_workers import stopped
@@ -342,7 +342,7 @@ async def test_a_retry_repeats_no_part_of_a_record(servers: LocalCluster, tmp_pa
         await op.send("parts-in", "a", 5)
         async with op.running(release(5)):
             await op.until("parts-out", 1)
-            while len(await waiting_letters(op.client, release(5))) < 2:
+            while len(await waiting_dead_letters(op.client, release(5))) < 2:
                 await asyncio.sleep(0.05)
         with pytest.raises(ottla.ConfigError, match="reaches the step several in several parts"):
             await retry(op.client, release(0), "several")

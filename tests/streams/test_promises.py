@@ -199,18 +199,18 @@ def test_a_key_that_is_written_again_as_its_time_to_live_ends_stays(seed: int) -
         del cache[record.key]
 
     app.stream("in", key=str, value=int).process(put, cache, on_time=expire).to("out")
-    chance, alive = random.Random(seed), dict[str, int]()
+    rng, alive = random.Random(seed), dict[str, int]()
     with app.test(seed=seed) as world:
         for _ in range(60):
-            key, time_ms = chance.choice("abc"), world.now_ms
+            key, time_ms = rng.choice("abc"), world.now_ms
             world.send("in", 1, key=key)
             [(_, found)] = world.read("out")
             alive = {each: since for each, since in alive.items() if since + 10_000 > time_ms}
             alive[key] = time_ms
             assert found == sorted(alive)
-            if chance.random() < 0.1:
+            if rng.random() < 0.1:
                 world.crash()
-            world._loop.run_until_complete(asyncio.sleep(chance.choice((1, 5, 10))))
+            world._loop.run_until_complete(asyncio.sleep(rng.choice((1, 5, 10))))
 
 
 # --- topics ----------------------------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from ottla.streams import App, Count, Max
 from ottla.streams.queries.service import OtherWorkers, StoreQuery
 from ottla.streams.queries.texts import read_key, spans_between
 from ottla.streams.registry.entries import RUNNING, TaskEntry, WorkerEntry, this_network
-from ottla.streams.registry.reader import WorkerRegistry, read_roster
+from ottla.streams.registry.reader import WorkerRegistry, read_registry
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state.store import Store, StoreSpec
 from tests.client.time_limit import limited
@@ -176,7 +176,7 @@ async def test_changes_of_stores_are_events(
 async def until_roster(client: ottla.Client, app: App, workers: int, tasks: int) -> list[WorkerEntry]:
     """Return the roster, once it has so many workers, which together run so many tasks."""
     while True:
-        entries = await read_roster(client, app.name)
+        entries = await read_registry(client, app.name)
         running = [task for entry in entries for task in entry.tasks if task.state == RUNNING]
         if len(entries) == workers and len(running) == tasks and all(entry.tasks for entry in entries):
             return entries
@@ -214,21 +214,21 @@ async def test_any_worker_answers_for_all(servers: LocalCluster, tmp_path: Path)
                     assert await get(address, "?from=k03&limit=2") == everything[3:5]
             assert await get(second, "?from=k") == everything, "the query waits for the partitions of the other worker"
             await until_roster(client, app, 1, 3)
-        assert await read_roster(client, app.name) == []
+        assert await read_registry(client, app.name) == []
 
 
 def test_the_newest_entry_of_a_task_counts() -> None:
     """A worker that was killed leaves its entry behind."""
-    roster = WorkerRegistry()
+    registry = WorkerRegistry()
 
     def tell(worker: str, *partitions: int) -> None:
         tasks = tuple(TaskEntry("in", number, RUNNING, 0) for number in partitions)
         entry = WorkerEntry("app", worker, "m", "host", "net", f"{worker}:1", tasks)
         value = msgspec.json.encode(entry)
-        roster.take(ottla.ConsumerRecord("app-roster", 0, 0, 0, worker.encode(), value, ()))
+        registry.take(ottla.ConsumerRecord("app-roster", 0, 0, 0, worker.encode(), value, ()))
 
     def owners() -> list[str | None]:
-        return [entry and entry.worker for entry in map(partial(roster.owner, "in"), range(3))]
+        return [entry and entry.worker for entry in map(partial(registry.owner, "in"), range(3))]
 
     tell("a", 0, 1)
     tell("b", 2)
@@ -236,17 +236,17 @@ def test_the_newest_entry_of_a_task_counts() -> None:
     tell("b", 1, 2)
     assert owners() == ["a", "b", "b"]
     tell("a", 0, 1)
-    roster.take(ottla.ConsumerRecord("app-roster", 0, 0, 0, b"b", None, ()))
+    registry.take(ottla.ConsumerRecord("app-roster", 0, 0, 0, b"b", None, ()))
     assert owners() == ["a", "a", None]
 
 
 def test_a_worker_without_a_port_for_other_machines_is_named() -> None:
-    roster = WorkerRegistry()
+    registry = WorkerRegistry()
     tasks = (TaskEntry("in", 0, RUNNING, 0),)
     for address, network in (("127.0.0.1:8088", "another"), (None, this_network())):
         entry = WorkerEntry("app", "w", "m", "host-7", network, address, tasks)
-        roster.entries[b"w"] = entry
-        others = OtherWorkers(roster, None)  # type: ignore[arg-type]
+        registry.entries[b"w"] = entry
+        others = OtherWorkers(registry, None)  # type: ignore[arg-type]
         question = StoreQuery(frozenset({0}), ((b"", None),), 1)
         with pytest.raises(ottla.OttlaError, match="belongs to a worker on host-7, which has no port for other"):
             asyncio.run(others.ask("counts", "in", question))

@@ -52,7 +52,7 @@ def test_values_are_reduced_and_aggregated_where_their_key_is() -> None:
         assert world.read("baskets") == [("ann", Basket(["tea", "milk", "bread"]))]
 
 
-def ledger() -> App:
+def transactional_io() -> App:
     app = App("ledger")
     balances = app.store("balances", key=str, value=int)
 
@@ -71,24 +71,24 @@ def ledger() -> App:
     return app
 
 
-def play_ledger(world: World, chance: random.Random) -> None:
+def play_ledger(world: World, rng: random.Random) -> None:
     """Crash at random moments. The outputs equal those of a simple model that handles each entry once."""
     expected: defaultdict[str, list[Any]] = defaultdict(list)
     balances: Counter[str] = Counter()
     found: defaultdict[str, list[Any]] = defaultdict(list)
     with world:
         for _ in range(150):
-            key, amount = f"k{chance.randrange(8)}", chance.randint(-5, 5)
+            key, amount = f"k{rng.randrange(8)}", rng.randint(-5, 5)
             world.send("entries", amount, key=key)
             if balances[key] + amount < 0:
                 expected[key].append("refused")
             else:
                 balances[key] += amount
                 expected[key].append(balances[key])
-            if chance.random() < 0.05:
+            if rng.random() < 0.05:
                 world.crash()
-            if chance.random() < 0.05:
-                world.advance(chance.random() + 0.1)
+            if rng.random() < 0.05:
+                world.advance(rng.random() + 0.1)
         for key, value in world.read("posted"):
             found[key].append(value)
     assert found == expected
@@ -106,7 +106,7 @@ def test_a_result_does_not_wait_for_more_records() -> None:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_crashes_change_neither_state_nor_outputs(seed: int) -> None:
-    play_ledger(ledger().test(partitions=3, seed=seed), random.Random(seed))
+    play_ledger(transactional_io().test(partitions=3, seed=seed), random.Random(seed))
 
 
 def test_a_failed_step_leaves_nothing_of_its_transaction() -> None:
@@ -167,14 +167,14 @@ def test_topics_with_one_store_are_handled_in_the_order_of_time(seed: int) -> No
 
     app.stream("prices", key=str, value=int).process(change, prices)
     app.stream("orders", key=str, value=int).process(bill, prices).to("bills")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     current: dict[str, int] = {}
     expected: defaultdict[str, list[int]] = defaultdict(list)
     found: defaultdict[str, list[int]] = defaultdict(list)
     with app.test(partitions=3, seed=seed) as world:
         for time in range(300):
-            key, number = f"k{chance.randrange(5)}", chance.randint(1, 9)
-            if chance.random() < 0.4:
+            key, number = f"k{rng.randrange(5)}", rng.randint(1, 9)
+            if rng.random() < 0.4:
                 world.send("prices", number, key=key, timestamp_ms=world.now_ms + time)
                 current[key] = number
             else:
@@ -187,27 +187,27 @@ def test_topics_with_one_store_are_handled_in_the_order_of_time(seed: int) -> No
     assert found == expected
 
 
-async def give_away_and_back(world: Any, chance: random.Random) -> None:
+async def give_away_and_back(world: Any, rng: random.Random) -> None:
     """Let the group take a partition from the worker, and return it. Its unfinished records come again."""
-    for _ in range(chance.randrange(20)):
+    for _ in range(rng.randrange(20)):
         await asyncio.sleep(0)
-    engine, ledger, place = world._engine, world._inputs, ("entries", chance.randrange(3))
+    engine, transactional_io, place = world._engine, world._inputs, ("entries", rng.randrange(3))
     await engine.give_up([place])
-    ledger._positions[place] = world._topics.committed.get(place, 0)
+    transactional_io._positions[place] = world._topics.committed.get(place, 0)
     engine.assign([place])
 
 
 @pytest.mark.by_day(seed=10)
 @pytest.mark.parametrize("seed", range(60))
 def test_records_that_were_read_before_a_partition_was_given_up_are_handled_once(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     balances: Counter[str] = Counter()
-    with ledger().test(partitions=3, seed=seed) as world:
+    with transactional_io().test(partitions=3, seed=seed) as world:
         for _ in range(100):
-            key = f"k{chance.randrange(8)}"
+            key = f"k{rng.randrange(8)}"
             world.send("entries", 1, key=key)
             balances[key] += 1
-            if chance.random() < 0.2:
-                world._loop.run_until_complete(give_away_and_back(world, chance))
+            if rng.random() < 0.2:
+                world._loop.run_until_complete(give_away_and_back(world, rng))
         last = dict(world.read("posted"))
     assert last == balances

@@ -262,7 +262,9 @@ def test_state_beyond_the_limit_fails_its_record_and_other_keys_go_on(batch: int
         send(world, "in", *["x" * 100_000] * 12, "small", key="robot")
         send(world, "in", "x", key="reader")
         assert world.read("out") == [*(("robot", size) for size in range(1, 12)), ("reader", 1)]
-        messages = [dict(letter.headers)["__streams.errors.message"] for letter in world.records("dlq.streams-pages")]
+        messages = [
+            dict(dead_letter.headers)["__streams.errors.message"] for dead_letter in world.records("dlq.streams-pages")
+        ]
     assert len(messages) == 2
     assert b"the key 'robot' in the store visited" in messages[0]
     assert b"ottla topic set pages-visited-changelog max.message.bytes=" in messages[0]
@@ -306,13 +308,13 @@ def test_collect_and_distinct_copy_no_state_for_a_value() -> None:
 
 @pytest.mark.parametrize("has_file", [False, True])
 def test_a_store_is_a_mapping_in_the_order_of_its_keys(tmp_path: Path, has_file: bool) -> None:
-    chance, spec = random.Random(1), spec_of(int)
+    rng, spec = random.Random(1), spec_of(int)
     file = TaskFile(tmp_path / "s.sqlite", StoreCache(SMALL), lambda: 0)
     store = open_store(file, spec) if has_file else Store[str, int](spec)
     model: dict[str, int] = {}
     for number in range(600):
-        key = f"k{chance.randrange(30)}"
-        match chance.choice(("setdefault", "setdefault", "update", "pop", "popitem", "commit")):
+        key = f"k{rng.randrange(30)}"
+        match rng.choice(("setdefault", "setdefault", "update", "pop", "popitem", "commit")):
             case "setdefault":
                 assert store.setdefault(key, number) == model.setdefault(key, number)
             case "update":

@@ -323,13 +323,13 @@ def test_a_branch_that_changes_what_cannot_be_copied_fails_the_test(guarantee: A
 def test_slow_functions_leave_turns_to_others() -> None:
     """A turn takes about 20 ms, however many records were read at once."""
     now_s = 0.0
-    pace = BatchSizer(lambda: now_s)
+    batch_sizer = BatchSizer(lambda: now_s)
     for seconds, expected in ((0.0, 5_000), (0.001, 20), (0.1, 1), (0.00001, 2_000)):
         for _ in range(20):
-            pace.begin()
-            now_s += seconds * pace.records
-            pace.end(pace.records)
-        assert pace.records == pytest.approx(expected, rel=0.01)
+            batch_sizer.begin()
+            now_s += seconds * batch_sizer.records
+            batch_sizer.end(batch_sizer.records)
+        assert batch_sizer.records == pytest.approx(expected, rel=0.01)
 
 
 def test_a_very_slow_function_is_named(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:

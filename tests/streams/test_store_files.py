@@ -19,7 +19,7 @@ from ottla.streams.state.store import EntryChange, StoreSpec
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import World
 
-from .test_state import ledger, play_ledger
+from .test_state import play_ledger, transactional_io
 
 SMALL = 5_000
 """The bytes of memory for a few entries."""
@@ -45,7 +45,7 @@ class Killed(TaskFile):
 def test_crashes_change_neither_state_nor_outputs(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(directory, "TaskFile", Killed if seed % 2 else TaskFile)
     with opened(tmp_path) as storages:
-        play_ledger(World(ledger(), partitions=3, seed=seed, storages=storages), random.Random(seed))
+        play_ledger(World(transactional_io(), partitions=3, seed=seed, storages=storages), random.Random(seed))
 
 
 # --- one store -------------------------------------------------------------------------------------------------------
@@ -72,14 +72,14 @@ def shown(store: Store[str, Any], begin: str, end: str, limit: int) -> list[tupl
 @pytest.mark.parametrize("seed", range(20))
 def test_a_store_is_a_dictionary(seed: int, tmp_path: Path, *, is_in_memory: bool) -> None:
     """Random calls give the same results as a dictionary, also if memory is short and after the file was closed."""
-    chance, spec = random.Random(seed), spec_of(list)
+    rng, spec = random.Random(seed), spec_of(list)
     file = TaskFile(tmp_path / "s.sqlite", StoreCache(SMALL), lambda: 0)
     store = Store[str, Any](spec) if is_in_memory else open_store(file, spec)
     present: dict[str, list[int]] = {}
     committed: dict[str, list[int]] = {}
     for position in range(1, 1500):
-        key = f"k{chance.randrange(200)}"
-        match chance.choice(
+        key = f"k{rng.randrange(200)}"
+        match rng.choice(
             ("get", "get", "set", "set", "change", "del", "prefetch", "look", "query", "commit", "undo", "close")
         ):
             case "get":
@@ -95,17 +95,17 @@ def test_a_store_is_a_dictionary(seed: int, tmp_path: Path, *, is_in_memory: boo
                 del store[key]
                 del present[key]
             case "prefetch":
-                store.prefetch([f"k{chance.randrange(200)}" for _ in range(50)])
-            case "look" if chance.random() < 0.2:
+                store.prefetch([f"k{rng.randrange(200)}" for _ in range(50)])
+            case "look" if rng.random() < 0.2:
                 assert len(store) == len(present)
                 assert sorted(store) == sorted(present)
                 assert dict(store.items()) == present
             case "query":
-                keys = sorted(f"k{chance.randrange(200)}" for _ in range(2))
+                keys = sorted(f"k{rng.randrange(200)}" for _ in range(2))
                 wanted = sorted((key, value) for key, value in committed.items() if keys[0] <= key < keys[1])
                 assert shown(store, *keys, 10) == wanted[:10]
                 assert shown(store, key, f"{key}\0", 1) == ([(key, committed[key])] if key in committed else [])
-            case "commit" if chance.random() < 0.3:
+            case "commit" if rng.random() < 0.3:
                 changes = dict(store.changes())
                 store.commit()
                 if not is_in_memory:
@@ -115,10 +115,10 @@ def test_a_store_is_a_dictionary(seed: int, tmp_path: Path, *, is_in_memory: boo
                     key for key in present | committed if present.get(key) != committed.get(key)
                 }
                 committed = dict(present)
-            case "undo" if chance.random() < 0.3:
+            case "undo" if rng.random() < 0.3:
                 store.roll_back()
                 present = dict(committed)
-            case "close" if not is_in_memory and chance.random() < 0.1:  # loses uncommitted entries
+            case "close" if not is_in_memory and rng.random() < 0.1:  # loses uncommitted entries
                 file.close()
                 store = open_store(file, spec, position)
                 present = dict(committed)

@@ -46,13 +46,13 @@ def test_derived_tables_equal_a_computation_over_the_present_values(seed):
     tables["own"] = numbers.join(numbers.map(operator.neg), pair).map(str, value=str, store="own")
     for name, table in tables.items():
         table.to(f"{name}-out")
-    chance, now = random.Random(seed), {}
-    with app.test(partitions=3, seed=seed, batch=chance.choice((1, 100))) as world:
+    rng, now = random.Random(seed), {}
+    with app.test(partitions=3, seed=seed, batch=rng.choice((1, 100))) as world:
         for time in range(120):
-            key, value = f"k{chance.randrange(9)}", None if chance.random() < 0.3 else chance.randrange(10)
+            key, value = f"k{rng.randrange(9)}", None if rng.random() < 0.3 else rng.randrange(10)
             now[key] = value
             send(world, (time, key, value))
-            if chance.random() < 0.03:
+            if rng.random() < 0.03:
                 world.crash()
         now, members = present(now), defaultdict(list)
         for number in now.values():

@@ -62,11 +62,11 @@ def test_timers_that_set_themselves_again_fire_at_each_time(seed: int) -> None:
             yield record.at("1m")
 
     app.stream("in", key=str, value=int).process(begin, beats, on_time=beat).to("out")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with app.test(seed=seed) as world:
         world.send("in", 20, key="a")
         for _ in range(20):
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 world.crash()
             world.advance("1m")
         world.advance("1m")

@@ -126,10 +126,10 @@ def test_no_result_is_behind_the_watermark_of_its_port(kind, port):
     counts = windows.count("counts")
     results = counts.final() if port == "final" else counts.changes(every="3s" if port == "periodic" else 0)
     results.window(tumbling("1ms")).count("again").final().to("out")
-    chance = random.Random(1)
+    rng = random.Random(1)
     with app.test(batch=1) as world:
         for number in range(60):
-            send(world, (number * 500 - chance.choice((0, 0, 500, 2_000)), f"k{chance.randrange(6)}", 1))
+            send(world, (number * 500 - rng.choice((0, 0, 500, 2_000)), f"k{rng.randrange(6)}", 1))
             world.advance(0.2)
         assert world.read("out")
         assert not world.dropped
@@ -142,10 +142,10 @@ KINDS = tumbling("1s"), hopping("2s", every="1s"), session(gap="1s"), sliding("1
 def test_final_results_are_in_the_order_of_their_ends_and_keys(kind):
     app, windows = windows_of(kind, disorder="1m")
     windows.count("counts").final().to("out")
-    chance = random.Random(2)
-    times = [chance.randrange(40) * 250 for _ in range(60)]
+    rng = random.Random(2)
+    times = [rng.randrange(40) * 250 for _ in range(60)]
     with app.test() as world:
-        send(world, *((time, f"k{chance.randrange(9)}", time + 500) for time in times), (900_000, "end", 900_001))
+        send(world, *((time, f"k{rng.randrange(9)}", time + 500) for time in times), (900_000, "end", 900_001))
         order = [(end, key) for key, _, _, end, _ in seen(world, "out")]
     assert len(order) > 10
     assert order == sorted(order)

@@ -69,12 +69,12 @@ def test_a_minute_is_counted_when_it_is_over() -> None:
         assert len(world.read("final")) == 3, "nothing new"
 
 
-def random_events(chance: random.Random, count: int) -> list[Event]:
+def random_events(rng: random.Random, count: int) -> list[Event]:
     """Return times in milliseconds, at most two seconds out of order, with keys and values."""
     found, time = [], 0
     for _ in range(count):
-        time += chance.choice((0, 10, 400, 900, 8_000 if chance.random() < 0.1 else 100))
-        found.append((max(0, time - chance.randrange(2_000)), f"k{chance.randrange(4)}", chance.randrange(10)))
+        time += rng.choice((0, 10, 400, 900, 8_000 if rng.random() < 0.1 else 100))
+        found.append((max(0, time - rng.randrange(2_000)), f"k{rng.randrange(4)}", rng.randrange(10)))
     return found
 
 
@@ -151,15 +151,15 @@ def test_windows_equal_a_simple_model_though_workers_crash(kind: str, seed: int)
     windows.final().to("final")
     windows.changes(every="3s").to("changes")
     windows.late().to("late")
-    chance = random.Random(seed)
-    given = random_events(chance, 200)
+    rng = random.Random(seed)
+    given = random_events(rng, 200)
     with app.test(partitions=3, seed=seed) as world:
         for time, key, value in given:
             world.send("events", value, key=key, timestamp_ms=BEGAN_MS + time)
-            if chance.random() < 0.04:
+            if rng.random() < 0.04:
                 world.crash()
-            if chance.random() < 0.04:
-                world.advance(chance.random() * 5)
+            if rng.random() < 0.04:
+                world.advance(rng.random() * 5)
         world.advance("10m")
         assert world.read("late") == []
         final = results(world, "final")

@@ -13,7 +13,7 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, StepFailed
 from ottla.streams.registry.entries import RUNNING, STANDBY, WorkerEntry
-from ottla.streams.registry.reader import read_roster
+from ottla.streams.registry.reader import read_registry
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state import standbys
 from ottla.streams.state.changelog import ClusterChangelogs
@@ -204,7 +204,7 @@ async def test_a_standby_goes_on_without_reading_everything(
             await client.admin.create_topic(topic)
         workers = [ApplicationWorker(app, ",".join(servers), None, str(tmp_path)) for _ in range(2)]
         running = [asyncio.create_task(worker.run()) for worker in workers]
-        while sorted(map(standby_tasks, await read_roster(client, "safe"))) != [(2, 2), (2, 2)]:
+        while sorted(map(standby_tasks, await read_registry(client, "safe"))) != [(2, 2), (2, 2)]:
             await asyncio.sleep(0.05)
         async with client.consumer("safe-out", key=int, value=int) as consumer:
             for key in range(COUNT):

@@ -22,11 +22,11 @@ def words() -> App:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_workers_share_the_tasks_and_crashes_move_them(seed: int) -> None:
-    chance, expected, owners = random.Random(seed), Counter[str](), set()
-    with words().test(partitions=3, workers=3, batch=chance.choice((1, 5, 100)), seed=seed) as world:
+    rng, expected, owners = random.Random(seed), Counter[str](), set()
+    with words().test(partitions=3, workers=3, batch=rng.choice((1, 5, 100)), seed=seed) as world:
         for round_ in range(8):
             for _ in range(10):
-                line = chance.choices("abcdefg", k=3)
+                line = rng.choices("abcdefg", k=3)
                 expected.update(line)
                 world.send("lines", " ".join(line))
             world.send("lines", "bad")
@@ -76,7 +76,7 @@ def test_a_test_sees_whole_records_windows_and_timers() -> None:
         assert world.read("copies") == [("a", 7)]
         with pytest.raises(OttlaError, match="has no store absent"):
             world.get("absent", "a")
-    assert not app.answers
+    assert not app.responses
 
 
 def test_state_is_read_back_from_its_bytes_without_a_crash() -> None:

@@ -12,7 +12,7 @@ import ottla.client as ottla
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, tumbling
 from ottla.streams.steps.topic_limits import TIMESTAMP
-from ottla.streams.tools.dead_letters import retry, waiting_letters
+from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from tests.client.time_limit import limited
 
 from .test_workers import stopped
@@ -172,9 +172,10 @@ async def test_a_dead_letter_that_only_refers_to_its_record_is_retried_with_it(s
         async with client.consumer("refers-out", value=int) as consumer:
             found = [await anext(consumer) for _ in range(2)]
         assert [(record.value, record.timestamp_ms) for record in found] == [(5000, BASE_MS), (1, BASE_MS)]
-        while [(letter.record.offset, letter.is_whole) for letter in await waiting_letters(client, mended)] != [
-            (0, False)
-        ]:
+        while [
+            (dead_letter.record.offset, dead_letter.is_whole)
+            for dead_letter in await waiting_dead_letters(client, mended)
+        ] != [(0, False)]:
             await asyncio.sleep(0.05)
 
 

@@ -228,9 +228,9 @@ def test_no_key_is_given_twice() -> None:
             self.draws += 1
             return super().token_bytes(size)
 
-    chance = Counting()
-    keys = frames.MaskingKeys(chance)
+    rng = Counting()
+    keys = frames.MaskingKeys(rng)
     given_out = [keys.next() for _ in range(3000)]
     assert {len(key) for key in given_out} == {4}
     assert len(set(given_out)) > 2990
-    assert chance.draws == 3
+    assert rng.draws == 3

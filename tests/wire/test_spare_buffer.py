@@ -47,23 +47,23 @@ def test_a_view_of_a_part_keeps_the_buffer_from_being_used() -> None:
     assert spare.take(SIZE) is not None
 
 
-def messages(chance: random.Random) -> list[bytes]:
-    return [chance.randbytes(chance.choice([20, 70_000, 290_000, 300_000, 310_000])) for _ in range(60)]
+def messages(rng: random.Random) -> list[bytes]:
+    return [rng.randbytes(rng.choice([20, 70_000, 290_000, 300_000, 310_000])) for _ in range(60)]
 
 
 @pytest.mark.parametrize("client", [False, True])
 async def test_streams_leave_kept_messages_alone(client: bool) -> None:
-    chance, end, kept, buffers = random.Random(1), End(client=client), [], []
+    rng, end, kept, buffers = random.Random(1), End(client=client), [], []
 
     def take(message: bytes) -> None:
-        kept.append(memoryview(message) if chance.random() < 0.3 else bytes(memoryview(message)))
+        kept.append(memoryview(message) if rng.random() < 0.3 else bytes(memoryview(message)))
         buffers.append(id(message) if len(message) > SPARE_BYTES_MIN else None)
 
     end.stream.deliver(take)
-    sent = messages(chance)
+    sent = messages(rng)
     for message in sent:
         data = encode(Opcode.BINARY, message, None if client else b"\1\2\3\4")
-        cut = chance.choice([1, 9, 10, 11, 5_000, len(data) - 1, len(data)])
+        cut = rng.choice([1, 9, 10, 11, 5_000, len(data) - 1, len(data)])
         give(end.stream, data[:cut])
         give(end.stream, data[cut:])
     assert kept == sent
@@ -78,15 +78,15 @@ def test_a_client_that_only_announces_a_request_gets_no_spare_buffer() -> None:
 
 
 def test_kafka_connections_leave_kept_requests_alone() -> None:
-    chance, shared, spare = random.Random(2), bytearray(1 << 16), SpareBuffer()
+    rng, shared, spare = random.Random(2), bytearray(1 << 16), SpareBuffer()
     readers = [RequestFrameReader(shared, SIZE, spare) for _ in range(2)]
-    sent = [messages(chance) for _ in readers]
+    sent = [messages(rng) for _ in readers]
     left = [memoryview(b"".join(struct.pack(">i", len(each)) + each for each in some)) for some in sent]
     kept: list[list[bytes | memoryview]] = [[], []]
     while any(left):
-        number = chance.randrange(2)
+        number = rng.randrange(2)
         size = min(len(readers[number].buffer()), len(left[number]), 100_000)
         readers[number].buffer()[:size] = left[number][:size]
         left[number] = left[number][size:]
-        kept[number] += [each if chance.random() < 0.3 else bytes(each) for each in readers[number].received(size)]
+        kept[number] += [each if rng.random() < 0.3 else bytes(each) for each in readers[number].received(size)]
     assert kept == sent

@@ -75,7 +75,7 @@ class RequestAuthorizer:
         """Whether the client needs permissions now."""
         return self.caller.is_checked
 
-    def answers(self, request: Request) -> bool:
+    def handles(self, request: Request) -> bool:
         """Return whether the request must go through ``begin``. For schemas, even a trial needs to ask the registry."""
         mode = self.caller.mode
         return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest))
@@ -112,9 +112,9 @@ class RequestAuthorizer:
     def begin(self, request: Request, body: memoryview) -> Awaitable[AuthorizedResponse]:
         """Answer any request except Produce. Raises BadFrame if the frame contains batches."""
         split_batches(body, ())
-        return self._answer(request)
+        return self._handle(request)
 
-    async def _answer(self, request: Request) -> AuthorizedResponse:
+    async def _handle(self, request: Request) -> AuthorizedResponse:
         try:
             if isinstance(request, FetchRequest):
                 return await self._fetch(request)
@@ -122,7 +122,7 @@ class RequestAuthorizer:
                 return await self._metadata(request), []
             if isinstance(request, SchemasRequest):
                 access = SchemaAccess(self.caller, self._ask, self._image)
-                return await access.answer(request, partial(self._require, request)), []
+                return await access.handle(request, partial(self._require, request)), []
             self._require(request)
             if isinstance(request, ConsumerGroupHeartbeatRequest) and request.subscribed_topic_regex:
                 request = self._without_hidden_matches(request, request.subscribed_topic_regex)
@@ -286,8 +286,8 @@ class RequestAuthorizer:
             results = iter(response.partitions)
             merged = tuple(
                 next(results)
-                if (why := refused.get(asked.topic_id)) is None
-                else FetchResult(asked.topic_id, asked.partition, why.error, message=str(why))
+                if (reason := refused.get(asked.topic_id)) is None
+                else FetchResult(asked.topic_id, asked.partition, reason.error, message=str(reason))
                 for asked in request.partitions
             )
             return FetchResponse(merged), parts
@@ -297,8 +297,8 @@ class RequestAuthorizer:
         refused = self._refused("write", (target.topic_id for target in request.partitions))
         name = request.transactional_id
         if name and not self.caller.is_permitted("write", "transactional-id", name):
-            why = self._refusal("write", "transactional-id", name)
-            refused = dict.fromkeys((target.topic_id for target in request.partitions), why)
+            cause = self._refusal("write", "transactional-id", name)
+            refused = dict.fromkeys((target.topic_id for target in request.partitions), cause)
         if not refused:
             return AuthorizedProduce(request, batches, None, "")
         kept = [index for index, target in enumerate(request.partitions) if target.topic_id not in refused]
@@ -309,12 +309,12 @@ class RequestAuthorizer:
             return ProduceResponse(
                 tuple(
                     next(results)
-                    if (why := refused.get(target.topic_id)) is None
-                    else ProduceResult(target.topic_id, target.partition, why.error, message=str(why))
+                    if (reason := refused.get(target.topic_id)) is None
+                    else ProduceResult(target.topic_id, target.partition, reason.error, message=str(reason))
                     for target in targets
                 )
             )
 
         allowed = replace(request, partitions=tuple(targets[index] for index in kept))
-        reason = next((str(why) for why in refused.values()), "")
+        reason = next((str(reason) for reason in refused.values()), "")
         return AuthorizedProduce(allowed, [batches[index] for index in kept], complete, reason)

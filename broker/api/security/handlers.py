@@ -90,13 +90,13 @@ from ..controller_client import ControllerClient
 # Changes ACL entries through the quorum, and lists them.
 
 
-async def create_acls(door: ControllerClient, request: CreateAclsRequest) -> ConfigsAltered:
+async def create_acls(controller: ControllerClient, request: CreateAclsRequest) -> ConfigsAltered:
     """Add all entries or none. Raises ApiError: INVALID_REQUEST, POLICY_VIOLATION ..."""
-    _, index = await door.decide(CreateAcls(tuple(map(stored_entry, request.entries))), request.change_id)
+    _, index = await controller.decide(CreateAcls(tuple(map(stored_entry, request.entries))), request.change_id)
     return ConfigsAltered(index)
 
 
-async def delete_acls(door: ControllerClient, request: DeleteAclsRequest) -> DeleteAclsResponse:
+async def delete_acls(controller: ControllerClient, request: DeleteAclsRequest) -> DeleteAclsResponse:
     """Remove the selected entries, a limited number at a time. If this fails, some may be removed. Raises ApiError."""
     filters = tuple(map(stored_filter, request.filters))
     removed: set[AclEntry] = set()
@@ -105,7 +105,7 @@ async def delete_acls(door: ControllerClient, request: DeleteAclsRequest) -> Del
         more = True
         while more:
             change_id = request.change_id and f"{request.change_id[:50]}-{part}"
-            result, index = await door.decide(DeleteAcls(filters[start : start + FILTERS_AT_ONCE]), change_id)
+            result, index = await controller.decide(DeleteAcls(filters[start : start + FILTERS_AT_ONCE]), change_id)
             assert isinstance(result, AclsDeleted)
             removed.update(result.entries)
             more, part = result.more, part + 1
@@ -124,8 +124,8 @@ def stored_entry(entry: ToldEntry) -> AclEntry:
         found = msgspec.convert(msgspec.structs.astuple(entry), AclEntry)
     except msgspec.ValidationError as error:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the ACL entry is not valid: {error}") from error
-    if (why := why_illegal_entry(found)) is not None:
-        raise ApiError(ErrorCode.INVALID_REQUEST, why)
+    if (reason := why_illegal_entry(found)) is not None:
+        raise ApiError(ErrorCode.INVALID_REQUEST, reason)
     return found
 
 
@@ -146,15 +146,15 @@ def told_entry(entry: AclEntry) -> ToldEntry:
 # Changes the cluster's tokens through the quorum, and lists them.
 
 
-async def add_token(door: ControllerClient, request: AddTokenRequest) -> ConfigsAltered:
+async def add_token(controller: ControllerClient, request: AddTokenRequest) -> ConfigsAltered:
     """Add a token. Raises Refused: RESOURCE_NOT_FOUND, INVALID_REQUEST, POLICY_VIOLATION ..."""
-    _, index = await door.decide(AddToken(request.digest, request.user, request.expires_at_ms), request.change_id)
+    _, index = await controller.decide(AddToken(request.digest, request.user, request.expires_at_ms), request.change_id)
     return ConfigsAltered(index)
 
 
-async def remove_tokens(door: ControllerClient, request: RemoveTokensRequest) -> ConfigsAltered:
+async def remove_tokens(controller: ControllerClient, request: RemoveTokensRequest) -> ConfigsAltered:
     """Remove tokens. Raises Refused if the quorum cannot decide."""
-    _, index = await door.decide(RemoveTokens(request.digests), request.change_id)
+    _, index = await controller.decide(RemoveTokens(request.digests), request.change_id)
     return ConfigsAltered(index)
 
 
@@ -183,14 +183,14 @@ class SecurityModeHandler:
 
     def __init__(
         self,
-        door: ControllerClient,
+        controller: ControllerClient,
         security: Callable[[], Awaitable[Security]],
         certificates: Certificates | None,
         without_tls: Callable[[], Awaitable[list[str]]],
         *,
         has_secret: bool,
     ) -> None:
-        self._door = door
+        self._controller = controller
         self._security = security
         self._certificates = certificates
         self._without_tls = without_tls
@@ -209,19 +209,19 @@ class SecurityModeHandler:
             security = await self._security()
             if not any(user.is_super for user in security.users.values()):
                 raise ApiError(ErrorCode.INVALID_REQUEST, NO_SUPER_USER)
-            await self._until_all_answer_tls(self._certificates, security.mode)
+            await self._until_all_accept_tls(self._certificates, security.mode)
             mode = "on-tls"
-        _, index = await self._door.decide(SetMode(mode), request.change_id)
+        _, index = await self._controller.decide(SetMode(mode), request.change_id)
         return ConfigsAltered(index)
 
-    async def _until_all_answer_tls(self, certificates: Certificates, present: Mode) -> None:
+    async def _until_all_accept_tls(self, certificates: Certificates, present: Mode) -> None:
         """Wait until all nodes answer TLS. They get certificates in mode ``trial``, which is set first."""
         try:
             await certificates.begin()
         except BadCertificate as error:
             raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {str(error.args[0]).rstrip('.')}") from error
         if present == "open":
-            await self._door.decide(SetMode("trial"), "")
+            await self._controller.decide(SetMode("trial"), "")
         deadline_s = asyncio.get_running_loop().time() + READY_S
         while problems := await self._without_tls():
             if asyncio.get_running_loop().time() >= deadline_s:
@@ -233,7 +233,7 @@ class SecurityModeHandler:
 # Changes quotas through the quorum, and lists them.
 
 
-async def alter_quotas(door: ControllerClient, request: AlterQuotasRequest) -> QuotasAltered:
+async def alter_quotas(controller: ControllerClient, request: AlterQuotasRequest) -> QuotasAltered:
     """Change quotas. Raises ApiError if the quorum cannot decide."""
     failed: dict[int, QuotaFailure] = {}
     valid: list[tuple[int, QuotaChange]] = []
@@ -243,7 +243,7 @@ async def alter_quotas(door: ControllerClient, request: AlterQuotasRequest) -> Q
         except ApiError as refused:
             failed[number] = QuotaFailure(number, refused.error, str(refused))
     command = AlterQuotas(tuple(change for _, change in valid))
-    result, index = await door.decide(command, request.change_id, validate_only=request.validate_only)
+    result, index = await controller.decide(command, request.change_id, validate_only=request.validate_only)
     assert isinstance(result, QuorumQuotasAltered)
     for each in result.failed:
         number = valid[each.number][0]
@@ -306,12 +306,14 @@ def _is_allowed(authorizer: Authorizer, source: TrialClient, lack: MissingPermis
 # Changes users through the quorum, and lists them.
 
 
-async def alter_users(door: ControllerClient, request: AlterUsersRequest, password_length_min: int) -> UsersAltered:
+async def alter_users(
+    controller: ControllerClient, request: AlterUsersRequest, password_length_min: int
+) -> UsersAltered:
     """Add or change users. Raises ApiError if a password is too short, or the quorum cannot decide."""
     for change in request.changes:
         if change.password_length is not None and change.password_length < password_length_min:
-            why = f"a new password needs at least {password_length_min} characters (password.length.min)"
-            raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, why)
+            reason = f"a new password needs at least {password_length_min} characters (password.length.min)"
+            raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, reason)
     changes = tuple(
         UserChange(
             change.name,
@@ -322,7 +324,7 @@ async def alter_users(door: ControllerClient, request: AlterUsersRequest, passwo
         )
         for change in request.changes
     )
-    result, index = await door.decide(AlterUsers(changes), request.change_id)
+    result, index = await controller.decide(AlterUsers(changes), request.change_id)
     assert isinstance(result, QuorumUsersAltered)
     failed = (UserFailure(each.name, ErrorCode.named(each.code), each.message) for each in result.failed)
     return UsersAltered(index, tuple(failed))
@@ -336,9 +338,9 @@ def _stored_credential(credential: ScramCredential) -> Credential:
         raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"the credential is not valid: {error}") from None
 
 
-async def remove_user(door: ControllerClient, request: RemoveUserRequest) -> ConfigsAltered:
+async def remove_user(controller: ControllerClient, request: RemoveUserRequest) -> ConfigsAltered:
     """Remove a user. Raises ApiError: RESOURCE_NOT_FOUND ..."""
-    _, index = await door.decide(RemoveUser(request.name), request.change_id)
+    _, index = await controller.decide(RemoveUser(request.name), request.change_id)
     return ConfigsAltered(index)
 
 
@@ -373,7 +375,7 @@ class SecurityApi:
         self,
         *,
         manager: ReplicaManager,
-        door: ControllerClient,
+        controller: ControllerClient,
         has_secret: bool,
         trial: Trial,
         certificates: Certificates | None = None,
@@ -383,28 +385,28 @@ class SecurityApi:
         self._password_length_min = password_length_min
         self._trial = trial
         self._manager = manager
-        self._door = door
-        self._modes = SecurityModeHandler(door, self._current, certificates, without_tls, has_secret=has_secret)
+        self._controller = controller
+        self._modes = SecurityModeHandler(controller, self._current, certificates, without_tls, has_secret=has_secret)
         self._authorizer = Authorizer(NO_SECURITY)
         self._indexed = NO_SECURITY
 
-    async def answer(self, request: SecurityRequest) -> SecurityResponse | ConfigsAltered:
+    async def handle(self, request: SecurityRequest) -> SecurityResponse | ConfigsAltered:
         """Answer a request. Raises Refused."""
         match request:
             case AlterUsersRequest():
-                return await alter_users(self._door, request, self._password_length_min)
+                return await alter_users(self._controller, request, self._password_length_min)
             case RemoveUserRequest():
-                return await remove_user(self._door, request)
+                return await remove_user(self._controller, request)
             case CreateAclsRequest():
-                return await create_acls(self._door, request)
+                return await create_acls(self._controller, request)
             case DeleteAclsRequest():
-                return await delete_acls(self._door, request)
+                return await delete_acls(self._controller, request)
             case SetModeRequest():
                 return await self._modes.set(request)
             case AddTokenRequest():
-                return await add_token(self._door, request)
+                return await add_token(self._controller, request)
             case RemoveTokensRequest():
-                return await remove_tokens(self._door, request)
+                return await remove_tokens(self._controller, request)
             case ListTokensRequest():
                 return list_tokens(await self._current())
             case ListUsersRequest():
@@ -416,15 +418,15 @@ class SecurityApi:
                     self._trial.forget()
                 return list_refusals(self._trial, self._authorize(await self._current()))
             case AlterQuotasRequest():
-                return await alter_quotas(self._door, request)
+                return await alter_quotas(self._controller, request)
             case ListQuotasRequest():
-                await self._door.catch_up()
+                await self._controller.catch_up()
                 return list_quotas(self._manager.image.quotas)
             case CheckAclRequest():
                 return self._check(await self._current(), request)
 
     async def _current(self) -> Security:
-        await self._door.catch_up()
+        await self._controller.catch_up()
         return self._manager.image.security
 
     def _authorize(self, security: Security) -> Authorizer:

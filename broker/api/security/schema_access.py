@@ -74,7 +74,7 @@ class SchemaAccess:
         self._image = image
         self._reads_some: bool | None = None  # since the last wait; finding out takes a look at all ACL entries
 
-    async def answer(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
+    async def handle(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
         """Answer a request. ``require`` applies the table of permissions. Raises ApiError."""
         path = split_path(request.path)[1]
         try:
@@ -221,5 +221,5 @@ class SchemaAccess:
 
     def _require(self, topic: str) -> None:
         if not self._caller.is_permitted("describe", "topic", topic):
-            why = refusal_text(self._caller.principal, "describe", "topic", topic)
-            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, why)
+            reason = refusal_text(self._caller.principal, "describe", "topic", topic)
+            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, reason)

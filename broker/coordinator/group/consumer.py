@@ -24,7 +24,7 @@ from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
 from ...errors import ApiError
 from .assignors import ASSIGNORS, DEFAULT_ASSIGNOR
-from .consumer_state import NOTHING, UNSAID, ConsumerGroupMember, ConsumerGroupState
+from .consumer_state import EMPTY_SUBSCRIPTION, NOTHING, ConsumerGroupMember, ConsumerGroupState
 from .decision import DecisionBuilder, FindTopic, GroupLimits, TopicLookup, check_own_epoch
 from .records import (
     CONSUMER_GROUP,
@@ -78,14 +78,14 @@ def retarget(decision: ConsumerGroupDecision, topics: TopicLookup, *, changed: b
 
 def assignor_of(group: ConsumerGroupState) -> str:
     """Return the assignor that most members request."""
-    votes = Counter(member.said.assignor for member in group.members.values() if member.said.assignor)
+    votes = Counter(member.subscription.assignor for member in group.members.values() if member.subscription.assignor)
     return min(votes, key=lambda name: (-votes[name], name)) if votes else DEFAULT_ASSIGNOR
 
 
 def names_read(member: ConsumerGroupMember, topics: TopicLookup) -> set[str]:
     """Return the topics to which a member subscribes, by name and by regular expression."""
-    regex = member.said.regex
-    return {*member.said.topics, *(topics.matching(regex) if regex else ())}
+    regex = member.subscription.regex
+    return {*member.subscription.topics, *(topics.matching(regex) if regex else ())}
 
 
 def look_up(names: set[str], find_topic: FindTopic) -> tuple[dict[TopicId, int], int]:
@@ -154,7 +154,7 @@ def heartbeat(
     owned = None if request.topic_partitions is None else _set_of(request.topic_partitions)
     before = _admit(decision, request, member_id, owned, limits)
     _note(decision, request, member_id)
-    changed = subscription_of(decision.group.members[member_id].said) != before
+    changed = subscription_of(decision.group.members[member_id].subscription) != before
     if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
         retarget(decision, topics, changed=changed)
     current = decision.group.members[member_id].current
@@ -196,7 +196,7 @@ def leave(group: ConsumerGroupState, request: ConsumerGroupHeartbeatRequest) -> 
     if member is None or member.classic:
         raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
     decision = ConsumerGroupDecision(group)
-    if request.member_epoch == STATIC_LEAVE_EPOCH and member.said.instance_id is not None:
+    if request.member_epoch == STATIC_LEAVE_EPOCH and member.subscription.instance_id is not None:
         away = CurrentValue(STATIC_LEAVE_EPOCH, member.current.epoch, member.current.state, member.held)
         decision.write_member(CURRENT, request.member_id, away)
         return decision.records
@@ -256,9 +256,9 @@ SubscribedTopics = tuple[tuple[str, ...], str | None]
 """Topic names, and a regular expression or None."""
 
 
-def subscription_of(said: MemberValue) -> SubscribedTopics:
+def subscription_of(subscription: MemberValue) -> SubscribedTopics:
     """Return the topics to which the member subscribes."""
-    return said.topics, said.regex
+    return subscription.topics, subscription.regex
 
 
 # --- the steps of a heartbeat ----------------------------------------------------------------------------------------
@@ -317,7 +317,7 @@ def _admit(
     elif not joins:
         is_own = owned is not None and owned <= member.current.assigned
         check_own_epoch(member.current, request.member_epoch, owns_only_its_own=is_own)
-    return subscription_of(member.said)
+    return subscription_of(member.subscription)
 
 
 def take_over(decision: ConsumerGroupDecision, old: str, new: str) -> SubscribedTopics:
@@ -326,11 +326,11 @@ def take_over(decision: ConsumerGroupDecision, old: str, new: str) -> Subscribed
     member, target = group.members[old], group.target.get(old)
     for kind in (CURRENT, TARGET_MEMBER, MEMBER):
         decision.write_member(kind, old, None)
-    decision.write_member(MEMBER, new, member.said)
+    decision.write_member(MEMBER, new, member.subscription)
     if target is not None:
         decision.write_member(TARGET_MEMBER, new, TargetMemberValue(target))
     decision.write_member(CURRENT, new, _returned(member))
-    return subscription_of(member.said)
+    return subscription_of(member.subscription)
 
 
 def _come_back(decision: ConsumerGroupDecision, member_id: str) -> None:
@@ -345,11 +345,11 @@ def _returned(away: ConsumerGroupMember) -> CurrentValue:
 def _note(decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatRequest, member_id: str) -> None:
     """Write a record if the member's description or subscription has changed."""
     member = decision.group.members.get(member_id)
-    said = member.said if member is not None else UNSAID
+    subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     names, regex = request.subscribed_topic_names, request.subscribed_topic_regex
     if request.member_epoch == JOIN_EPOCH:  # the request is complete: missing fields are empty
         names, regex = names or (), regex or ""
-    told: dict[str, object] = {
+    changes: dict[str, object] = {
         "instance_id": request.instance_id,
         "rack_id": request.rack_id,
         "client_id": request.client_id or None,
@@ -359,14 +359,14 @@ def _note(decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatReques
         "assignor": request.server_assignor,
     }
     new: dict[str, Any] = {
-        name: value for name, value in told.items() if value is not None and value != getattr(said, name)
+        name: value for name, value in changes.items() if value is not None and value != getattr(subscription, name)
     }
-    if regex is not None and (regex or None) != said.regex:
+    if regex is not None and (regex or None) != subscription.regex:
         new["regex"] = regex or None
-    if said.classic is not None:
+    if subscription.classic is not None:
         new["classic"] = None
     if new or member is None:
-        decision.write_member(MEMBER, member_id, msgspec.structs.replace(said, **new))
+        decision.write_member(MEMBER, member_id, msgspec.structs.replace(subscription, **new))
 
 
 def _set_of(topics: Iterable[TopicPartitions]) -> AssignedPartitions:

@@ -34,14 +34,14 @@ DEFAULT_REBALANCE_MS = 300_000
 NOTHING = CurrentValue(epoch=0, previous_epoch=0, state=STABLE, assigned=frozenset())
 """The assignment of a new member."""
 
-UNSAID = MemberValue(None, None, "", (), DEFAULT_REBALANCE_MS, None)
+EMPTY_SUBSCRIPTION = MemberValue(None, None, "", (), DEFAULT_REBALANCE_MS, None)
 """The description of a member that has not sent one."""
 
 
 class ConsumerGroupMember(msgspec.Struct, frozen=True):
     """One member: its own description and its assignment."""
 
-    said: MemberValue
+    subscription: MemberValue
     current: CurrentValue = NOTHING
 
     @property
@@ -52,7 +52,7 @@ class ConsumerGroupMember(msgspec.Struct, frozen=True):
     @property
     def classic(self) -> bool:
         """Whether the member uses the classic protocol."""
-        return self.said.classic is not None
+        return self.subscription.classic is not None
 
     @property
     def held(self) -> AssignedPartitions:
@@ -101,7 +101,7 @@ class ConsumerGroupState:
             return
         assert isinstance(key, MemberKey)
         if key.kind == MEMBER:
-            self._said(key.member_id, value if isinstance(value, MemberValue) else None)
+            self._subscription(key.member_id, value if isinstance(value, MemberValue) else None)
         elif key.kind == TARGET_MEMBER and isinstance(value, TargetMemberValue):
             self.target[key.member_id] = value.partitions
         elif key.kind == TARGET_MEMBER:
@@ -109,27 +109,33 @@ class ConsumerGroupState:
         elif key.kind == CURRENT:
             self._owns(key.member_id, value if isinstance(value, CurrentValue) else NOTHING)
 
-    def _said(self, member_id: str, said: MemberValue | None) -> None:
+    def _subscription(self, member_id: str, subscription: MemberValue | None) -> None:
         before = self.members.get(member_id)
-        if before is not None and (instance := before.said.instance_id) and self.instances.get(instance) == member_id:
+        if (
+            before is not None
+            and (instance := before.subscription.instance_id)
+            and self.instances.get(instance) == member_id
+        ):
             del self.instances[instance]
-        if said is None:
+        if subscription is None:
             self._owns(member_id, NOTHING)
             self.members.pop(member_id, None)
             return
-        self.members[member_id] = ConsumerGroupMember(said, before.current if before is not None else NOTHING)
-        if said.instance_id is not None:
-            self.instances[said.instance_id] = member_id
+        self.members[member_id] = ConsumerGroupMember(subscription, before.current if before is not None else NOTHING)
+        if subscription.instance_id is not None:
+            self.instances[subscription.instance_id] = member_id
 
     def _owns(self, member_id: str, current: CurrentValue) -> None:
         member = self.members.get(member_id)
         if member is None:
             if current is NOTHING:
                 return  # a tombstone that follows that of its member
-            member = ConsumerGroupMember(UNSAID)  # after compaction, a member's description may follow its assignment
+            member = ConsumerGroupMember(
+                EMPTY_SUBSCRIPTION
+            )  # after compaction, a member's description may follow its assignment
         for partition in member.held:
             if self.owners.get(partition) == member_id:
                 del self.owners[partition]
-        self.members[member_id] = member = ConsumerGroupMember(member.said, current)
+        self.members[member_id] = member = ConsumerGroupMember(member.subscription, current)
         for partition in member.held:
             self.owners[partition] = member_id

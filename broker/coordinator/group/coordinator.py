@@ -282,7 +282,7 @@ async def _left(shard: GroupCoordinatorContext, group_id: str, done: StateChange
     def decide(waiter: object) -> GroupResult:
         return shard.state.share.done(group_id, done, waiter, left)
 
-    response = await shard.answer(OpenQueueRequest(group_id, ()), decide)
+    response = await shard.handle(OpenQueueRequest(group_id, ()), decide)
     assert isinstance(response, OpenQueueResponse)
     if response.error in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS):
         return StateChanges()
@@ -317,7 +317,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         self,
         *,
         manager: ReplicaManager,
-        chance: RandomSource,
+        rng: RandomSource,
         limits: GroupLimits,
         create_topic: Callable[[], Coroutine[Any, Any, None]],
         commit_timeout_s: float,
@@ -325,8 +325,8 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         share_states: Persister,
     ) -> None:
         super().__init__(manager, create_topic, sweep_s)
-        self.upkeep = ShareStateInitializer(share_states)
-        self._chance = chance
+        self.initializer = ShareStateInitializer(share_states)
+        self._rng = rng
         self._limits = limits
         self._commit_timeout_s = commit_timeout_s
         self._seen: MetadataImage | None = None
@@ -335,7 +335,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
 
     def new_member_id(self, client_id: str = "") -> str:
         """Return a unique member id."""
-        identity = new_id(self._chance)
+        identity = new_id(self._rng)
         return f"{client_id[:100]}-{identity}" if client_id else identity
 
     # --- shards ------------------------------------------------------------------------------------------------------
@@ -347,7 +347,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         """
         if (reason := why_illegal_id(group_id, may_be_empty=may_be_empty)) is not None:
             raise ApiError(ErrorCode.INVALID_GROUP_ID, reason)
-        shard = self.hosted(group_id)
+        shard = self.context(group_id)
         self._look_at_topics()
         return shard
 
@@ -370,11 +370,11 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         super().look()
         for shard in self._shards.values():
             for group_id in list(shard.state.unsettled) if shard.loaded else ():
-                self.upkeep.begin(shard, group_id)
+                self.initializer.begin(shard, group_id)
 
     async def stop(self) -> None:
         """See CoordinatorRuntime.stop."""
-        await self.upkeep.stop()
+        await self.initializer.stop()
         await super().stop()
 
     def _count_all(self) -> tuple[int, int]:

@@ -86,8 +86,8 @@ def check_own_epoch(current: AssignmentEpochs, epoch: int, *, owns_only_its_own:
 
     It may do so if it has lost the response with its new epoch, and owns nothing that is not assigned to it any more.
     """
-    has_lost_answer = owns_only_its_own and epoch == current.previous_epoch < current.epoch
-    if epoch != current.epoch and not has_lost_answer:
+    has_lost_response = owns_only_its_own and epoch == current.previous_epoch < current.epoch
+    if epoch != current.epoch and not has_lost_response:
         raise ApiError(
             ErrorCode.FENCED_MEMBER_EPOCH, f"member epoch {epoch} is not the present one, {current.epoch}: join again"
         )

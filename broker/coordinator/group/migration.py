@@ -58,16 +58,16 @@ from .records import (
 def check_upgrade(group: ClassicGroup, limits: GroupLimits) -> None:
     """Raise ApiError if this classic group may not become a consumer group."""
     if not limits.upgrade:
-        why = "group.consumer.migration.policy forbids a change of the protocol while it has members"
+        reason = "group.consumer.migration.policy forbids a change of the protocol while it has members"
     elif group.protocol_type != CONSUMERS:
-        why = f"its protocol type is {group.protocol_type!a}"
+        reason = f"its protocol type is {group.protocol_type!a}"
     elif len(group.members) > limits.consumer_size_max:
-        why = f"a consumer group has at most {limits.consumer_size_max}"
+        reason = f"a consumer group has at most {limits.consumer_size_max}"
     else:
         return
     raise ApiError(
         ErrorCode.GROUP_ID_NOT_FOUND,
-        f"{group.group_id} is a {CLASSIC} group with {len(group.members)} members, and {why}",
+        f"{group.group_id} is a {CLASSIC} group with {len(group.members)} members, and {reason}",
     )
 
 
@@ -78,15 +78,15 @@ def upgrade(group: ClassicGroup, limits: GroupLimits, find_topic: FindTopic) -> 
     """
     check_upgrade(group, limits)
     group_id, epoch = group.group_id, group.generation
-    said = {member_id: _said(group, member) for member_id, member in group.members.items()}
+    subscription = {member_id: _subscription(group, member) for member_id, member in group.members.items()}
     taken: set[TopicIdPartition] = set()
     assigned: dict[str, AssignedPartitions] = {}
     for member_id, member in group.members.items():  # given to several members: the first keeps it
-        given = _assigned(group, member) or said[member_id][1]  # nothing assigned yet: what it joined with
+        given = _assigned(group, member) or subscription[member_id][1]  # nothing assigned yet: what it joined with
         assigned[member_id] = ids_of(given, find_topic) - taken
         taken |= assigned[member_id]
     records = [GroupRecord(GroupKey(GROUP, group_id), None)]
-    for member_id, (what, owned) in said.items():
+    for member_id, (what, owned) in subscription.items():
         kept = assigned[member_id]
         leaving = ids_of(owned, find_topic) - taken  # owned before its last assignment, and perhaps still read
         taken |= leaving
@@ -108,7 +108,7 @@ def _assigned(group: ClassicGroup, member: ClassicMember) -> frozenset[TopicPart
         raise _unreadable(group, member, error) from error
 
 
-def _said(group: ClassicGroup, member: ClassicMember) -> tuple[MemberValue, frozenset[TopicPartition]]:
+def _subscription(group: ClassicGroup, member: ClassicMember) -> tuple[MemberValue, frozenset[TopicPartition]]:
     """Return the member's description, and the partitions that it owned when it joined."""
     metadata = member.metadata(group.protocol) or next((bytes(p.metadata) for p in member.protocols), b"")
     try:
@@ -177,15 +177,15 @@ def downgrade(group: ConsumerGroupState, topics: TopicLookup) -> ClassicGroup:
     classic.generation = group.epoch
     names = names_of(group, topics)
     for member_id, member in group.members.items():
-        said, metadata = member.said, member.said.classic
+        subscription, metadata = member.subscription, member.subscription.classic
         assert metadata is not None
         classic.members[member_id] = ClassicMember(
             member_id=member_id,
-            instance_id=said.instance_id,
-            client_id=said.client_id,
-            client_host=said.client_host,
+            instance_id=subscription.instance_id,
+            client_id=subscription.client_id,
+            client_host=subscription.client_host,
             session_s=metadata.session_timeout_ms / 1000,
-            rebalance_s=said.rebalance_timeout_ms / 1000,
+            rebalance_s=subscription.rebalance_timeout_ms / 1000,
             protocols=tuple(JoinProtocol(name, data) for name, data in metadata.protocols),
             assignment=assignment_bytes(member.held, names),
         )
@@ -252,9 +252,9 @@ class MixedProtocol:
         member_id = request.member_id or new_id
         decision = ConsumerGroupDecision(group)
         before = self._admit(decision, request, member_id)
-        said = self._said(request, subscription)
+        said = self._subscription(request, subscription)
         known = decision.group.members.get(member_id)
-        if known is None or known.said != said:
+        if known is None or known.subscription != said:
             decision.write_member(MEMBER, member_id, said)
         changed = before != subscription_of(said)
         if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
@@ -318,12 +318,12 @@ class MixedProtocol:
         if owner is not None and not request.member_id:
             return take_over(decision, owner, member_id)
         if request.member_id and request.member_id not in self.pending.get(group.group_id, ()):
-            return subscription_of(require(group, member_id, instance_id).said)
+            return subscription_of(require(group, member_id, instance_id).subscription)
         self._check_room(group, member_id)
         return None
 
     @staticmethod
-    def _said(request: JoinGroupRequest, subscription: MemberSubscription) -> MemberValue:
+    def _subscription(request: JoinGroupRequest, subscription: MemberSubscription) -> MemberValue:
         return MemberValue(
             instance_id=request.group_instance_id,
             rack_id=None,
@@ -376,7 +376,7 @@ class MixedProtocol:
             return GroupResult(decision.records, [(waiter, HeartbeatResponse(ErrorCode.NONE))])
         key = (REVOKE, group.group_id, request.member_id)
         if key not in self._timers:
-            self._timers.set(key, now_s + member.said.rebalance_timeout_ms / 1000)
+            self._timers.set(key, now_s + member.subscription.rebalance_timeout_ms / 1000)
         return GroupResult(decision.records, [(waiter, HeartbeatResponse(ErrorCode.REBALANCE_IN_PROGRESS))])
 
     def leave(self, group: ConsumerGroupState, request: LeaveGroupRequest, waiter: ResponseHandle) -> GroupResult:
@@ -470,5 +470,5 @@ def _supports(group: ConsumerGroupState, names: list[str], member_id: str) -> bo
 
 
 def _metadata(member: ConsumerGroupMember) -> ClassicMetadata:
-    assert member.said.classic is not None
-    return member.said.classic
+    assert member.subscription.classic is not None
+    return member.subscription.classic

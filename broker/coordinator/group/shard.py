@@ -74,13 +74,13 @@ class GroupCoordinatorShard(GroupTable):
 
     # --- the classic protocol ----------------------------------------------------------------------------------------
 
-    def answer_classic(
+    def handle_classic(
         self, request: CLASSIC_REQUESTS, waiter: ResponseHandle, new_id: str, now_s: float, now_ms: int
     ) -> GroupResult:
         """Decide on a request of the classic protocol. Raises ApiError."""
         group = self.groups.get(request.group_id)
         if isinstance(group, ConsumerGroupState) and group.members:
-            return self._answer_mixed(group, request, waiter, new_id, now_s)
+            return self._handle_mixed(group, request, waiter, new_id, now_s)
         upgrade: list[GroupRecord] = []
         if isinstance(request, JoinGroupRequest):
             self.check_room(joins=True, group_id=request.group_id)
@@ -108,7 +108,7 @@ class GroupCoordinatorShard(GroupTable):
             return self.classic.heartbeat(group, request, waiter, now_s)
         return self.classic.leave(group, request, waiter, now_s, now_ms)
 
-    def _answer_mixed(
+    def _handle_mixed(
         self, group: ConsumerGroupState, request: CLASSIC_REQUESTS, waiter: ResponseHandle, new_id: str, now_s: float
     ) -> GroupResult:
         """Decide on a request of a classic member in a consumer group. Raises ApiError."""
@@ -145,7 +145,7 @@ class GroupCoordinatorShard(GroupTable):
 
     # --- the consumer protocol ---------------------------------------------------------------------------------------
 
-    def answer_consumer(
+    def handle_consumer(
         self, request: ConsumerGroupHeartbeatRequest, waiter: ResponseHandle, new_id: str, now_s: float
     ) -> GroupResult:
         """Decide on a heartbeat of the consumer protocol. Raises ApiError."""
@@ -212,11 +212,11 @@ class GroupCoordinatorShard(GroupTable):
         if member.current.state != UNREVOKED or member.classic:  # its heartbeat's answer says so first
             self.timers.cancel(key)
         elif anew or key not in self.timers:
-            self.timers.set(key, now_s + member.said.rebalance_timeout_ms / 1000)
+            self.timers.set(key, now_s + member.subscription.rebalance_timeout_ms / 1000)
 
     # --- the streams protocol ----------------------------------------------------------------------------------------
 
-    def answer_streams(
+    def handle_streams(
         self, request: StreamsGroupHeartbeatRequest, waiter: ResponseHandle, now_s: float
     ) -> GroupResult:
         """Decide on a heartbeat of the streams protocol. Raises ApiError."""
@@ -227,7 +227,7 @@ class GroupCoordinatorShard(GroupTable):
         before: list[GroupRecord] = []
         if group is not None and not isinstance(group, StreamsGroupState):
             before, group = self._replace(group, joins=joins, kind="streams"), None
-        outcome = self.streams.answer(group or StreamsGroupState(request.group_id), request, waiter, now_s)
+        outcome = self.streams.handle(group or StreamsGroupState(request.group_id), request, waiter, now_s)
         outcome.records[:0] = before
         return outcome
 

@@ -339,7 +339,7 @@ def delete_context(table: SchemaTable, name: str) -> RegistryResult:
 # Answers requests that have no schema in their body. No I/O.
 
 
-def answer(table: SchemaTable, asked: RegistryRequest) -> RegistryResult:
+def handle(table: SchemaTable, asked: RegistryRequest) -> RegistryResult:
     """Answer a request. Raises RegistryError."""
     if (found := read(table, asked)) is not None:
         return found

@@ -94,7 +94,7 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
     def _host(self, replica: Replica) -> SchemaCoordinatorContext:
         return SchemaCoordinatorContext(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)
 
-    async def answer(self, request: SchemasRequest) -> SchemasResponse:
+    async def handle(self, request: SchemasRequest) -> SchemasResponse:
         """Answer a request, or let the leader of the registry do so. Raises ApiError."""
         validate_only = isinstance(request, ValidateSchemasRequest)
         if (
@@ -109,13 +109,13 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
             leader = self.topic.partitions[0].leader
             if leader is not None and leader != self._manager.local and not request.passed_on:
                 passed = msgspec.structs.replace(request, passed_on=True)
-                answer = await self._pass_on(BrokerId(leader), passed)
-                return answer or refused(RegistryError(TIMED_OUT, f"n{leader} did not answer in time", "Try again."))
+                response = await self._pass_on(BrokerId(leader), passed)
+                return response or refused(RegistryError(TIMED_OUT, f"n{leader} did not answer in time", "Try again."))
             await self._confirm_lead()
             replica = self._manager.find(TopicIdPartition(self.topic.topic_id, 0))
             if replica is not None and replica.log.config.is_restoring:
                 raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the registry is being restored from a backup")
-            return await self._decided(self.hosted_at(0), request)
+            return await self._decided(self.context_at(0), request)
         except ApiError as error:
             return refused(RegistryError(UNAVAILABLE, str(error), "Try again."))
 
@@ -124,16 +124,18 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
             async with asyncio.timeout(CONFIRM_S):
                 await self._confirm()
         except TimeoutError:
-            why = "the metadata quorum does not answer, so another node may lead the registry now"
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, why) from None
+            reason = "the metadata quorum does not answer, so another node may lead the registry now"
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, reason) from None
 
     async def _prepared(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
         try:
             async with asyncio.timeout(PREPARE_S):
                 return await self._preparation.prepare(table, asked)
         except TimeoutError:
-            why = f"the registry is busy checking schemas, and did not finish this one within {PREPARE_S:.0f} seconds"
-            raise RegistryError(TIMED_OUT, why, "Try again.") from None
+            reason = (
+                f"the registry is busy checking schemas, and did not finish this one within {PREPARE_S:.0f} seconds"
+            )
+            raise RegistryError(TIMED_OUT, reason, "Try again.") from None
 
     async def _decided(self, shard: SchemaCoordinatorContext | None, request: SchemasRequest) -> SchemasResponse:
         """Decide on a request. Without a shard, the registry is empty."""
@@ -146,15 +148,15 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
                 if shard is None:
                     return _answered(decide(table))
                 if table.changes == changes:  # otherwise it was compared with versions that are not the newest ones
-                    return await shard.answer(request, partial(_outcome, decide, table, asked.validate_only))
+                    return await shard.handle(request, partial(_outcome, decide, table, asked.validate_only))
         except RegistryError as refusal:
             return refused(refusal)
 
 
-def _answered(answer: RegistryResult) -> SchemasResponse:
-    if answer.document is None:
+def _answered(response: RegistryResult) -> SchemasResponse:
+    if response.document is None:
         return SchemasResponse(204, b"")
-    body = answer.document.encode() if isinstance(answer.document, str) else msgspec.json.encode(answer.document)
+    body = response.document.encode() if isinstance(response.document, str) else msgspec.json.encode(response.document)
     return SchemasResponse(200, body)
 
 
@@ -162,7 +164,7 @@ def _outcome(
     decide: DecideSchemaRequest, table: SchemaTable, validate_only: bool, waiter: ResponseHandle
 ) -> CoordinatorResult[RegistryRecord, SchemasResponse]:
     try:
-        answer = decide(table)
+        response = decide(table)
     except RegistryError as refusal:
         return CoordinatorResult(replies=[(waiter, refused(refusal))])
-    return CoordinatorResult([] if validate_only else list(answer.records), [(waiter, _answered(answer))])
+    return CoordinatorResult([] if validate_only else list(response.records), [(waiter, _answered(response))])

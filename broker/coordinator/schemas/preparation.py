@@ -9,7 +9,7 @@ from ottla.protocol.schemas import context_of, in_context
 from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.jobs import Compare, FindEquivalent, Normalize, RegisteredSchema, Render, SchemaJob
 from ottla.schemas.model import InvalidSchema, ReferencedSchema, SchemaText, StoredSchema
-from ottla.schemas.subprocess_runner import do_here_or_aside
+from ottla.schemas.subprocess_runner import run_here_or_in_subprocess
 
 from . import changes
 from .changes import CheckedSchema, RequestedVersion
@@ -52,11 +52,11 @@ class Preparation:
             case "POST", "compatibility", "subjects", subject, "versions", *rest if len(rest) < 2:
                 document = await self._compare(table, subject, rest[0] if rest else "", asked)
                 return lambda table: RegistryResult(document)
-        return lambda table: changes.answer(table, asked)
+        return lambda table: changes.handle(table, asked)
 
-    async def _do(self, job: SchemaJob, answer: Any) -> Any:
+    async def _do(self, job: SchemaJob, response: Any) -> Any:
         try:
-            return await self._run_blocking(lambda: do_here_or_aside(job, answer))
+            return await self._run_blocking(lambda: run_here_or_in_subprocess(job, response))
         except InvalidSchema as error:
             raise RegistryError(42201, f"the schema is not valid: {error}") from error
 
@@ -210,6 +210,6 @@ def _known(table: SchemaTable, version: AnyVersion) -> RegisteredSchema:
     return RegisteredSchema(version.schema_type, SchemaText(version.schema, others))
 
 
-def _with_text(answer: RegistryResult, text: str) -> RegistryResult:
-    document = text if isinstance(answer.document, str) else {**answer.document, "schema": text}
-    return answer._replace(document=document)
+def _with_text(response: RegistryResult, text: str) -> RegistryResult:
+    document = text if isinstance(response.document, str) else {**response.document, "schema": text}
+    return response._replace(document=document)

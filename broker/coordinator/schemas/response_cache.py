@@ -19,14 +19,14 @@ class ResponseCache:
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._answers: dict[CacheKey, tuple[float, SchemasResponse]] = {}
+        self._responses: dict[CacheKey, tuple[float, SchemasResponse]] = {}
         self._size = 0
 
     def get(self, request: SchemasRequest) -> SchemasResponse | None:
         """Return the answer to a request, if it is known."""
         if request.method != "GET" or request.passed_on:
             return None
-        until_s, response = self._answers.get(_key(request), (0.0, None))
+        until_s, response = self._responses.get(_key(request), (0.0, None))
         return response if until_s > self._now_s() else None
 
     def saw(self, request: SchemasRequest, response: SchemasResponse) -> None:
@@ -37,10 +37,10 @@ class ResponseCache:
             if self._size + len(response.body) > BYTES_MAX:
                 self._clear()
             self._size += len(response.body)
-            self._answers[_key(request)] = self._now_s() + KEPT_S, response
+            self._responses[_key(request)] = self._now_s() + KEPT_S, response
 
     def _clear(self) -> None:
-        self._answers.clear()
+        self._responses.clear()
         self._size = 0
 
 

@@ -106,14 +106,14 @@ class ShareCoordinator(CoordinatorRuntime[ShareCoordinatorContext]):
     def _host(self, replica: Replica) -> ShareCoordinatorContext:
         return ShareCoordinatorContext(replica, ShareCoordinatorShard(), self.clock, self._commit_timeout_s, self._hold)
 
-    async def answer(self, number: int, operations: tuple[StateOperation, ...]) -> tuple[StateResult, ...]:
+    async def handle(self, number: int, operations: tuple[StateOperation, ...]) -> tuple[StateResult, ...]:
         """Carry out operations on states in one partition of the topic. Errors are part of the results."""
         try:
-            hosted = self.hosted_at(number)
+            context = self.context_at(number)
         except ApiError as declined:
             return (StateResult(declined.error, str(declined)),) * len(operations)
-        decide = partial(hosted.state.decide, operations)
-        return await hosted.answer(operations, lambda waiter: decide(waiter, self.clock.now_ms()))
+        decide = partial(context.state.decide, operations)
+        return await context.handle(operations, lambda waiter: decide(waiter, self.clock.now_ms()))
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield the gauges for `/metrics`."""

@@ -50,4 +50,4 @@ class Persister(Protocol):
         """Return the end of the partition's committed records."""
 
 
-__all__ = ["SharePartitionKey", "Persister", "ShareSummary", "SinceTimestamp", "ShareStartPosition"]
+__all__ = ["Persister", "SharePartitionKey", "ShareStartPosition", "ShareSummary", "SinceTimestamp"]

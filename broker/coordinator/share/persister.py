@@ -50,9 +50,9 @@ class RemotePersister:
     """The progress of all share groups, as ``Persister`` describes it, and for the leaders of partitions."""
 
     def __init__(
-        self, keeper: ShareCoordinator, ask: SendStateRequest, find_start: FindStart, forget: UnloadPartition
+        self, share_coordinator: ShareCoordinator, ask: SendStateRequest, find_start: FindStart, forget: UnloadPartition
     ) -> None:
-        self._keeper = keeper
+        self._share_coordinator = share_coordinator
         self._ask = ask
         self._find_start = find_start
         self.forget = forget
@@ -61,7 +61,7 @@ class RemotePersister:
 
     async def carry_out(self, operation: StateOperation) -> StateResult:
         """Return the keeper's result. Errors are part of it. Raises ApiError if no keeper can answer now."""
-        topic = await self._keeper.require_topic()
+        topic = await self._share_coordinator.require_topic()
         leader = topic.partitions[place(operation.key, len(topic.partitions))].leader
         if leader is None:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition with the group's progress has no leader")
@@ -87,23 +87,23 @@ class RemotePersister:
             del self._next[broker]
         futures = [future for _, future in waiting.values()]
         try:
-            answer = await self._ask(broker, ShareStateRequest(tuple(operation for operation, _ in waiting.values())))
+            response = await self._ask(broker, ShareStateRequest(tuple(operation for operation, _ in waiting.values())))
         except LinkLost as lost:
             _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)))
             return
         except asyncio.CancelledError:
             _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node is stopping"))
             raise
-        if not isinstance(answer, ShareStateResponse) or len(answer.results) != len(futures):
-            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the keeper answered {answer}"[:300]))
+        if not isinstance(response, ShareStateResponse) or len(response.results) != len(futures):
+            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the keeper answered {response}"[:300]))
             return
-        for future, result in zip(futures, answer.results, strict=True):
+        for future, result in zip(futures, response.results, strict=True):
             if not future.done():
                 future.set_result(result)
 
-    async def answer(self, asked: ShareStateRequest) -> ShareStateResponse:
+    async def handle(self, asked: ShareStateRequest) -> ShareStateResponse:
         """Answer another broker, or this one, about the states that this broker keeps."""
-        topic = self._keeper.topic
+        topic = self._share_coordinator.topic
         if topic is None:
             missing = StateResult(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node does not know the topic yet")
             return ShareStateResponse((missing,) * len(asked.operations))
@@ -111,16 +111,16 @@ class RemotePersister:
         for index, operation in enumerate(asked.operations):
             by_partition.setdefault(place(operation.key, len(topic.partitions)), []).append(index)
         if len(by_partition) == 1:  # the usual case, which needs no tasks
-            return ShareStateResponse(await self._keeper.answer(next(iter(by_partition)), asked.operations))
-        answers = await asyncio.gather(
+            return ShareStateResponse(await self._share_coordinator.handle(next(iter(by_partition)), asked.operations))
+        responses = await asyncio.gather(
             *(
-                self._keeper.answer(number, tuple(asked.operations[index] for index in indexes))
+                self._share_coordinator.handle(number, tuple(asked.operations[index] for index in indexes))
                 for number, indexes in by_partition.items()
             )
         )
         results: dict[int, StateResult] = {}
-        for indexes, answer in zip(by_partition.values(), answers, strict=True):
-            results.update(zip(indexes, answer, strict=True))
+        for indexes, response in zip(by_partition.values(), responses, strict=True):
+            results.update(zip(indexes, response, strict=True))
         return ShareStateResponse(tuple(results[index] for index in range(len(asked.operations))))
 
     # --- for the coordinator of a group ------------------------------------------------------------------------------

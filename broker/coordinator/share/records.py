@@ -149,12 +149,12 @@ def _decode_update(reader: RecordCursor) -> ShareUpdate:
 
 
 def _decode_range(reader: RecordCursor) -> StateBatch:
-    first, last, state, taking = Offset(reader.i64()), Offset(reader.i64()), reader.i8(), reader.i16()
+    first, last, state, acquisition = Offset(reader.i64()), Offset(reader.i64()), reader.i8(), reader.i16()
     if state not in set(StoredState) or last < first:
         raise BadCoordinatorRecord(f"jobs {first} to {last} have the unknown state {state}")
     tagged = reader.tags()
     held, not_before_ms, uncounted = (_number(tagged, tag) for tag in (_HELD, _NOT_BEFORE, _UNCOUNTED))
-    return StateBatch(first, last, StoredState(state), taking, bool(held), not_before_ms, uncounted)
+    return StateBatch(first, last, StoredState(state), acquisition, bool(held), not_before_ms, uncounted)
 
 
 def _number(tagged: dict[int, bytes], tag: int) -> int:

@@ -220,8 +220,8 @@ def _load(asked: ReadState, state: SharePartitionState) -> tuple[StateResult, St
 
 def _write(asked: WriteState, state: SharePartitionState, now_ms: int) -> tuple[StateResult, StateRecord | None]:
     if asked.state_epoch != state.state_epoch:
-        why = f"the group's progress has state epoch {state.state_epoch}, not {asked.state_epoch}"
-        return StateResult(ErrorCode.FENCED_STATE_EPOCH, why), None
+        reason = f"the group's progress has state epoch {state.state_epoch}, not {asked.state_epoch}"
+        return StateResult(ErrorCode.FENCED_STATE_EPOCH, reason), None
     if asked.leader_epoch != state.leader_epoch:
         return _fenced(state), None
     if asked.number <= state.number:
@@ -248,8 +248,8 @@ def _write(asked: WriteState, state: SharePartitionState, now_ms: int) -> tuple[
 
 
 def _fenced(state: SharePartitionState) -> StateResult:
-    why = f"the partition's leader of epoch {state.leader_epoch} has loaded the group's progress"
-    return StateResult(ErrorCode.FENCED_LEADER_EPOCH, why)
+    reason = f"the partition's leader of epoch {state.leader_epoch} has loaded the group's progress"
+    return StateResult(ErrorCode.FENCED_LEADER_EPOCH, reason)
 
 
 def _update(state: SharePartitionState, update: ShareUpdate) -> None:

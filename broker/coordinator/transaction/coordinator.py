@@ -146,7 +146,7 @@ class TransactionCoordinatorContext(
         """
         now_s = self._clock.monotonic()
         try:
-            return self.state.answer(request, waiter, now_s, self._clock.now_ms())
+            return self.state.handle(request, waiter, now_s, self._clock.now_ms())
         except ApiError as declined:
             if declined.error is not ErrorCode.CONCURRENT_TRANSACTIONS or now_s >= until_s:
                 raise
@@ -252,7 +252,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         self._ended[transaction.state] += ended
         return ended
 
-    async def answer(self, request: TransactionRequest) -> TransactionResponse:
+    async def handle(self, request: TransactionRequest) -> TransactionResponse:
         """Answer a request. If the transaction before has not ended everywhere yet, this waits a moment for it."""
         name, clock = request.transactional_id, self.clock
         until_s = clock.monotonic() + HOLD_S
@@ -260,20 +260,20 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
             try:
                 if isinstance(request, AddToTransactionRequest) and request.verifies:
                     await self._confirm()  # the answer needs no append, which a deposed coordinator could not commit
-                shard = self.hosted(name)
+                shard = self.context(name)
                 await self._give_spare(shard)
             except ApiError as refused:
                 return TransactionResponse(refused.error, message=str(refused))
             if isinstance(request, EndTransactionRequest) and request.commits:
                 await self._hold.may_commit()  # nothing may come between this and the decision
-            response = await shard.answer(request, partial(shard.decide, request, until_s))
+            response = await shard.handle(request, partial(shard.decide, request, until_s))
             if response.error is not ErrorCode.CONCURRENT_TRANSACTIONS or clock.monotonic() >= until_s:
                 return response
 
     async def certain(self, numbers: Iterable[int]) -> list[TransactionShard]:
         """Return the states of partitions that this broker certainly coordinates at this moment. Raises ApiError."""
         await self._confirm()
-        return [self.hosted_at(number).state for number in numbers]
+        return [self.context_at(number).state for number in numbers]
 
     async def _give_spare(self, shard: TransactionCoordinatorContext) -> None:
         if shard.state.spare_id is None:

@@ -13,27 +13,27 @@ CoordinatorChannel = RpcChannel[CoordinatorRequest, CoordinatorResponse]
 
 
 class CoordinatorClient:
-    """``dial`` opens a link to another broker, and raises LinkLost. ``answer`` answers this broker's own questions."""
+    """``dial`` opens a link to another broker, and raises LinkLost. ``response`` answers this broker's own questions."""
 
     def __init__(
         self,
         local: BrokerId,
         dial: Callable[[BrokerId], Awaitable[CoordinatorChannel]],
-        answer: Callable[[CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        response: Callable[[CoordinatorRequest], Awaitable[CoordinatorResponse]],
     ) -> None:
         self._local = local
         self._dial = dial
-        self._answer = answer
+        self._response = response
         self._links: dict[BrokerId, asyncio.Task[CoordinatorChannel]] = {}
         self._closed = False
 
-    async def ask(self, broker: BrokerId, question: CoordinatorRequest) -> CoordinatorResponse:
+    async def ask(self, broker: BrokerId, request: CoordinatorRequest) -> CoordinatorResponse:
         """Return a broker's answer. Raises LinkLost."""
         if broker == self._local:
-            return await self._answer(question)
+            return await self._response(request)
         link = await self._link(broker)
         try:
-            return await link.ask(question)
+            return await link.ask(request)
         except LinkLost:
             link.close()  # a stream that carries nothing may stay open for long
             raise

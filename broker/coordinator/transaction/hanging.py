@@ -141,13 +141,13 @@ class HangingTransactions:
                 OpenInPartition(*each.replica.name, each.transaction.producer_id, each.transaction.producer_epoch)
                 for each in transactions[start : start + FIND_MAX]
             )
-            answers = await asyncio.gather(
+            responses = await asyncio.gather(
                 *(
                     self._known_at(leader, FindTransactionsRequest(numbers, asked))
                     for leader, numbers in (await self._coordinators()).items()
                 )
             )
-            known += (next((each for each in told if each is not None), None) for told in zip(*answers, strict=True))
+            known += (next((each for each in told if each is not None), None) for told in zip(*responses, strict=True))
         return known
 
     async def _coordinators(self) -> dict[BrokerId, tuple[int, ...]]:
@@ -161,16 +161,18 @@ class HangingTransactions:
         return led
 
     async def _known_at(
-        self, leader: BrokerId, question: FindTransactionsRequest
+        self, leader: BrokerId, request: FindTransactionsRequest
     ) -> tuple[KnownTransaction | None, ...]:
         try:
-            answer = await self._ask(leader, question)
+            response = await self._ask(leader, request)
         except LinkLost as lost:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
-        if not isinstance(answer, FindTransactionsResponse) or len(answer.transactions) != len(question.transactions):
-            why = answer.message if isinstance(answer, FindTransactionsResponse) else str(answer)[:300]
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"node {leader} cannot tell its transactions: {why}")
-        return answer.transactions
+        if not isinstance(response, FindTransactionsResponse) or len(response.transactions) != len(
+            request.transactions
+        ):
+            reason = response.message if isinstance(response, FindTransactionsResponse) else str(response)[:300]
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"node {leader} cannot tell its transactions: {reason}")
+        return response.transactions
 
     async def end(
         self, hanging: OpenPartitionTransaction, *, commits: bool, coordinator_epoch: int | None = None
@@ -211,7 +213,7 @@ class HangingTransactionMonitor:
     def __init__(self, manager: ReplicaManager, hanging: HangingTransactions, timeout_max_s: float) -> None:
         self._manager = manager
         self._hanging = hanging
-        self._patience_s = timeout_max_s + GRACE_S
+        self._timeout_s = timeout_max_s + GRACE_S
         self._ask_at_s: dict[_Key, float] = {}
 
     async def run(self) -> None:
@@ -232,7 +234,7 @@ class HangingTransactionMonitor:
         """
         due = await self._due()
         found = list(zip(due, await self._hanging.known(due), strict=True))
-        ask_again_at_s = self._manager.clock.monotonic() + self._patience_s
+        ask_again_at_s = self._manager.clock.monotonic() + self._timeout_s
         for each, known in found:
             if known is not None and not known.is_committed:
                 self._ask_at_s[_key(each)] = ask_again_at_s
@@ -252,7 +254,7 @@ class HangingTransactionMonitor:
         async for some in in_turns(self._manager.led):
             for each in (each for replica in some for each in open_in(replica)):
                 key = _key(each)
-                at_s = self._ask_at_s[key] = before.get(key, now_s if _is_inherited(each) else now_s + self._patience_s)
+                at_s = self._ask_at_s[key] = before.get(key, now_s if _is_inherited(each) else now_s + self._timeout_s)
                 if at_s <= now_s:
                     due.append(each)
         return due

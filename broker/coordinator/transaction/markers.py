@@ -106,9 +106,9 @@ class MarkerSender:
     async def _send(self, leader: BrokerId, posted: list[tuple[PartitionMarker, Written]]) -> None:
         errors: tuple[ErrorCode, ...] = ()
         try:
-            answer = await self._peers.ask(leader, WriteMarkersRequest(tuple(marker for marker, _ in posted)))
-            if isinstance(answer, WriteMarkersResponse) and len(answer.errors) == len(posted):
-                errors = answer.errors
+            response = await self._peers.ask(leader, WriteMarkersRequest(tuple(marker for marker, _ in posted)))
+            if isinstance(response, WriteMarkersResponse) and len(response.errors) == len(posted):
+                errors = response.errors
         except LinkLost as lost:
             log.info("transaction.leader_unreachable", broker=leader, problem=str(lost))
         finally:

@@ -335,7 +335,7 @@ class TransactionShard:
             return TransactionResult()
         return TransactionResult([TransactionRecord(key, aborted(transaction, self.spare_id, now_ms))])
 
-    def answer(
+    def handle(
         self, request: TransactionRequest, waiter: ResponseHandle, now_s: float, now_ms: int
     ) -> TransactionResult:
         """Decide on a request. Raises ApiError."""

@@ -12,7 +12,7 @@ from ottla.streams.registry.reader import WorkerRegistry
 
 from .cluster import NoQuery
 from .context import PartQuery, RestContext, part_of
-from .dead_letters import waiting_letters
+from .dead_letters import waiting_dead_letters
 
 
 class ApplicationRow(msgspec.Struct, kw_only=True):
@@ -78,7 +78,7 @@ def _load() -> None:
     """Import what reads the rosters. Nodes do not need it before somebody looks."""
 
 
-async def list_applications(door: RestContext, query: PartQuery) -> ApplicationList:
+async def list_applications(context: RestContext, query: PartQuery) -> ApplicationList:
     """List the streams applications that have run on the cluster."""
     await asyncio.to_thread(_load)
 
@@ -91,16 +91,16 @@ async def list_applications(door: RestContext, query: PartQuery) -> ApplicationL
             lag=each.lag,
             dead_letters=each.dead_letters,
         )
-        for each in await all_applications(door)
+        for each in await all_applications(context)
     ]
     return ApplicationList(*part_of(rows, query, lambda row: row.application, ApplicationRow.__struct_fields__))
 
 
-async def show_application(door: RestContext, query: NoQuery, *, application: str) -> ApplicationState:
+async def show_application(context: RestContext, query: NoQuery, *, application: str) -> ApplicationState:
     """Return a streams application with its workers, their tasks, and what it reads, keeps and writes."""
     await asyncio.to_thread(_load)
 
-    return await one_application(door, application)
+    return await one_application(context, application)
 
 
 # --- rosters ----------------------------------------------------------------------------------------------------------
@@ -109,23 +109,25 @@ async def show_application(door: RestContext, query: NoQuery, *, application: st
 AT_ONCE = 8
 
 
-async def all_applications(door: RestContext) -> list[ApplicationState]:
+async def all_applications(context: RestContext) -> list[ApplicationState]:
     """Return all applications that the caller may see. A topic with such a name may be something else."""
-    names = [name.removesuffix(SUFFIX) for name in door.around.image().topics if name.endswith(SUFFIX)]
-    visible = [name for name in names if door.may_see("topic", name + SUFFIX, "read") and door.may_see("group", name)]
+    names = [name.removesuffix(SUFFIX) for name in context.around.image().topics if name.endswith(SUFFIX)]
+    visible = [
+        name for name in names if context.may_see("topic", name + SUFFIX, "read") and context.may_see("group", name)
+    ]
     room = asyncio.Semaphore(AT_ONCE)
 
     async def look(name: str) -> ApplicationState | None:
         async with room:
-            return await _look(door, name)
+            return await _look(context, name)
 
     found = await asyncio.gather(*map(look, visible))
     return [each for each in found if each is not None]
 
 
-async def one_application(door: RestContext, name: str) -> ApplicationState:
+async def one_application(context: RestContext, name: str) -> ApplicationState:
     """Return one application. Raises RequestFailed if there is none."""
-    found = await _look(door, name)
+    found = await _look(context, name)
     if found is None:
         error = RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"no application {name:.100} has run here")
         error.hint = "List them: GET /v1/streams"
@@ -133,30 +135,32 @@ async def one_application(door: RestContext, name: str) -> ApplicationState:
     return found
 
 
-async def _look(door: RestContext, name: str) -> ApplicationState | None:
-    roster = await door.follow(name + SUFFIX, WorkerRegistry, WorkerRegistry.take)
-    if not roster.program and not roster.entries:
+async def _look(context: RestContext, name: str) -> ApplicationState | None:
+    registry = await context.follow(name + SUFFIX, WorkerRegistry, WorkerRegistry.take)
+    if not registry.program and not registry.entries:
         return None
-    group, now = await _group(door, name), await door.around.figures.now()
+    group, now = await _group(context, name), await context.around.metrics.now()
     members = set() if group is None else {member.member_id for member in group.members}
-    running = [entry for entry in roster.entries.values() if entry.member in members]  # a killed one has left its entry
+    running = [
+        entry for entry in registry.entries.values() if entry.member in members
+    ]  # a killed one has left its entry
     is_loading = any(task.state == LOADING for entry in running for task in entry.tasks)
     return ApplicationState(
         application=name,
         state="stopped" if not running else "loading" if is_loading else "running",
         lag=None if group is None else group.lag,
-        dead_letters=await waiting_letters(door, now, f"dlq.streams-{name}", f"{name}-retried"),
+        dead_letters=await waiting_dead_letters(context, now, f"dlq.streams-{name}", f"{name}-retried"),
         workers=[_worker(entry) for entry in running],
         parts=[
             StreamsPart(reads=list(part.topics), stores=list(part.stores), writes=list(part.outputs))
-            for part in roster.program
+            for part in registry.program
         ],
     )
 
 
-async def _group(door: RestContext, name: str) -> GroupDescription | None:
+async def _group(context: RestContext, name: str) -> GroupDescription | None:
     try:
-        return await (await door.admin()).describe_group(name)
+        return await (await context.admin()).describe_group(name)
     except OttlaError as error:
         if error.code != "OTTLA-GROUP-ID-NOT-FOUND":
             raise

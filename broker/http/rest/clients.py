@@ -56,17 +56,17 @@ def _client_text(row: ClientRow) -> str:
     return f"{row.user} {row.client} {row.software} {row.address} n{row.node} {row.port}"
 
 
-async def list_clients(door: RestContext, query: PartQuery) -> ClientList:
+async def list_clients(context: RestContext, query: PartQuery) -> ClientList:
     """List the clients that are connected to any node. HTTP clients are, while a request is answered."""
-    answers, silent = await ask_all(door, ListClientsRequest(), ListClientsResponse)
+    responses, silent = await ask_all(context, ListClientsRequest(), ListClientsResponse)
     found: dict[ConnectionKey, ConnectedClient] = {
-        (broker, client.address): client for broker, answer in answers.items() for client in answer.clients
+        (broker, client.address): client for broker, response in responses.items() for client in response.clients
     }
     counted = {
         place: TrafficSample(client.received_bytes, client.sent_bytes, client.requests)
         for place, client in found.items()
     }
-    rates = door.traffic.rates(asyncio.get_running_loop().time(), counted)
+    rates = context.traffic.rates(asyncio.get_running_loop().time(), counted)
     rows = [_row(place, client, rates.get(place, TrafficSample())) for place, client in found.items()]
     return ClientList(*part_of(rows, query, _client_text, ClientRow.__struct_fields__), silent)
 
@@ -132,13 +132,13 @@ class MetricsOfClient(msgspec.Struct, kw_only=True):
     metrics: list[ClientMetric]
 
 
-async def list_reporting(door: RestContext, query: PartQuery) -> ReportingList:
+async def list_reporting(context: RestContext, query: PartQuery) -> ReportingList:
     """List the Kafka clients that report their metrics."""
-    answers, silent = await ask_all(door, ClientMetricsRequest(), ClientMetricsResponse)
+    responses, silent = await ask_all(context, ClientMetricsRequest(), ClientMetricsResponse)
     rows = [
         ReportingRow(**_about(node, each), count=each.count)
-        for node, answer in answers.items()
-        for each in answer.clients
+        for node, response in responses.items()
+        for each in response.clients
     ]
     return ReportingList(*part_of(rows, query, _reporter_text, ReportingRow.__struct_fields__), silent)
 
@@ -147,10 +147,10 @@ def _reporter_text(row: ReportingRow) -> str:
     return f"{row.client} {row.software} {row.user} {row.instance} n{row.node}"
 
 
-async def show_metrics(door: RestContext, query: NoQuery, *, instance: str) -> MetricsOfClient:
+async def show_metrics(context: RestContext, query: NoQuery, *, instance: str) -> MetricsOfClient:
     """Return the metrics that a client has reported."""
-    answers, _ = await ask_all(door, ClientMetricsRequest(instance), ClientMetricsResponse)
-    found = [(each.age_s, node, each) for node, answer in answers.items() for each in answer.clients]
+    responses, _ = await ask_all(context, ClientMetricsRequest(instance), ClientMetricsResponse)
+    found = [(each.age_s, node, each) for node, response in responses.items() for each in response.clients]
     if not found:
         raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"no client {instance:.50} has reported metrics lately")
     _, node, client = min(found, key=lambda each: each[0])

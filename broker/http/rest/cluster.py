@@ -21,11 +21,11 @@ class NoQuery(msgspec.Struct, forbid_unknown_fields=True):
     """A request without parameters."""
 
 
-async def show_cluster(door: RestContext, query: NoQuery) -> ClusterState:
+async def show_cluster(context: RestContext, query: NoQuery) -> ClusterState:
     """Return the state of the cluster as this node sees it."""
-    around = door.around
-    described, now = await (await door.admin()).describe_cluster(), await around.figures.now()
-    image, rate = around.image(), around.figures.rate
+    around = context.around
+    described, now = await (await context.admin()).describe_cluster(), await around.metrics.now()
+    image, rate = around.image(), around.metrics.rate
     states = [state for topic in image.topics.values() for state in topic.partitions]
     nodes = [_row(described, node, around.voters()) for node in described.nodes]
     return ClusterState(
@@ -110,15 +110,15 @@ def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
 NODE_MAX = (1 << 31) - 1
 
 
-async def drain(door: RestContext, query: NoQuery, *, node: str) -> Done:
+async def drain(context: RestContext, query: NoQuery, *, node: str) -> Done:
     """Move all leaderships off a node, for example before it is stopped for long."""
-    await (await door.admin()).drain_node(_number(node))
+    await (await context.admin()).drain_node(_number(node))
     return Done(True)
 
 
-async def undrain(door: RestContext, query: NoQuery, *, node: str) -> Done:
+async def undrain(context: RestContext, query: NoQuery, *, node: str) -> Done:
     """Let a drained node lead again."""
-    await (await door.admin()).undrain_node(_number(node))
+    await (await context.admin()).undrain_node(_number(node))
     return Done(True)
 
 
@@ -157,14 +157,14 @@ class Figures(msgspec.Struct, kw_only=True):
     unanswered: list[Unanswered]
 
 
-async def show_history(door: RestContext, query: HistoryQuery) -> Figures:
+async def show_history(context: RestContext, query: HistoryQuery) -> Figures:
     """Return the figures of the last minutes: of the cluster, a node or a topic."""
     asked = HistoryRequest(query.topic, query.minutes * STEPS_A_MINUTE)
-    answers, silent = await ask_all(door, asked, HistoryResponse, query.node)
-    of_nodes = [answer.series for answer in answers.values()]
+    responses, silent = await ask_all(context, asked, HistoryResponse, query.node)
+    of_nodes = [response.series for response in responses.values()]
     names = dict.fromkeys(name for series in of_nodes for name in series)
     return Figures(
-        step_s=next((answer.step_s for answer in answers.values()), 0.0),
+        step_s=next((response.step_s for response in responses.values()), 0.0),
         series={name: _merged(name, [series[name] for series in of_nodes if name in series]) for name in names},
         unanswered=silent,
     )

@@ -55,16 +55,16 @@ def look_at(families: Families, at_s: float, unanswered: Mapping[int, str]) -> C
             for labels, value in families.get(family, {}).items()
         ]
 
-    for figures, value in sums("kafka_topic_partition_current_offset"):
-        figures.records += value
-    for figures, value in sums("kafka_topic_partition_oldest_offset"):
-        figures.records -= value
-    for figures, value in sums("kafka_log_log_size"):
-        figures.bytes += value
-    for figures, value in sums("kafka_server_brokertopicmetrics_messagesin_total"):
-        figures.records_in += value
-    for figures, value in sums("kafka_server_brokertopicmetrics_bytesin_total"):
-        figures.bytes_in += value
+    for metrics, value in sums("kafka_topic_partition_current_offset"):
+        metrics.records += value
+    for metrics, value in sums("kafka_topic_partition_oldest_offset"):
+        metrics.records -= value
+    for metrics, value in sums("kafka_log_log_size"):
+        metrics.bytes += value
+    for metrics, value in sums("kafka_server_brokertopicmetrics_messagesin_total"):
+        metrics.records_in += value
+    for metrics, value in sums("kafka_server_brokertopicmetrics_bytesin_total"):
+        metrics.bytes_in += value
     for labels, value in families.get("kafka_consumergroup_lag_sum", {}).items():
         group, topic = _labels(labels)
         topics.setdefault(topic, TopicSample()).groups[group] = value

@@ -19,7 +19,7 @@ from ottla.protocol.error_codes import ErrorCode
 
 from .cluster_metrics import ClusterSample
 from .context import PartQuery, RestContext, part_of
-from .dead_letters import waiting_letters
+from .dead_letters import waiting_dead_letters
 from .documents import Done
 
 WORKERS = "connect"
@@ -119,37 +119,37 @@ def _load() -> None:
     """Import what reads the topics of workers. Nodes do not need it before somebody looks."""
 
 
-async def list_connectors(door: RestContext, query: ConnectorQuery) -> ConnectorList:
+async def list_connectors(context: RestContext, query: ConnectorQuery) -> ConnectorList:
     """List the connectors of a group of workers."""
     await asyncio.to_thread(_load)
 
-    rows, workers = await rows_of(door, query.group)
+    rows, workers = await rows_of(context, query.group)
     part = part_of(rows, query, lambda row: row.connector, ConnectorRow.__struct_fields__)
-    return ConnectorList(*part, workers, groups_of(door))
+    return ConnectorList(*part, workers, groups_of(context))
 
 
-async def show_connector(door: RestContext, query: OfWorkers, *, connector: str) -> ConnectorState:
+async def show_connector(context: RestContext, query: OfWorkers, *, connector: str) -> ConnectorState:
     """Return a connector with its tasks and settings."""
     await asyncio.to_thread(_load)
 
-    return await state_of(door, query.group, connector)
+    return await state_of(context, query.group, connector)
 
 
-async def list_positions(door: RestContext, query: ConnectorQuery, *, connector: str) -> SourcePositions:
+async def list_positions(context: RestContext, query: ConnectorQuery, *, connector: str) -> SourcePositions:
     """List how far a source was read. A sink has the offsets of its group, connect-NAME."""
     await asyncio.to_thread(_load)
 
-    rows = await positions_of(door, query.group, connector)
+    rows = await positions_of(context, query.group, connector)
     return SourcePositions(*part_of(rows, query, lambda row: row.unit, SourcePosition.__struct_fields__))
 
 
 def _changing(verb: str, summary: str) -> Callable[..., Awaitable[Done]]:
     """Return the handler that does ``verb`` with a connector."""
 
-    async def handle(door: RestContext, query: OfWorkers, *, connector: str) -> Done:
+    async def handle(context: RestContext, query: OfWorkers, *, connector: str) -> Done:
         await asyncio.to_thread(_load)
 
-        await change_connector(door, query.group, connector, verb)
+        await change_connector(context, query.group, connector, verb)
         return Done(True)
 
     handle.__name__, handle.__doc__ = f"{verb}_connector", summary
@@ -171,23 +171,23 @@ HIDDEN = "[hidden]"
 TARGETS = {"pause": TargetState.PAUSED, "resume": TargetState.STARTED, "stop": TargetState.STOPPED}
 
 
-async def _look(door: RestContext, group: str) -> Overview:
+async def _look(context: RestContext, group: str) -> Overview:
     topics = group_of(group)
-    configs = await door.follow(topics.configs, Configs, lambda state, record: replay(state.replay, record))
-    statuses = await door.follow(topics.status, Statuses, lambda state, record: replay(state.replay, record))
-    return overview_of(configs, statuses, await count_workers(await door.client(), topics) if configs.end else 0)
+    configs = await context.follow(topics.configs, Configs, lambda state, record: replay(state.replay, record))
+    statuses = await context.follow(topics.status, Statuses, lambda state, record: replay(state.replay, record))
+    return overview_of(configs, statuses, await count_workers(await context.client(), topics) if configs.end else 0)
 
 
-def groups_of(door: RestContext) -> list[str]:
+def groups_of(context: RestContext) -> list[str]:
     """Return the groups of workers whose topics have the usual names."""
-    topics = door.around.image().topics
+    topics = context.around.image().topics
     names = (name.removesuffix(WORK) for name in topics if name.endswith(WORK))
-    return sorted(name for name in names if f"{name}-configs" in topics and door.may_see("group", name))
+    return sorted(name for name in names if f"{name}-configs" in topics and context.may_see("group", name))
 
 
-async def rows_of(door: RestContext, group: str) -> tuple[list[ConnectorRow], int]:
+async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow], int]:
     """Return all connectors, and the number of workers."""
-    found, now = await _look(door, group), await door.around.figures.now()
+    found, now = await _look(context, group), await context.around.metrics.now()
     rows = [
         ConnectorRow(
             connector=each.name,
@@ -197,7 +197,7 @@ async def rows_of(door: RestContext, group: str) -> tuple[list[ConnectorRow], in
             tasks=len(each.tasks),
             workers=_workers(each),
             lag=_lag(now, each),
-            dead_letters=await _dead_letters(door, now, each.name),
+            dead_letters=await _dead_letters(context, now, each.name),
             error=next((error for task in each.tasks.values() if (error := _error(task))), ""),
         )
         for each in found.connectors.values()
@@ -205,12 +205,12 @@ async def rows_of(door: RestContext, group: str) -> tuple[list[ConnectorRow], in
     return rows, found.workers
 
 
-async def state_of(door: RestContext, group: str, name: str) -> ConnectorState:
+async def state_of(context: RestContext, group: str, name: str) -> ConnectorState:
     """Return one connector. Raises RequestFailed if there is none."""
-    each = (await _look(door, group)).connectors.get(name)
+    each = (await _look(context, group)).connectors.get(name)
     if each is None:
         raise no_connector(name)
-    now = await door.around.figures.now()
+    now = await context.around.metrics.now()
     return ConnectorState(
         connector=name,
         type=_type(each.properties),
@@ -218,7 +218,7 @@ async def state_of(door: RestContext, group: str, name: str) -> ConnectorState:
         state=str(each.state),
         workers=_workers(each),
         lag=_lag(now, each),
-        dead_letters=await _dead_letters(door, now, name),
+        dead_letters=await _dead_letters(context, now, name),
         topics=list(each.topics),
         config={key: _shown(key, value) for key, value in each.properties.items()},
         tasks=[
@@ -256,9 +256,9 @@ def _lag(now: ClusterSample, each: ConnectorOverview) -> int | None:
     return now.lag_of(f"connect-{each.name}") if is_sink(each.properties) else None
 
 
-async def _dead_letters(door: RestContext, now: ClusterSample, name: str) -> int:
+async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> int:
     topic = dead_letters_of(name)
-    return await waiting_letters(door, now, topic, f"{topic}-retried")
+    return await waiting_dead_letters(context, now, topic, f"{topic}-retried")
 
 
 def _shown(name: str, value: str) -> str:
@@ -266,10 +266,10 @@ def _shown(name: str, value: str) -> str:
     return HIDDEN if value and SECRET_NAME.search(name) and "${" not in value else value
 
 
-async def positions_of(door: RestContext, group: str, name: str) -> list[SourcePosition]:
+async def positions_of(context: RestContext, group: str, name: str) -> list[SourcePosition]:
     """Return each unit of a source with its position, as `ottla connect offsets` shows them."""
     try:
-        found = await read_positions(await door.client(), name, group_of(group).offsets, waits=False)
+        found = await read_positions(await context.client(), name, group_of(group).offsets, waits=False)
     except TopicNotFound:
         return []
     return [SourcePosition(_text(unit), _text(position)) for unit, position in found]
@@ -281,7 +281,7 @@ def _text(given: Any) -> str:
     return given if isinstance(given, str) else msgspec.json.encode(given).decode()
 
 
-async def change_connector(door: RestContext, group: str, name: str, verb: str) -> None:
+async def change_connector(context: RestContext, group: str, name: str, verb: str) -> None:
     """Pause, resume, stop, restart or remove a connector. Raises RequestFailed if there is none."""
 
     def decide(configs: Configs) -> ConfigRecords:
@@ -293,4 +293,4 @@ async def change_connector(door: RestContext, group: str, name: str, verb: str) 
             return restarted(name, include_tasks=True, only_failed=False)
         return removed(name, configs.connectors[name])
 
-    await change_through(door.new_client, group_of(group), decide)
+    await change_through(context.new_client, group_of(group), decide)

@@ -99,7 +99,7 @@ class NodeContext(NamedTuple):
     cluster_id: str
     image: Callable[[], MetadataImage]
     voters: Callable[[], frozenset[int]]
-    figures: ClusterMetrics
+    metrics: ClusterMetrics
 
 
 class RestContext:
@@ -153,23 +153,23 @@ AnswerT = TypeVar("AnswerT", bound=Response)
 
 
 async def ask_all(
-    door: RestContext, request: Request, answer: type[AnswerT], only: BrokerId | None = None
+    context: RestContext, request: Request, response: type[AnswerT], only: BrokerId | None = None
 ) -> tuple[dict[BrokerId, AnswerT], list[Unanswered]]:
     """Return the answer of each node, or with ``only`` that of this one, and the nodes that did not answer.
 
     Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the cluster's level is too low.
     """
-    if level_to_use(door.around.image()) < NODE_REQUESTS_LEVEL:
-        why = f"nodes tell each other this from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
-        raise RequestFailed(ErrorCode.UNSUPPORTED_VERSION, why)
-    cluster = (await door.client()).cluster
+    if level_to_use(context.around.image()) < NODE_REQUESTS_LEVEL:
+        reason = f"nodes tell each other this from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
+        raise RequestFailed(ErrorCode.UNSUPPORTED_VERSION, reason)
+    cluster = (await context.client()).cluster
     await cluster.refresh()
     brokers = [
         each.broker_id for each in cluster.brokers.values() if not each.fenced and only in (None, each.broker_id)
     ]
     found = dict(zip(brokers, await asyncio.gather(*(_ask(cluster, each, request) for each in brokers)), strict=True))
-    silent = [Unanswered(broker, _why(each)) for broker, each in found.items() if not isinstance(each, answer)]
-    return {broker: each for broker, each in found.items() if isinstance(each, answer)}, silent
+    silent = [Unanswered(broker, _why(each)) for broker, each in found.items() if not isinstance(each, response)]
+    return {broker: each for broker, each in found.items() if isinstance(each, response)}, silent
 
 
 def _why(given: Response | str) -> str:

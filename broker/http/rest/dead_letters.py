@@ -12,7 +12,7 @@ EXACT_BYTES_MAX = 20 << 20
 OffsetRange = tuple[int, int]
 
 
-async def waiting_letters(door: RestContext, now: ClusterSample, topic: str, retried: str) -> int:
+async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: str, retried: str) -> int:
     """Return how many records of ``topic`` are left. The committed offsets of the group ``retried`` cover the others.
 
     Offsets alone also count the ends of transactions, so the letters are read unless there are many.
@@ -21,12 +21,12 @@ async def waiting_letters(door: RestContext, now: ClusterSample, topic: str, ret
     most = 0 if found is None else found.groups.get(retried, found.records)
     if found is None or not most:
         return 0
-    if most > EXACT_MAX or found.bytes > EXACT_BYTES_MAX or not door.may_see("topic", topic, "read"):
+    if most > EXACT_MAX or found.bytes > EXACT_BYTES_MAX or not context.may_see("topic", topic, "read"):
         return most
-    places: list[OffsetRange] = await door.follow(topic, list, _note)
+    places: list[OffsetRange] = await context.follow(topic, list, _note)
     done: dict[int, int] = {}
     if retried in found.groups:
-        group = await (await door.admin()).describe_group(retried)
+        group = await (await context.admin()).describe_group(retried)
         done = {each.partition: each.committed or 0 for each in group.partitions if each.topic == topic}
     return sum(offset >= done.get(partition, 0) for partition, offset in places)
 

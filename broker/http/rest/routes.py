@@ -55,7 +55,7 @@ class Route(NamedTuple):
     handler: Callable[..., Awaitable[msgspec.Struct]]
     query: type[msgspec.Struct]
     body: type[msgspec.Struct] | None
-    answer: type[msgspec.Struct]
+    response: type[msgspec.Struct]
 
     @property
     def summary(self) -> str:
@@ -119,7 +119,7 @@ def document() -> dict[str, Any]:
 
     types: set[type[msgspec.Struct]] = {Problem}
     for route in TABLE:
-        types |= {each for each in (route.query, route.body, route.answer) if each is not None}
+        types |= {each for each in (route.query, route.body, route.response) if each is not None}
     ordered = sorted(types, key=lambda each: each.__name__)
     schemas, components = msgspec.json.schema_components(ordered, ref_template="#/components/schemas/{name}")
     reference = dict(zip(ordered, schemas, strict=True))
@@ -137,7 +137,7 @@ def document() -> dict[str, Any]:
             "responses": {
                 "200": {
                     "description": "The answer",
-                    "content": {"application/json": {"schema": reference[route.answer]}},
+                    "content": {"application/json": {"schema": reference[route.response]}},
                 },
                 "default": failed,
             },
@@ -164,7 +164,7 @@ COMPRESSED_AT_ONCE = 64 << 10
 _OPENAPI = "/openapi.json"
 
 
-async def answer(door: RestContext, request: web.Request) -> web.Response:
+async def handle(context: RestContext, request: web.Request) -> web.Response:
     """Answer any request of the table."""
     resource = request.match_info.route.resource
     assert resource is not None
@@ -181,7 +181,7 @@ async def answer(door: RestContext, request: web.Request) -> web.Response:
             if (request.content_length or 0) > BODY_BYTES_MAX:
                 return problem(413, "OTTLA-INVALID-REQUEST", f"the body has more than {BODY_BYTES_MAX} bytes")
             given.append(msgspec.json.decode(await read_body(request), type=route.body))
-        found = await route.handler(door, *given, **request.match_info)
+        found = await route.handler(context, *given, **request.match_info)
     except (ValueError, msgspec.MsgspecError) as error:
         return problem(400, "OTTLA-INVALID-REQUEST", str(error), hint="See docs/http.md, or GET /openapi.json.")
     return _json(request, msgspec.json.encode(found))
@@ -195,9 +195,9 @@ def _json(request: web.Request, body: bytes) -> web.Response:
         headers["ETag"] = f'"{blake2b(body, digest_size=12).hexdigest()}"'
         if request.headers.get("If-None-Match") == headers["ETag"]:
             return web.Response(status=304, headers=headers)
-    answer = web.Response(
+    response = web.Response(
         body=body, content_type="application/json", headers=headers, zlib_executor_size=COMPRESSED_AT_ONCE
     )
     if is_read and len(body) > PLAIN_BYTES_MAX:
-        answer.enable_compression()
-    return answer
+        response.enable_compression()
+    return response

@@ -159,7 +159,7 @@ class Found(msgspec.Struct):
     unreadable: int = 0
 
 
-async def search(door: RestContext, query: SearchQuery, *, topic: str) -> Found:
+async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Found:
     """Search the records of a topic, the newest ones first."""
     if not 1 <= query.limit <= FOUND_MAX or query.cut < 1:
         raise ValueError(f"limit={query.limit}, cut={query.cut}: use 1 to {FOUND_MAX}, and at least 1")
@@ -168,7 +168,7 @@ async def search(door: RestContext, query: SearchQuery, *, topic: str) -> Found:
     reading = READING | {"skip_unreadable": query.skip_unreadable}
     await request_memory().reserve(WINDOW_BYTES + min(query.limit * query.cut, WINDOW_BYTES))
     async with AsyncExitStack() as stack:
-        consumer = (await door.client()).consumer(topic, partitions=partitions, start="latest", **reading)
+        consumer = (await context.client()).consumer(topic, partitions=partitions, start="latest", **reading)
         consumer.limit_memory(stack.enter_context(DecodedBatches()))
         await stack.enter_async_context(consumer)
         if len(consumer.partitions) > PARTITIONS_MAX:

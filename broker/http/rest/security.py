@@ -45,9 +45,9 @@ from .security_documents import (
 )
 
 
-async def show_security(door: RestContext, query: NoQuery) -> SecurityState:
+async def show_security(context: RestContext, query: NoQuery) -> SecurityState:
     """Return the security mode, and how many users and tokens there are."""
-    admin = await door.admin()
+    admin = await context.admin()
     users, tokens = await admin.list_users(), await admin.list_tokens()
     return SecurityState(
         mode=await admin.security_mode(),
@@ -58,9 +58,9 @@ async def show_security(door: RestContext, query: NoQuery) -> SecurityState:
     )
 
 
-async def set_mode(door: RestContext, query: NoQuery, body: Mode) -> Done:
+async def set_mode(context: RestContext, query: NoQuery, body: Mode) -> Done:
     """Set the security mode. Mode "on" is refused if it would refuse clients that are served now."""
-    admin = await door.admin()
+    admin = await context.admin()
     if body.mode == "on" and not body.force:
         await modes.check_nobody_is_refused(admin)
         if not body.plain_text:
@@ -69,9 +69,9 @@ async def set_mode(door: RestContext, query: NoQuery, body: Mode) -> Done:
     return Done(True)
 
 
-async def list_refusals(door: RestContext, query: NoQuery) -> RefusalList:
+async def list_refusals(context: RestContext, query: NoQuery) -> RefusalList:
     """List the clients that mode "on" would refuse, as mode "trial" notes them."""
-    found = await (await door.admin()).list_refusals()
+    found = await (await context.admin()).list_refusals()
     return RefusalList(
         refusals=msgspec.convert([*starmap(refused_row, by_client(found.refusals).items())], list[RefusedClient]),
         left_out=found.left_out,
@@ -79,9 +79,9 @@ async def list_refusals(door: RestContext, query: NoQuery) -> RefusalList:
     )
 
 
-async def forget_refusals(door: RestContext, query: NoQuery) -> Done:
+async def forget_refusals(context: RestContext, query: NoQuery) -> Done:
     """Begin the list of clients that mode "on" would refuse anew."""
-    await (await door.admin()).list_refusals(forget=True)
+    await (await context.admin()).list_refusals(forget=True)
     return Done(True)
 
 
@@ -135,35 +135,35 @@ def _acl_text(row: AclRow) -> str:
     return f"{row.principal} {row.resource} {row.host} {row.permission} {row.operation}"
 
 
-async def list_acls(door: RestContext, query: AclQuery) -> AclList:
+async def list_acls(context: RestContext, query: AclQuery) -> AclList:
     """List who may do what."""
-    rows = _rows(await (await door.admin()).list_acls(query.user or None))
+    rows = _rows(await (await context.admin()).list_acls(query.user or None))
     return AclList(*part_of(rows, query, _acl_text, AclRow.__struct_fields__))
 
 
-async def grant(door: RestContext, query: NoQuery, body: NewAcls) -> Entries:
+async def grant(context: RestContext, query: NoQuery, body: NewAcls) -> Entries:
     """Allow a user something, or deny it, and return the entries for this."""
-    admin = await door.admin()
+    admin = await context.admin()
     entries = await admin.grant(
         body.user, body.operations, body.resources, groups=body.groups, host=body.host, deny=body.deny
     )
     return Entries(_rows(entries))
 
 
-async def revoke(door: RestContext, query: Revoked) -> Entries:
+async def revoke(context: RestContext, query: Revoked) -> Entries:
     """Remove entries, and return them."""
     if not query.operations and (query.resource or query.host != "*" or query.deny):
         raise ValueError("name the operations, too; a user alone means all its entries")
-    admin, resources = await door.admin(), (query.resource,) if query.resource else ()
+    admin, resources = await context.admin(), (query.resource,) if query.resource else ()
     entries = await admin.revoke(query.user, query.operations or None, resources, host=query.host, deny=query.deny)
     if not entries:
         raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, "there is no such ACL entry")
     return Entries(_rows(entries))
 
 
-async def test_acl(door: RestContext, query: Question) -> AclDecision:
+async def test_acl(context: RestContext, query: Question) -> AclDecision:
     """Return whether a user may do something, and the entry that decides."""
-    admin = await door.admin()
+    admin = await context.admin()
     decided = await admin.test_acl(query.user, query.operation, query.resource, host=query.host)
     return AclDecision(decided.allowed, None if decided.entry is None else _rows([decided.entry])[0])
 
@@ -186,27 +186,27 @@ def _quota_text(row: QuotaRow) -> str:
     )
 
 
-async def list_quotas(door: RestContext, query: PartQuery) -> QuotaList:
+async def list_quotas(context: RestContext, query: PartQuery) -> QuotaList:
     """List the quotas."""
     rows = [
         QuotaRow(user=quota.user, client=quota.client, ip=quota.ip, **{name: quota.limits.get(name) for name in NAMES})
-        for quota in await (await door.admin()).list_quotas()
+        for quota in await (await context.admin()).list_quotas()
     ]
     return QuotaList(*part_of(rows, query, _quota_text, QuotaRow.__struct_fields__))
 
 
-async def set_quota(door: RestContext, query: NoQuery, body: QuotaLimits) -> Done:
+async def set_quota(context: RestContext, query: NoQuery, body: QuotaLimits) -> Done:
     """Set or remove limits of a user, a client id, both, or an IP address."""
     limits = {name: limit for name in NAMES if (limit := getattr(body, name)) is not msgspec.UNSET}
     if not limits:
         raise ValueError(f"name at least one limit: {', '.join(NAMES)}")
-    await (await door.admin()).set_quota(limits, user=body.user, client=body.client, ip=body.ip)
+    await (await context.admin()).set_quota(limits, user=body.user, client=body.client, ip=body.ip)
     return Done(True)
 
 
-async def remove_quota(door: RestContext, query: QuotaEntityQuery) -> Done:
+async def remove_quota(context: RestContext, query: QuotaEntityQuery) -> Done:
     """Remove all limits of a user, a client id, both, or an IP address."""
-    admin, wanted = await door.admin(), (query.user or None, query.client or None, query.ip or None)
+    admin, wanted = await context.admin(), (query.user or None, query.client or None, query.ip or None)
     found = next((quota for quota in await admin.list_quotas() if (quota.user, quota.client, quota.ip) == wanted), None)
     if found is None:
         raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, "there is no such quota")
@@ -218,40 +218,40 @@ async def remove_quota(door: RestContext, query: QuotaEntityQuery) -> Done:
 # Users and tokens. Passwords never come back, and a new token comes only once.
 
 
-async def list_users(door: RestContext, query: PartQuery) -> UserList:
+async def list_users(context: RestContext, query: PartQuery) -> UserList:
     """List the users that can log in."""
     rows = [
         UserRow(user=user.name, is_super=user.is_super, mechanisms=[mechanism for mechanism, _ in user.mechanisms])
-        for user in await (await door.admin()).list_users()
+        for user in await (await context.admin()).list_users()
     ]
     return UserList(*part_of(rows, query, lambda row: row.user, ("user",)))
 
 
-async def add_user(door: RestContext, query: NoQuery, body: NewUser) -> Done:
+async def add_user(context: RestContext, query: NoQuery, body: NewUser) -> Done:
     """Add a user."""
     _check_nobody_reads_this()
-    await (await door.admin()).add_user(body.user, body.password, is_super=body.is_super, check_length=True)
+    await (await context.admin()).add_user(body.user, body.password, is_super=body.is_super, check_length=True)
     return Done(True)
 
 
-async def change_user(door: RestContext, query: NoQuery, body: UserChanges, *, user: str) -> Done:
+async def change_user(context: RestContext, query: NoQuery, body: UserChanges, *, user: str) -> Done:
     """Change a user's password, or whether it is a super user."""
     if body.password is None and body.is_super is None:
         raise ValueError("name a password, or whether the user is a super user")
     if body.password is not None:
         _check_nobody_reads_this()
         _check_old_password(user)
-    await (await door.admin()).change_user(user, password=body.password, is_super=body.is_super, check_length=True)
+    await (await context.admin()).change_user(user, password=body.password, is_super=body.is_super, check_length=True)
     return Done(True)
 
 
-async def remove_user(door: RestContext, query: NoQuery, *, user: str) -> Done:
+async def remove_user(context: RestContext, query: NoQuery, *, user: str) -> Done:
     """Remove a user. The ACL entries for this name remain."""
-    await (await door.admin()).remove_user(user)
+    await (await context.admin()).remove_user(user)
     return Done(True)
 
 
-async def list_tokens(door: RestContext, query: PartQuery) -> TokenList:
+async def list_tokens(context: RestContext, query: PartQuery) -> TokenList:
     """List the tokens with which programs log in."""
     rows = [
         TokenRow(
@@ -259,21 +259,21 @@ async def list_tokens(door: RestContext, query: PartQuery) -> TokenList:
             user=token.user,
             expires=datetime.fromtimestamp(token.expires_at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
         )
-        for token in await (await door.admin()).list_tokens()
+        for token in await (await context.admin()).list_tokens()
     ]
     return TokenList(*part_of(rows, query, lambda row: f"{row.user} {row.token}", ("user", "expires")))
 
 
-async def add_token(door: RestContext, query: NoQuery, body: NewToken) -> NewSecret:
+async def add_token(context: RestContext, query: NoQuery, body: NewToken) -> NewSecret:
     """Make a token, and return it. Nobody can find it out later."""
     _check_nobody_reads_this()
-    secret = await (await door.admin()).add_token(body.user, expires_s=body.expires_s)
+    secret = await (await context.admin()).add_token(body.user, expires_s=body.expires_s)
     return NewSecret(secret, id_of_token(secret))
 
 
-async def remove_token(door: RestContext, query: NoQuery, *, token: str) -> Done:
+async def remove_token(context: RestContext, query: NoQuery, *, token: str) -> Done:
     """Remove the token with this id."""
-    await (await door.admin()).remove_token(token)
+    await (await context.admin()).remove_token(token)
     return Done(True)
 
 

@@ -47,21 +47,23 @@ class _Row(TopicRow, kw_only=True):
         return sum(each.lag for each in self.groups)
 
 
-async def list_topics(door: RestContext, query: ListQuery) -> TopicList:
+async def list_topics(context: RestContext, query: ListQuery) -> TopicList:
     """List topics with their figures. One look at each node is enough for all of them."""
-    now = await door.around.figures.now()
+    now = await context.around.metrics.now()
     topics = [
         topic
-        for topic in door.around.image().topics.values()
-        if (query.internal or topic.name not in INTERNAL_TOPICS) and door.may_see("topic", topic.name)
+        for topic in context.around.image().topics.values()
+        if (query.internal or topic.name not in INTERNAL_TOPICS) and context.may_see("topic", topic.name)
     ]
-    rows, total, following = part_of([_row(door, now, topic) for topic in topics], query, lambda row: row.topic, SORTS)
+    rows, total, following = part_of(
+        [_row(context, now, topic) for topic in topics], query, lambda row: row.topic, SORTS
+    )
     silent = [Unanswered(node, problem) for node, problem in now.unanswered.items()]
     return TopicList(list(rows), total, following, silent)
 
 
-def _row(door: RestContext, now: ClusterSample, topic: Topic) -> _Row:
-    found, rate, name = now.topics.get(topic.name), door.around.figures.rate, topic.name
+def _row(context: RestContext, now: ClusterSample, topic: Topic) -> _Row:
+    found, rate, name = now.topics.get(topic.name), context.around.metrics.rate, topic.name
 
     def of(look: ClusterSample) -> TopicSample | None:
         return look.topics.get(name)
@@ -76,22 +78,22 @@ def _row(door: RestContext, now: ClusterSample, topic: Topic) -> _Row:
         bytes_per_s=rate(now, lambda look: None if (seen := of(look)) is None else seen.bytes_in),
         under_replicated=sum(len(state.isr) < len(state.replicas) for state in topic.partitions),
         leaderless=sum(state.leader is None for state in topic.partitions),
-        groups=_groups(door, found),
+        groups=_groups(context, found),
     )
 
 
-def _groups(door: RestContext, found: TopicSample | None) -> list[GroupLag]:
+def _groups(context: RestContext, found: TopicSample | None) -> list[GroupLag]:
     lags = sorted(({} if found is None else found.groups).items(), key=lambda each: (-each[1], each[0]))
-    return [GroupLag(group, lag) for group, lag in lags if door.may_see("group", group)]
+    return [GroupLag(group, lag) for group, lag in lags if context.may_see("group", group)]
 
 
-async def show_topic(door: RestContext, query: NoQuery, *, topic: str) -> TopicState:
+async def show_topic(context: RestContext, query: NoQuery, *, topic: str) -> TopicState:
     """Return one topic with its partitions, and its settings if the caller may see them."""
-    admin = await door.admin()
+    admin = await context.admin()
     described = await admin.describe_topic(topic, current=True)
-    hidden = not door.may_see("topic", topic, "describe-configs")
+    hidden = not context.may_see("topic", topic, "describe-configs")
     configs = () if hidden else await admin.topic_config(topic)
-    now = await door.around.figures.now()
+    now = await context.around.metrics.now()
     return TopicState(
         topic=described.name,
         topic_id=described.topic_id,
@@ -99,7 +101,7 @@ async def show_topic(door: RestContext, query: NoQuery, *, topic: str) -> TopicS
         settings=[
             Setting(name=entry.name, value=entry.value, source=entry.source, doc=entry.says) for entry in configs
         ],
-        groups=_groups(door, now.topics.get(topic)),
+        groups=_groups(context, now.topics.get(topic)),
         settings_hidden=hidden,
     )
 
@@ -121,35 +123,35 @@ def _partition(described: PartitionDescription) -> PartitionRow:
     )
 
 
-async def create_topic(door: RestContext, query: NoQuery, body: NewTopic) -> TopicState:
+async def create_topic(context: RestContext, query: NoQuery, body: NewTopic) -> TopicState:
     """Create a topic, and return it."""
-    await (await door.admin()).create_topic(body.topic, body.partitions, body.replicas, body.configs)
-    return await show_topic(door, query, topic=body.topic)
+    await (await context.admin()).create_topic(body.topic, body.partitions, body.replicas, body.configs)
+    return await show_topic(context, query, topic=body.topic)
 
 
-async def delete_topic(door: RestContext, query: DryRun, *, topic: str) -> Done:
+async def delete_topic(context: RestContext, query: DryRun, *, topic: str) -> Done:
     """Delete a topic with all its records."""
-    await (await door.admin()).delete_topic(topic, validate_only=query.dry_run)
+    await (await context.admin()).delete_topic(topic, validate_only=query.dry_run)
     return Done(not query.dry_run)
 
 
-async def change_settings(door: RestContext, query: DryRun, body: SettingChanges, *, topic: str) -> Done:
+async def change_settings(context: RestContext, query: DryRun, body: SettingChanges, *, topic: str) -> Done:
     """Change settings of a topic."""
-    await (await door.admin()).alter_topic_config(topic, body.configs, validate_only=query.dry_run)
+    await (await context.admin()).alter_topic_config(topic, body.configs, validate_only=query.dry_run)
     return Done(not query.dry_run)
 
 
-async def add_partitions(door: RestContext, query: NoQuery, body: MorePartitions, *, topic: str) -> TopicState:
+async def add_partitions(context: RestContext, query: NoQuery, body: MorePartitions, *, topic: str) -> TopicState:
     """Raise the number of partitions. Keys map to other partitions from then on."""
-    await (await door.admin()).grow_topic(topic, body.total)
-    return await show_topic(door, query, topic=topic)
+    await (await context.admin()).grow_topic(topic, body.total)
+    return await show_topic(context, query, topic=topic)
 
 
 # --- group changes ----------------------------------------------------------------------------------------------------
 # Changes of consumer groups: where they begin, and their end.
 
 
-async def seek(door: RestContext, query: DryRun, body: SeekTo, *, group: str) -> OffsetMoves:
+async def seek(context: RestContext, query: DryRun, body: SeekTo, *, group: str) -> OffsetMoves:
     """Set the committed offsets of a group without members. With ``dry_run``, only show what would change."""
     to: SetTo
     if isinstance(body.to, dict):
@@ -159,7 +161,7 @@ async def seek(door: RestContext, query: DryRun, body: SeekTo, *, group: str) ->
     else:
         to = body.to
     topics = None if isinstance(body.to, dict) else body.topic
-    changes = await (await door.admin()).set_offsets(group, to, topics=topics, validate_only=query.dry_run)
+    changes = await (await context.admin()).set_offsets(group, to, topics=topics, validate_only=query.dry_run)
     return OffsetMoves(
         [
             OffsetMove(topic=each.topic, partition=each.partition, before=each.before, after=each.after)
@@ -174,7 +176,7 @@ def _number(text: str) -> int:
     return int(text)
 
 
-async def delete_group(door: RestContext, query: DryRun, *, group: str) -> Done:
+async def delete_group(context: RestContext, query: DryRun, *, group: str) -> Done:
     """Delete a group without members, with its committed offsets."""
-    await (await door.admin()).delete_group(group, validate_only=query.dry_run)
+    await (await context.admin()).delete_group(group, validate_only=query.dry_run)
     return Done(not query.dry_run)

@@ -49,7 +49,7 @@ FEATURES_FROM_ZERO_SINCE = 4
 _KEY = struct.Struct(">hhh")
 
 
-def answer_api_versions(
+def handle_api_versions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview
 ) -> ResponseBuffers:
     """Return the whole response."""

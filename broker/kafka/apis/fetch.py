@@ -185,14 +185,14 @@ async def fetch(
     caller: KafkaClient,
     header: RequestHeader,
     frame: memoryview,
-    run_aside: RunInExecutor,
+    run_in_executor: RunInExecutor,
     polls: LongPolls,
 ) -> ResponseBuffers:
     """Answer a consumer's fetch. Followers do not use this protocol. Raises Malformed."""
     key, version, correlation_id, _, body_at, _ = header
     read = partial(decode_fetch, frame, body_at, version, view.image.topics, RESPONSE_BYTES_MAX)
     is_large = len(frame) > LARGE_REQUEST_BYTES
-    asked = await run_aside(read) if is_large else read()
+    asked = await run_in_executor(read) if is_large else read()
     caller.subject = asked.request
     if asked.is_incremental:
         return _refusal(header, _FETCH_SESSION_ID_NOT_FOUND)
@@ -211,7 +211,7 @@ async def fetch(
         end_tags = node_endpoints(view, caller, leaders) if version >= 16 else NO_TAGS
     pause_ms = charge(view, caller, CONSUME, sum(map(len, parts))) if view.api.meter.is_set else 0
     write = partial(encode_fetch, head, version, asked.labels, response, parts, end_tags, pause_ms)
-    return await run_aside(write) if is_large else write()
+    return await run_in_executor(write) if is_large else write()
 
 
 def _refused(view: BrokerView, caller: KafkaClient, version: int, asked: DecodedFetch) -> frozenset[bytes]:

@@ -213,16 +213,16 @@ async def consumer_group_heartbeat(
     try:
         if request.member_epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
             raise ApiError(ErrorCode.INVALID_REQUEST, "only a member with an instance id can leave with epoch -2")
-        answer = await view.ask(beat, ConsumerGroupHeartbeatResponse, checked=True)
+        response = await view.ask(beat, ConsumerGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
-        answer = ConsumerGroupHeartbeatResponse(refused.error, message=str(refused))
+        response = ConsumerGroupHeartbeatResponse(refused.error, message=str(refused))
     return {
-        "error_code": answer.error,
-        "error_message": answer.message or None,
-        "member_id": answer.member_id or request.member_id or None,
-        "member_epoch": answer.member_epoch,
-        "heartbeat_interval": duration(answer.heartbeat_interval_ms),
-        "assignment": None if answer.assignment is None else {"topic_partitions": _partitions(answer.assignment)},
+        "error_code": response.error,
+        "error_message": response.message or None,
+        "member_id": response.member_id or request.member_id or None,
+        "member_epoch": response.member_epoch,
+        "heartbeat_interval": duration(response.heartbeat_interval_ms),
+        "assignment": None if response.assignment is None else {"topic_partitions": _partitions(response.assignment)},
     }
 
 

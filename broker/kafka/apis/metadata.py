@@ -24,7 +24,7 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.security.decisions import CLUSTER
 
 from ...errors import ApiError
-from ..codec.messages import LARGE_ANSWER_ELEMENTS, LARGE_REQUEST_BYTES, RunInExecutor
+from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, RunInExecutor
 from ..codec.primitives import (
     INT16,
     INT32,
@@ -186,8 +186,8 @@ class MetadataHandler:
         self._seen: tuple[object, object, object] = (None, None, None)  # topics, brokers and users of the newest image
         self._changes = 0
 
-    async def answer(
-        self, caller: KafkaClient, version: int, frame: memoryview, body_at: int, run_aside: RunInExecutor
+    async def handle(
+        self, caller: KafkaClient, version: int, frame: memoryview, body_at: int, run_in_executor: RunInExecutor
     ) -> bytes:
         """Return the response's body. The request's bytes are the key in the cache. Raises Malformed."""
         client = (caller.principal, caller.host) if caller.is_checked else None
@@ -198,8 +198,8 @@ class MetadataHandler:
                 permitted_topics(self._view.image, caller, remembered[2])
             return remembered[1]
         read = partial(decode_metadata, frame, body_at, version)
-        asked = read() if len(frame) <= LARGE_REQUEST_BYTES else await run_aside(read)
-        body, state = await self._make(caller, version, asked, run_aside)
+        asked = read() if len(frame) <= LARGE_REQUEST_BYTES else await run_in_executor(read)
+        body, state = await self._make(caller, version, asked, run_in_executor)
         if state is not None:
             self._remember(key, state, body, asked)
         return body
@@ -223,7 +223,7 @@ class MetadataHandler:
         self._remembered[key] = (state, body, asked)
 
     async def _make(
-        self, caller: KafkaClient, version: int, asked: DecodedMetadata, run_aside: RunInExecutor
+        self, caller: KafkaClient, version: int, asked: DecodedMetadata, run_in_executor: RunInExecutor
     ) -> tuple[bytes, _State | None]:
         names, unknown = _topics(self._view, asked)
         hidden, security = NOTHING_HIDDEN, self._view.image.security
@@ -245,7 +245,7 @@ class MetadataHandler:
             wanted = _allowed(caller, response, wanted)
         write = partial(encode_metadata, version, response, addresses, unknown, wanted, hidden.ids)
         elements = sum(1 + len(topic.partitions) for topic in response.topics)
-        body = await run_aside(write) if elements > LARGE_ANSWER_ELEMENTS else write()
+        body = await run_in_executor(write) if elements > LARGE_RESPONSE_ELEMENTS else write()
         whole = all(topic.error is ErrorCode.NONE for topic in response.topics) and not unknown
         return body, state if whole else None
 

@@ -92,7 +92,7 @@ def begin_produce(
     """
     asked = decode_produce(frame, header.body_at, header.version)
     pause_ms = charge(view, caller, PRODUCE, len(frame)) if view.api.meter.is_set else 0
-    refused = {index: why for index, why in enumerate(_refusals(asked, header.version)) if why is not None}
+    refused = {index: reason for index, reason in enumerate(_refusals(asked, header.version)) if reason is not None}
     if caller.is_judged:
         refused |= _not_permitted(caller, asked)
     wanted = [index for index in range(len(asked.partitions)) if index not in refused]
@@ -111,9 +111,9 @@ def begin_produce(
         late = [index for index, result in pending.refused() if view.api.new_partitions.may_come(result)]
         if late:
             named = [asked.partitions[index] for index in wanted]
-            raise Postponed(_answer_late(view, caller, header, asked, refused, pending, pause_ms, named, late))
+            raise Postponed(_respond_late(view, caller, header, asked, refused, pending, pause_ms, named, late))
     if asked.acks != ACKS_NONE:
-        return _answer(view, caller, header, asked, refused, pending, pause_ms)
+        return _handle(view, caller, header, asked, refused, pending, pause_ms)
     if refused or pending.failed or pending.deferred:
         return _finish_unacknowledged(view, caller, header, refused, pending)
     return None
@@ -148,7 +148,7 @@ async def _finish_unacknowledged(
         raise CloseConnection("a Produce request with acks=0 failed")
 
 
-async def _answer_late(
+async def _respond_late(
     view: BrokerView,
     caller: KafkaClient,
     header: RequestHeader,
@@ -164,7 +164,7 @@ async def _answer_late(
     topics = view.image.topics
     pending.append_again([_records(named[index]) for index in late], late, tuple(_target(topics, n) for n in named))
     if asked.acks != ACKS_NONE:
-        return await _answer(view, caller, header, asked, refused, pending, pause_ms)
+        return await _handle(view, caller, header, asked, refused, pending, pause_ms)
     await _finish_unacknowledged(view, caller, header, refused, pending)
     return None
 
@@ -217,8 +217,11 @@ def _not_permitted(caller: KafkaClient, asked: DecodedProduce) -> dict[int, tupl
     """Return the partitions that the client may not write to, by their index in the request."""
     name = asked.transactional_id if any(map(_is_transactional, asked.partitions)) else None
     if name and not caller.is_permitted("write", "transactional-id", name):
-        why = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, f"{caller.principal} may not use this transactional id"
-        return dict.fromkeys(range(len(asked.partitions)), why)
+        reason = (
+            ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+            f"{caller.principal} may not use this transactional id",
+        )
+        return dict.fromkeys(range(len(asked.partitions)), reason)
     return {
         index: (ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{caller.principal} may not write to this topic")
         for index, named in enumerate(asked.partitions)
@@ -226,7 +229,7 @@ def _not_permitted(caller: KafkaClient, asked: DecodedProduce) -> dict[int, tupl
     }
 
 
-async def _answer(
+async def _handle(
     view: BrokerView,
     caller: KafkaClient,
     header: RequestHeader,

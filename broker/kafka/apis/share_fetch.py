@@ -44,7 +44,7 @@ class PartitionAcknowledgements(NamedTuple):
     """A member's words about one partition. ``error`` is that of a list that makes no sense."""
 
     key: SharePartitionKey
-    said: list[AcknowledgementBatch]
+    acknowledgements: list[AcknowledgementBatch]
     error: ErrorCode = ErrorCode.NONE
 
 
@@ -68,13 +68,13 @@ async def share_fetch(
     keys = _keys(group, session)
     denied = _denied(view, caller, keys)
     acks = [PartitionAcknowledgements(ack.key, [], denied[ack.key].error) if ack.key in denied else ack for ack in acks]
-    said = [each for ack in acks for each in ack.said]
+    acknowledgements = [each for ack in acks for each in ack.acknowledgements]
     if epoch == FINAL:
-        errors = await view.api.queues.settle(said)
+        errors = await view.api.queues.settle(acknowledgements)
         await view.api.queues.release(keys, member)
-        return _answer(view, caller, group, {}, {}, _ack_errors(acks, errors))
+        return _handle(view, caller, group, {}, {}, _ack_errors(acks, errors))
     only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
-    order = ShareFetch(
+    fetch = ShareFetch(
         tuple(key for key in keys if key not in denied),
         member,
         0 if only_acknowledges else min(request.max_records, JOBS_MAX) if request.max_records > 0 else JOBS_MAX,
@@ -84,15 +84,17 @@ async def share_fetch(
         whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,
     )
     try:
-        took = await _take_while_authorized(view, caller, group, order, said)
+        fetched = await _take_while_authorized(view, caller, group, fetch, acknowledgements)
     except ApiError as refused:
         if refused.error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
             return _refusal(refused)
-        took = ShareFetchResult([], _denied(view, caller, order.keys), [], (refused.error,) * len(said))
-    records = {each.served.key: (each.taken, b"".join(each.batches)) for each in took.handfuls}
+        fetched = ShareFetchResult([], _denied(view, caller, fetch.keys), [], (refused.error,) * len(acknowledgements))
+    records = {
+        each.share_partition.key: (each.acquired_ranges, b"".join(each.batches)) for each in fetched.acquired_records
+    }
     charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
-    failed = {key: error for key, error in took.refused.items() if error.error not in _HIDDEN} | denied
-    return _answer(view, caller, group, records, failed, _ack_errors(acks, took.settled))
+    failed = {key: error for key, error in fetched.refused.items() if error.error not in _HIDDEN} | denied
+    return _handle(view, caller, group, records, failed, _ack_errors(acks, fetched.settled))
 
 
 def _denied(
@@ -108,19 +110,19 @@ def _denied(
 
 
 async def _take_while_authorized(
-    view: BrokerView, caller: KafkaClient, group: str, order: ShareFetch, said: list[AcknowledgementBatch]
+    view: BrokerView, caller: KafkaClient, group: str, fetch: ShareFetch, acknowledgements: list[AcknowledgementBatch]
 ) -> ShareFetchResult:
     """Acquire records. Raises ApiError if the client loses a permission meanwhile."""
 
     def authorize() -> None:
         require(caller, "read", "group", group)
-        for refused in _denied(view, caller, order.keys).values():
+        for refused in _denied(view, caller, fetch.keys).values():
             raise refused
 
     if caller.access is None:
-        return await view.api.queues.take(order, said)
+        return await view.api.queues.acquire(fetch, acknowledgements)
     with caller.access.in_flight.while_authorized(authorize):
-        return await view.api.queues.take(order, said)
+        return await view.api.queues.acquire(fetch, acknowledgements)
 
 
 async def share_acknowledge(
@@ -136,7 +138,7 @@ async def share_acknowledge(
         acks = _acks(group, member, request.topics, renews=field(request, "is_renew_ack", False))
     except ApiError as refused:
         return _refusal(refused)
-    errors = await view.api.queues.settle([each for ack in acks for each in ack.said])
+    errors = await view.api.queues.settle([each for ack in acks for each in ack.acknowledgements])
     if epoch == FINAL:
         await view.api.queues.release(_keys(group, session), member)
     found = _ack_errors(acks, errors)
@@ -192,14 +194,16 @@ def _acks(group: str, member: str, topics: Sequence[KafkaMessage], *, renews: bo
                 continue
             key = SharePartitionKey(group, id_of(topic.topic_id) or "", partition.partition_index)  # type: ignore[arg-type]
             try:
-                said = list(_said(key, member, partition.acknowledgement_batches, renews=renews))
-                found.append(PartitionAcknowledgements(key, said))
+                acknowledgements = list(
+                    _acknowledgements(key, member, partition.acknowledgement_batches, renews=renews)
+                )
+                found.append(PartitionAcknowledgements(key, acknowledgements))
             except ValueError:
                 found.append(PartitionAcknowledgements(key, [], ErrorCode.INVALID_REQUEST))
     return found
 
 
-def _said(
+def _acknowledgements(
     key: SharePartitionKey, member: str, batches: Sequence[KafkaMessage], *, renews: bool
 ) -> Iterator[AcknowledgementBatch]:
     """Return what a member says of the jobs of a partition. Raises ValueError if the list makes no sense."""
@@ -226,7 +230,7 @@ def _ack_errors(
     left = iter(errors)
     found = {}
     for ack in acks:
-        results = [next(left) for _ in ack.said]
+        results = [next(left) for _ in ack.acknowledgements]
         found[ack.key] = ack.error or next((error for error in results if error), ErrorCode.NONE)
     return found
 
@@ -244,7 +248,7 @@ def _refusal(refused: ApiError) -> ResponseFields:
     }
 
 
-def _answer(
+def _handle(
     view: BrokerView,
     caller: KafkaClient,
     group: str,

@@ -43,19 +43,21 @@ async def share_group_heartbeat(
         client_host=caller.host,
     )
     try:
-        answer = await view.ask(beat, ShareGroupHeartbeatResponse, checked=True)
+        response = await view.ask(beat, ShareGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
-        answer = ShareGroupHeartbeatResponse(refused.error, message=str(refused))
+        response = ShareGroupHeartbeatResponse(refused.error, message=str(refused))
     assigned = None
-    if answer.assignment is not None:
-        partitions = [{"topic_id": uuid_of(each.topic_id), "partitions": each.partitions} for each in answer.assignment]
+    if response.assignment is not None:
+        partitions = [
+            {"topic_id": uuid_of(each.topic_id), "partitions": each.partitions} for each in response.assignment
+        ]
         assigned = {"topic_partitions": partitions}
     return {
-        "error_code": answer.error,
-        "error_message": answer.message or None,
-        "member_id": answer.member_id or request.member_id or None,
-        "member_epoch": answer.member_epoch,
-        "heartbeat_interval": duration(answer.heartbeat_interval_ms),
+        "error_code": response.error,
+        "error_message": response.message or None,
+        "member_id": response.member_id or request.member_id or None,
+        "member_epoch": response.member_epoch,
+        "heartbeat_interval": duration(response.heartbeat_interval_ms),
         "assignment": assigned,
     }
 
@@ -123,14 +125,14 @@ async def _described(view: BrokerView, group: KafkaMessage) -> ResponseFields:
         wanted = tuple(OffsetPartition(each.topic_name, number) for each in group.topics for number in each.partitions)
     try:
         asked = DescribeShareOffsetsRequest(group.group_id, wanted)
-        answer = await view.ask(asked, DescribeShareOffsetsResponse, checked=True)
+        response = await view.ask(asked, DescribeShareOffsetsResponse, checked=True)
     except ApiError as refused:
-        answer = DescribeShareOffsetsResponse(refused.error, message=str(refused))
+        response = DescribeShareOffsetsResponse(refused.error, message=str(refused))
     return {
         "group_id": group.group_id,
-        "topics": _by_topic(view, answer.partitions),
-        "error_code": answer.error,
-        "error_message": answer.message or None,
+        "topics": _by_topic(view, response.partitions),
+        "error_code": response.error,
+        "error_message": response.message or None,
     }
 
 
@@ -145,13 +147,13 @@ async def alter_share_group_offsets(
     )
     try:
         asked = AlterShareOffsetsRequest(request.group_id, starts)
-        answer = await view.ask(asked, AlterShareOffsetsResponse, checked=True)
+        response = await view.ask(asked, AlterShareOffsetsResponse, checked=True)
     except ApiError as refused:
-        answer = AlterShareOffsetsResponse(refused.error, message=str(refused))
+        response = AlterShareOffsetsResponse(refused.error, message=str(refused))
     return {
-        "error_code": answer.error,
-        "error_message": answer.message or None,
-        "responses": _by_topic(view, answer.partitions),
+        "error_code": response.error,
+        "error_message": response.message or None,
+        "responses": _by_topic(view, response.partitions),
     }
 
 
@@ -181,9 +183,9 @@ async def delete_share_group_offsets(
     """Answer DeleteShareGroupOffsets."""
     try:
         asked = DeleteShareOffsetsRequest(request.group_id, tuple(topic.topic_name for topic in request.topics))
-        answer = await view.ask(asked, DeleteShareOffsetsResponse, checked=True)
+        response = await view.ask(asked, DeleteShareOffsetsResponse, checked=True)
     except ApiError as refused:
-        answer = DeleteShareOffsetsResponse(refused.error, message=str(refused))
+        response = DeleteShareOffsetsResponse(refused.error, message=str(refused))
     topics = [
         {
             "topic_name": each.topic,
@@ -191,9 +193,9 @@ async def delete_share_group_offsets(
             "error_code": each.error,
             "error_message": None,
         }
-        for each in answer.topics
+        for each in response.topics
     ]
-    return {"error_code": answer.error, "error_message": answer.message or None, "responses": topics}
+    return {"error_code": response.error, "error_message": response.message or None, "responses": topics}
 
 
 HANDLERS = {

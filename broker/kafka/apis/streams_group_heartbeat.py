@@ -58,31 +58,31 @@ async def streams_group_heartbeat(
             client_id=header.client_id,
             client_host=caller.host,
         )
-        answer = await view.ask(beat, StreamsGroupHeartbeatResponse, checked=True)
+        response = await view.ask(beat, StreamsGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
-        answer = StreamsGroupHeartbeatResponse(refused.error, message=str(refused))
+        response = StreamsGroupHeartbeatResponse(refused.error, message=str(refused))
     return {
-        "error_code": answer.error,
-        "error_message": answer.message or None,
-        "member_id": answer.member_id or request.member_id,
-        "member_epoch": answer.member_epoch,
-        "heartbeat_interval": duration(answer.heartbeat_interval_ms),
+        "error_code": response.error,
+        "error_message": response.message or None,
+        "member_id": response.member_id or request.member_id,
+        "member_epoch": response.member_epoch,
+        "heartbeat_interval": duration(response.heartbeat_interval_ms),
         "acceptable_recovery_lag": 0,
         "task_offset_interval": NOT_THROTTLED,
-        "status": [{"status_code": each.code, "status_detail": each.detail} for each in answer.status],
-        "active_tasks": _tasks(answer.active_tasks),
-        "standby_tasks": _tasks(answer.standby_tasks),
-        "warmup_tasks": _tasks(answer.warmup_tasks),
-        "endpoint_information_epoch": answer.endpoint_epoch,
+        "status": [{"status_code": each.code, "status_detail": each.detail} for each in response.status],
+        "active_tasks": _tasks(response.active_tasks),
+        "standby_tasks": _tasks(response.standby_tasks),
+        "warmup_tasks": _tasks(response.warmup_tasks),
+        "endpoint_information_epoch": response.endpoint_epoch,
         "partitions_by_user_endpoint": None
-        if answer.endpoints is None
+        if response.endpoints is None
         else [
             {
                 "user_endpoint": _endpoint(each.endpoint),
                 "active_partitions": _numbers(each.active),
                 "standby_partitions": _numbers(each.standby),
             }
-            for each in answer.endpoints
+            for each in response.endpoints
         ],
     }
 

@@ -107,10 +107,14 @@ async def end_txn(
         commits=request.committed,
         version=RAISES_EPOCH if raises_epoch else 0,
     )
-    answer = await ask_coordinator(view, header, asked)
-    if not raises_epoch or answer.producer_id is None:
-        return {"error_code": answer.error}
-    return {"error_code": answer.error, "producer_id": answer.producer_id, "producer_epoch": answer.producer_epoch}
+    response = await ask_coordinator(view, header, asked)
+    if not raises_epoch or response.producer_id is None:
+        return {"error_code": response.error}
+    return {
+        "error_code": response.error,
+        "producer_id": response.producer_id,
+        "producer_epoch": response.producer_epoch,
+    }
 
 
 async def describe_transactions(

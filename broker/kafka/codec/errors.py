@@ -73,26 +73,26 @@ def _each_refused(schema: Any, asked: KafkaMessage, error: ErrorCode) -> Respons
     return None
 
 
-def _has_error(answer: ResponseFields) -> bool:
-    arrays = (value for value in answer.values() if isinstance(value, list))
-    return any(name in answer for name in _ERRORS) or any(_has_error(each) for array in arrays for each in array)
+def _has_error(response: ResponseFields) -> bool:
+    arrays = (value for value in response.values() if isinstance(value, list))
+    return any(name in response for name in _ERRORS) or any(_has_error(each) for array in arrays for each in array)
 
 
 def _refused(schema: Any, asked: Any, error: ErrorCode) -> ResponseFields:
     """Return the fields of one element, with the names and numbers of what was ``asked``, which may be one of them."""
-    answer = {each.name: _nothing(each) for each in fields(schema) if "tag" not in each.metadata}
+    response = {each.name: _nothing(each) for each in fields(schema) if "tag" not in each.metadata}
     if _names_errors(schema):
-        answer[_error_field(schema)] = error
+        response[_error_field(schema)] = error
     if hasattr(asked, "__dataclass_fields__"):
-        answer |= {name: given for name in _plain(schema) if (given := getattr(asked, name, None)) is not None}
-        if hasattr(asked, "partition") and "partition_index" in answer:  # in Fetch
-            answer["partition_index"] = asked.partition
+        response |= {name: given for name in _plain(schema) if (given := getattr(asked, name, None)) is not None}
+        if hasattr(asked, "partition") and "partition_index" in response:  # in Fetch
+            response["partition_index"] = asked.partition
         if not _names_errors(schema):
-            answer |= _each_refused(schema, asked, error) or {}
+            response |= _each_refused(schema, asked, error) or {}
     elif asked is not None:
         kind = str if isinstance(asked, str) else int
-        answer[next(name for name in _plain(schema) if isinstance(answer.get(name), kind))] = asked
-    return answer
+        response[next(name for name in _plain(schema) if isinstance(response.get(name), kind))] = asked
+    return response
 
 
 def _names_errors(schema: Any) -> bool:

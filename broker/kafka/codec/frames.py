@@ -193,7 +193,7 @@ def read_header(frame: memoryview) -> RequestHeader:
     ApiVersions is accepted in every version: its response tells the client which ones are supported (KIP-511). Produce
     is accepted in every advertised version, and refuses the unsupported ones itself.
     """
-    if (header := _read_usual(frame)) is not None:
+    if (header := _read_fast(frame)) is not None:
         return header
     cursor = Cursor(frame)
     number, version, correlation_id = cursor.fields(_NUMBERS)
@@ -211,7 +211,7 @@ def read_header(frame: memoryview) -> RequestHeader:
     return new_tuple(RequestHeader, (key, version, correlation_id, client_id[:CLIENT_ID_MAX], cursor.position, True))
 
 
-def _read_usual(frame: memoryview) -> RequestHeader | None:
+def _read_fast(frame: memoryview) -> RequestHeader | None:
     """Decode a valid header of Produce or Fetch with a short client id and without tags. Otherwise return None."""
     try:
         kind, correlation_id, length = _START.unpack_from(frame)

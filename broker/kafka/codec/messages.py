@@ -65,10 +65,10 @@ def decode(key: ApiKey, version: int, body: memoryview, elements_max: int | None
         raise Malformed(f"the {key.name} request of version {version} is invalid: {error}") from error
 
 
-def encode(key: ApiKey, version: int, answer: ResponseFields) -> bytes:
+def encode(key: ApiKey, version: int, response: ResponseFields) -> bytes:
     """Encode the response's body."""
     out = EncodedResponse()
-    _writer(key, version)(out, answer)
+    _writer(key, version)(out, response)
     return with_errors(bytes(out), out.errors)
 
 
@@ -135,7 +135,7 @@ def _writer(key: ApiKey, version: int) -> FieldWriter:
 # Decides which requests and responses are so large that a thread decodes or encodes them.
 
 LARGE_REQUEST_BYTES = 8 << 10
-LARGE_ANSWER_ELEMENTS = 500
+LARGE_RESPONSE_ELEMENTS = 500
 """Larger requests or responses take more than a few milliseconds."""
 
 
@@ -146,14 +146,14 @@ class RunInExecutor(Protocol):
         """Return an awaitable for the result of ``call``."""
 
 
-def is_large(answer: Mapping[str, Any]) -> bool:
-    """Return whether the arrays of ``answer`` have many elements in total. This is quick for small responses."""
-    found, rest = 0, [answer]
-    while rest and found <= LARGE_ANSWER_ELEMENTS:
+def is_large(response: Mapping[str, Any]) -> bool:
+    """Return whether the arrays of ``response`` have many elements in total. This is quick for small responses."""
+    found, rest = 0, [response]
+    while rest and found <= LARGE_RESPONSE_ELEMENTS:
         for value in rest.pop().values():
             if isinstance(value, Mapping):
                 rest.append(value)
             elif isinstance(value, list | tuple):
                 found += len(value)
-                rest += (each for each in value[:LARGE_ANSWER_ELEMENTS] if isinstance(each, Mapping))
-    return found > LARGE_ANSWER_ELEMENTS
+                rest += (each for each in value[:LARGE_RESPONSE_ELEMENTS] if isinstance(each, Mapping))
+    return found > LARGE_RESPONSE_ELEMENTS

@@ -35,10 +35,10 @@ def decode_authenticate(frame: memoryview, position: int, version: int) -> bytes
     return bytes(message)
 
 
-def encode_authenticate(version: int, error: int, why: str | None, message: bytes, session_ms: int) -> bytes:
+def encode_authenticate(version: int, error: int, reason: str | None, message: bytes, session_ms: int) -> bytes:
     """Encode the response's body."""
     flexible = is_flexible(ApiKey.SASL_AUTHENTICATE, version)
-    pieces = [INT16.pack(error), nullable_string(why, flexible), size(len(message), flexible), message]
+    pieces = [INT16.pack(error), nullable_string(reason, flexible), size(len(message), flexible), message]
     if version >= 1:
         pieces.append(INT64.pack(session_ms))
     if flexible:

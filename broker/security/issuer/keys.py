@@ -25,7 +25,7 @@ RETRY_S = 5.0
 """After a failure, the keys are read again after this time."""
 KEPT_S = 86_400.0
 """Old keys serve so long while the issuer does not answer."""
-ANSWER_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 SKEW_S = 30
 """The clocks of issuer and node may differ so much."""
 BYTES_MAX = 1 << 20
@@ -54,7 +54,7 @@ def read_from(source: str) -> ReadKeySet:
     async def read_url() -> bytes:
         # Made anew, so that a changed SSL_CERT_FILE of the machine counts. It takes some milliseconds.
         context = await asyncio.to_thread(ssl.create_default_context)
-        timeout = aiohttp.ClientTimeout(total=ANSWER_S)
+        timeout = aiohttp.ClientTimeout(total=RESPONSE_TIMEOUT_S)
         async with (
             aiohttp.ClientSession(timeout=timeout) as session,
             session.get(source, ssl=context, allow_redirects=False) as response,

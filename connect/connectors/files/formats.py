@@ -51,8 +51,8 @@ class FileParser:
     def _record(self, value: Any, key: Any = None) -> Record:
         return Record(self.topic, value, key, self.headers)
 
-    def _bad(self, value: Any, why: str) -> Bad:
-        return Bad(self._record(value), f"{self.name}: {why}")
+    def _bad(self, value: Any, reason: str) -> Bad:
+        return Bad(self._record(value), f"{self.name}: {reason}")
 
     def _text(self, begin: int) -> TextLines:
         return TextLines(self.file, self.encoding, begin, self.is_complete)
@@ -70,9 +70,9 @@ class FileParser:
         line = next(text, None)
         if line is None:
             return None
-        why = f"the line that was read up to byte {begin} was incomplete, and this is its rest. Raise last_line_s"
+        reason = f"the line that was read up to byte {begin} was incomplete, and this is its rest. Raise last_line_s"
         rest = line.rstrip("\r\n")
-        return [self._bad(self.encoding.encode(rest), why)] if rest else [], text.end
+        return [self._bad(self.encoding.encode(rest), reason)] if rest else [], text.end
 
     def lines(self, begin: int, *, is_json: bool) -> Iterator[ParsedRecords]:
         """Yield a record for each line."""

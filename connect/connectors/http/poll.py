@@ -180,19 +180,19 @@ class HttpPollSource(Source):
         return URL(f"{url.with_query(None)}?{'&'.join(pairs + secrets)}", encoded=True)
 
     async def _fetch(self, url: URL) -> _Page:
-        async with request(self._session, "GET", url, self._origin, self._headers) as answer:
-            if answer.status >= 300 or answer.status == 206:  # no range was requested
-                if pause_s := retry_after_s(answer.headers):
+        async with request(self._session, "GET", url, self._origin, self._headers) as response:
+            if response.status >= 300 or response.status == 206:  # no range was requested
+                if pause_s := retry_after_s(response.headers):
                     PAUSES[self.connector_name, self.url] = Pause(time.monotonic() + pause_s)
-                raise await failed(answer)
-            body = await answer.read()
-        if answer.status == 204:
+                raise await failed(response)
+            body = await response.read()
+        if response.status == 204:
             return _Page([], None, "")
         try:
-            document, is_valid = _document(body, answer.charset)
+            document, is_valid = _document(body, response.charset)
         except ValueError as error:
-            raise RuntimeError(f"{answer.url.host} answered with something else than JSON: {error}") from None
-        items, following = self._items(document), self._following(answer, document)
+            raise RuntimeError(f"{response.url.host} answered with something else than JSON: {error}") from None
+        items, following = self._items(document), self._following(response, document)
         if following and SURROGATE.search(following):
             raise RuntimeError(f"the cursor {following!r:.100} has a lone surrogate, which no URL can have")
         return _Page(items, following, hashlib.sha256(body).hexdigest(), is_valid)
@@ -206,13 +206,13 @@ class HttpPollSource(Source):
             self._warn(f"the response lacks {self.items!r}, the setting items, and counts as empty")
         return found if isinstance(found, list) else [] if found is None else [found]
 
-    def _following(self, answer: ClientResponse, document: Any) -> str | None:
+    def _following(self, response: ClientResponse, document: Any) -> str | None:
         path = self.cursor or self.next_url
         if self.link_header:
             try:
-                text = next_link(answer.url, answer.headers.getall("Link", ()))
+                text = next_link(response.url, response.headers.getall("Link", ()))
             except ValueError as error:
-                raise RuntimeError(f"{answer.url.host}: {error}") from None
+                raise RuntimeError(f"{response.url.host}: {error}") from None
         elif not path or find(document, path) is False:
             return None
         elif (text := text_at(document, path)) is None and is_missing(document, path) and find(document, self.items):
@@ -221,10 +221,10 @@ class HttpPollSource(Source):
             return text or None
         if self.next_url and not isinstance(find(document, path), str):
             raise RuntimeError(f"next_url is {path!r}, where the response has no text. Name the field with the URL.")
-        if (self.next_url and SURROGATE.search(text)) or (url := resolved(answer.url, text)) is None:
+        if (self.next_url and SURROGATE.search(text)) or (url := resolved(response.url, text)) is None:
             raise RuntimeError(f"the link to the next page is no URL of HTTP: {text.partition('?')[0]!r:.100}")
         following = self._stored(url)
-        return None if following == self._stored(answer.url) else following
+        return None if following == self._stored(response.url) else following
 
     def _records(self, page: _Page, items: list[Any], position: Any) -> list[Record | Bad]:
         records = [Record(self.topic, item, text_at(item, self.key) if self.key else None) for item in items]
@@ -243,11 +243,11 @@ def _checked(record: Record, *, is_valid: bool) -> Record | Bad:
     """Return the record of an item, or its dead letter."""
     if record.value is None:
         return Bad(record, "the item is null, and would be a tombstone")
-    if is_valid or (why := why_invalid(record.value)) is None:
+    if is_valid or (reason := why_invalid(record.value)) is None:
         return record
     record.value = json_of(record.value)
     record.key = None if record.key is None else record.key.encode("utf-8", "backslashreplace")
-    return Bad(record, f"the item has {why}")
+    return Bad(record, f"the item has {reason}")
 
 
 def _digest(item: Any) -> str:

@@ -142,15 +142,15 @@ async def request(
             url = url.with_user(origin.user).with_password(origin.password)
         async with client.request(
             method, url, data=body, headers=sent, allow_redirects=False, timeout=ClientTimeout(60)
-        ) as answer:
-            location = answer.headers.get("Location") if left and answer.status in REDIRECTS else None
-            target = resolved(answer.url, location) if location else None
+        ) as response:
+            location = response.headers.get("Location") if left and response.status in REDIRECTS else None
+            target = resolved(response.url, location) if location else None
             if target is None or not (
-                method == "GET" or (answer.status in KEEP_METHOD and is_same_origin(target, origin))
+                method == "GET" or (response.status in KEEP_METHOD and is_same_origin(target, origin))
             ):
-                yield answer
+                yield response
                 return
-        await asyncio.sleep(retry_after_s(answer.headers))
+        await asyncio.sleep(retry_after_s(response.headers))
         url = target
 
 
@@ -173,10 +173,10 @@ def _time_s(text: str) -> float | None:
     return found.replace(tzinfo=found.tzinfo or UTC).timestamp()
 
 
-async def failed(answer: ClientResponse) -> Exception:
+async def failed(response: ClientResponse) -> Exception:
     """Return the error for an answer. It names no query, which may have a secret."""
-    text = " ".join((await answer.text(errors="replace"))[:TEXT_MAX].split())
-    if answer.status in REDIRECTS and (target := resolved(answer.url, answer.headers.get("Location", ""))):
+    text = " ".join((await response.text(errors="replace"))[:TEXT_MAX].split())
+    if response.status in REDIRECTS and (target := resolved(response.url, response.headers.get("Location", ""))):
         text = f"the redirect to {target.origin()}{target.path} is not followed"
-    kind = ConnectionError if answer.status in BUSY else RuntimeError
-    return kind(f"{answer.url.host}{answer.url.path} answered {answer.status} {answer.reason}: {text}")
+    kind = ConnectionError if response.status in BUSY else RuntimeError
+    return kind(f"{response.url.host}{response.url.path} answered {response.status} {response.reason}: {text}")

@@ -128,22 +128,22 @@ class HttpSink(Sink):
                 if left_s > SHORT_PAUSE_S:
                     raise DestinationError(f"{url.host} has asked with Retry-After for a pause, which has not ended")
                 await asyncio.sleep(left_s)
-            async with request(self._session, method, url, url, headers, record.value or b"") as answer:
-                if 200 <= answer.status < 300 or (method == "DELETE" and answer.status in GONE):
+            async with request(self._session, method, url, url, headers, record.value or b"") as response:
+                if 200 <= response.status < 300 or (method == "DELETE" and response.status in GONE):
                     return
-                is_limited = answer.status in BUSY or answer.status in TEMPORARY or answer.status >= 500
-                if not is_limited or not (pause_s := retry_after_s(answer.headers)):
-                    raise await self._error(record, answer)
+                is_limited = response.status in BUSY or response.status in TEMPORARY or response.status >= 500
+                if not is_limited or not (pause_s := retry_after_s(response.headers)):
+                    raise await self._error(record, response)
                 self._pause.until_s = max(self._pause.until_s, time.monotonic() + pause_s)
                 PAUSES[self.connector_name, self.url] = self._pause
-                why = f"{await failed(answer)} (Retry-After: {pause_s:g} s)"
+                reason = f"{await failed(response)} (Retry-After: {pause_s:g} s)"
             if pause_s > SHORT_PAUSE_S:
                 break
-        raise DestinationError(why)
+        raise DestinationError(reason)
 
-    async def _error(self, record: Record, answer: ClientResponse) -> Exception:
-        error, status = await failed(answer), answer.status
-        if status == 405 and answer.method == "DELETE":  # the other records can be sent
+    async def _error(self, record: Record, response: ClientResponse) -> Exception:
+        error, status = await failed(response), response.status
+        if status == 405 and response.method == "DELETE":  # the other records can be sent
             return Bad(record, str(error))
         if status == 400 and MISCONFIGURED_PAGE.search(str(error)):
             return DestinationError(str(error))

@@ -21,7 +21,7 @@ from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicN
 
 from ...tasks.offset_store import OFFSETS, read_positions
 from .source import COPY_ID, KafkaSource, PartitionPositions, is_recreated
-from .topics import ANSWER_S, KafkaPartition, assignments, config_of, copy_id, deferred, described, offsets_of
+from .topics import RESPONSE_TIMEOUT_S, KafkaPartition, assignments, config_of, copy_id, deferred, described, offsets_of
 
 TRIES = 5
 WAIT = "Stop all producers there, and wait until the copy has everything."
@@ -40,7 +40,7 @@ class _Log(NamedTuple):
 async def groups_of(source: KafkaSource) -> list[str]:
     """Return the consumer groups of the Kafka cluster. Raises OttlaError if it does not answer."""
     admin = await source.admin()
-    found = await asyncio.to_thread(admin.list_consumer_groups(request_timeout=ANSWER_S).result)
+    found = await asyncio.to_thread(admin.list_consumer_groups(request_timeout=RESPONSE_TIMEOUT_S).result)
     if found.errors:
         raise OttlaError(f"not all groups of {source.servers} can be listed: {found.errors[0]}")
     return sorted(group.group_id for group in found.valid)
@@ -63,9 +63,13 @@ async def translated(
     """
     admin = await source.admin()  # its answers come only while it lives
     try:
-        asked = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)], request_timeout=ANSWER_S)
-        answer = await asyncio.wrap_future(next(iter(asked.values())))
-        committed = {(each.topic, each.partition): each.offset for each in answer.topic_partitions if each.offset >= 0}
+        asked = admin.list_consumer_group_offsets(
+            [ConsumerGroupTopicPartitions(group)], request_timeout=RESPONSE_TIMEOUT_S
+        )
+        response = await asyncio.wrap_future(next(iter(asked.values())))
+        committed = {
+            (each.topic, each.partition): each.offset for each in response.topic_partitions if each.offset >= 0
+        }
         for _ in range(TRIES):
             translation = _Translation(source, client, group, await _places(client, name, offsets_topic), compares)
             try:
@@ -130,7 +134,9 @@ class _Translation:
             if later := deferred(config):
                 self.notes.append(f"When the source has stopped, run: ottla topic set {here} {assignments(later)}")
         partitions = sorted(each for each in committed if each[0] in topics)
-        bounds = [await offsets_of(admin, partitions, which, ANSWER_S) for which in ("start", "stable", "end")]
+        bounds = [
+            await offsets_of(admin, partitions, which, RESPONSE_TIMEOUT_S) for which in ("start", "stable", "end")
+        ]
         found = {}
         for partition in partitions:
             name, number = partition
@@ -224,7 +230,7 @@ def _records_between(
         return count, first
     with closing(source.reader()) as consumer:
         consumer.assign([TopicPartition(*partition, begin)])
-        deadline_s = time.monotonic() + ANSWER_S
+        deadline_s = time.monotonic() + RESPONSE_TIMEOUT_S
         while time.monotonic() < deadline_s:
             if (message := consumer.poll(0.2)) is None:
                 continue
@@ -237,7 +243,7 @@ def _records_between(
                 each(message)
             if count == limit:
                 return count, first
-            deadline_s = time.monotonic() + ANSWER_S
+            deadline_s = time.monotonic() + RESPONSE_TIMEOUT_S
     raise OttlaError("the leader of {}-{} in Kafka does not respond.".format(*partition))
 
 

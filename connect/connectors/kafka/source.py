@@ -15,7 +15,7 @@ from ottla.client import Client, ConfigError, OttlaError
 from ...connector import Source
 from ...model import CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret
-from .topics import ANSWER_S, NO_ID, KafkaPartition, KafkaTopic, copy_id, create_topic, described, offsets_of
+from .topics import NO_ID, RESPONSE_TIMEOUT_S, KafkaPartition, KafkaTopic, copy_id, create_topic, described, offsets_of
 
 log = logging.getLogger("ottla.connect")
 
@@ -146,7 +146,7 @@ class KafkaSource(Source):
 
     def partitions(self) -> Mapping[str, int]:
         """Return the topics that match, with their numbers of partitions."""
-        topics = self._admin.list_topics(timeout=ANSWER_S).topics
+        topics = self._admin.list_topics(timeout=RESPONSE_TIMEOUT_S).topics
         left_out = frozenset(name for name in topics if self._is_selected(name) and not self.matches(name))
         for name in sorted(left_out - self._left_out):
             message = '%s is not copied, because Connect uses %s here. To copy it, set topic = "old.{topic}"'

@@ -15,7 +15,7 @@ from ...tasks.offset_store import config_if_allowed
 exports: Any = admin  # it does not declare all that it exports
 log = logging.getLogger("ottla.connect")
 
-ANSWER_S = 30.0
+RESPONSE_TIMEOUT_S = 30.0
 NO_ID = "A" * 22
 """The id of every topic of a broker that has no topic ids."""
 INHERITED = (
@@ -48,12 +48,14 @@ async def described(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str,
     if not (wanted := list(names)):
         return {}
     found = {}
-    for name, answer in (await _all(kafka.describe_topics(TopicCollection(wanted), request_timeout=ANSWER_S))).items():
-        if not isinstance(answer, KafkaException):
-            offline = frozenset(each.id for each in answer.partitions if each.leader is None or each.leader.id < 0)
-            found[name] = KafkaTopic(str(answer.topic_id), len(answer.partitions), offline)
-        elif answer.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
-            raise answer
+    for name, response in (
+        await _all(kafka.describe_topics(TopicCollection(wanted), request_timeout=RESPONSE_TIMEOUT_S))
+    ).items():
+        if not isinstance(response, KafkaException):
+            offline = frozenset(each.id for each in response.partitions if each.leader is None or each.leader.id < 0)
+            found[name] = KafkaTopic(str(response.topic_id), len(response.partitions), offline)
+        elif response.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
+            raise response
     return found
 
 
@@ -65,27 +67,27 @@ async def offsets_of(
     if not (asked := {TopicPartition(*each): spec for each in partitions}):
         return {}
     isolation = IsolationLevel.READ_COMMITTED if which == "stable" else IsolationLevel.READ_UNCOMMITTED
-    answers = await _all(kafka.list_offsets(asked, isolation_level=isolation, request_timeout=timeout_s))
+    responses = await _all(kafka.list_offsets(asked, isolation_level=isolation, request_timeout=timeout_s))
     return {
-        (each.topic, each.partition): answer.offset
-        for each, answer in answers.items()
-        if not isinstance(answer, KafkaException) and answer.offset >= 0
+        (each.topic, each.partition): response.offset
+        for each, response in responses.items()
+        if not isinstance(response, KafkaException) and response.offset >= 0
     }
 
 
 async def _all(futures: dict[Any, Any]) -> dict[Any, Any]:
     """Return the result of each future, or its KafkaException."""
-    answers = await asyncio.gather(*map(asyncio.wrap_future, futures.values()), return_exceptions=True)
-    for answer in answers:
-        if isinstance(answer, BaseException) and not isinstance(answer, KafkaException):
-            raise answer
-    return dict(zip(futures, answers, strict=True))
+    responses = await asyncio.gather(*map(asyncio.wrap_future, futures.values()), return_exceptions=True)
+    for response in responses:
+        if isinstance(response, BaseException) and not isinstance(response, KafkaException):
+            raise response
+    return dict(zip(futures, responses, strict=True))
 
 
 async def config_of(kafka: admin.AdminClient, topic: str) -> dict[str, str]:
     """Return a topic's own settings, and the effective values of ``INHERITED`` and of the timestamp type."""
     asked = kafka.describe_configs(
-        [exports.ConfigResource(exports.ConfigResource.Type.TOPIC, topic)], request_timeout=ANSWER_S
+        [exports.ConfigResource(exports.ConfigResource.Type.TOPIC, topic)], request_timeout=RESPONSE_TIMEOUT_S
     )
     found = await asyncio.wrap_future(next(iter(asked.values())))
     own = exports.ConfigSource.DYNAMIC_TOPIC_CONFIG.value

@@ -153,8 +153,8 @@ async def check_position(
     if origin.system not in ("", server.system):
         raise ConfigError(f"the position in the slot {origin.slot} belongs to another server.", hint=RESET)
     if slot is None or slot.is_lost:
-        why = "has no slot" if slot is None else "has deleted the changes for the slot"
-        raise ConfigError(f"the server {why} {origin.slot}, so changes are missing.", hint=RESET)
+        reason = "has no slot" if slot is None else "has deleted the changes for the slot"
+        raise ConfigError(f"the server {reason} {origin.slot}, so changes are missing.", hint=RESET)
     if slot.confirmed > lsn:
         raise ConfigError(
             f"the slot {origin.slot} is at {as_lsn(slot.confirmed)}, and the source at {as_lsn(lsn)}, so changes are "

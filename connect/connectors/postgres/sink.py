@@ -70,8 +70,8 @@ class PostgresSink(TableSink):
             yield
         except Exception as error:
             if expired.is_set():
-                why = f"PostgreSQL has not completed a transaction in {self.timeout_s:g} s"
-                raise TimeoutError(f"{why}. Look for a lock that blocks it, or raise timeout_s.") from error
+                reason = f"PostgreSQL has not completed a transaction in {self.timeout_s:g} s"
+                raise TimeoutError(f"{reason}. Look for a lock that blocks it, or raise timeout_s.") from error
             raise
         finally:
             timer.cancel()

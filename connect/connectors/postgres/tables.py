@@ -91,18 +91,18 @@ class PostgresTables:
         try:
             yield
         except psycopg.Error as error:
-            state, why = error.sqlstate or "", error.diag.message_primary or str(error)
+            state, reason = error.sqlstate or "", error.diag.message_primary or str(error)
             if of_rows and state in ("23505", "23503", "23001", "23P01", "21000"):
-                raise ConflictError(why) from error
+                raise ConflictError(reason) from error
             has_no_partition = state == "23514" and not error.diag.constraint_name
             if of_rows and state[:2] in ("22", "23", "54") and not has_no_partition:
                 null_in = error.diag.column_name or "" if state == "23502" else ""
-                raise RefusedError(why, null_in=null_in, is_type=state[:2] == "22") from error
+                raise RefusedError(reason, null_in=null_in, is_type=state[:2] == "22") from error
             if isinstance(error, psycopg.OperationalError) and state[:2] != "53":  # such as a deadlock
                 raise (ConnectionResetError if self._connection.closed else ConnectionError)(str(error)) from error
             if of_rows and state[:2] == "P0":  # a trigger, which may refuse this row or all of them
                 raise
-            raise TableError(f"PostgreSQL refuses the write: {why}.", hint=HINTS.get(state, "")) from error
+            raise TableError(f"PostgreSQL refuses the write: {reason}.", hint=HINTS.get(state, "")) from error
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:

@@ -231,13 +231,15 @@ class RedisSink(Sink):
             for name, record in zip(names, batch, strict=True):  # xadd() takes no repeated fields
                 pipeline.execute_command("XADD", name, *trim, _number(record), *chain.from_iterable(_fields(record)))
             try:
-                answers = await pipeline.execute(raise_on_error=False)
+                responses = await pipeline.execute(raise_on_error=False)
             except ResponseError as error:  # such as a replica, or maxmemory
                 raise DestinationError(f"Redis refuses entries: {error}") from error
-            for answer in answers:
-                if isinstance(answer, Exception) and not (isinstance(answer, ResponseError) and OLDER in str(answer)):
-                    raise DestinationError(f"Redis refuses entries: {answer}") from answer
-        for name in {name for name, answer in zip(names, answers, strict=True) if isinstance(answer, Exception)}:
+            for response in responses:
+                if isinstance(response, Exception) and not (
+                    isinstance(response, ResponseError) and OLDER in str(response)
+                ):
+                    raise DestinationError(f"Redis refuses entries: {response}") from response
+        for name in {name for name, response in zip(names, responses, strict=True) if isinstance(response, Exception)}:
             if await self._last(name) > OFFSET_MAX:  # the refused entries are no repetitions
                 raise DestinationError(FOREIGN.format(name))
 

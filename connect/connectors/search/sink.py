@@ -94,11 +94,11 @@ class SearchSink(Sink):
         lines = [line for record, version in records for line in self._lines(record, version)]
         url, kind = f"{self.url.rstrip('/')}/_bulk", {"Content-Type": "application/x-ndjson"}
         body, timeout = b"\n".join([*lines, b""]), ClientTimeout(60)
-        async with self._session.post(url, data=body, headers=kind, timeout=timeout, allow_redirects=False) as answer:
-            if answer.status != 200:
-                error = await failed(answer)
-                raise DestinationError(str(error)) if answer.status in OF_SERVER or answer.status < 400 else error
-            done = msgspec.json.decode(await answer.read())
+        async with self._session.post(url, data=body, headers=kind, timeout=timeout, allow_redirects=False) as response:
+            if response.status != 200:
+                error = await failed(response)
+                raise DestinationError(str(error)) if response.status in OF_SERVER or response.status < 400 else error
+            done = msgspec.json.decode(await response.read())
         conflicts = []
         targets = {topic: self._target(topic) for topic in {record.topic for record, _ in records}}
         written: dict[str, str] = {}
@@ -121,8 +121,8 @@ class SearchSink(Sink):
     async def _check_alias(self, alias: str, index: str) -> None:
         """Warn unless an alias is known to have one index: a request reaches only the write index."""
         url = f"{self.url.rstrip('/')}/{quote(alias, safe='')}/_alias"
-        async with self._session.get(url, timeout=ClientTimeout(60), allow_redirects=False) as answer:
-            if answer.status != 200 or len(msgspec.json.decode(await answer.read())) > 1:
+        async with self._session.get(url, timeout=ClientTimeout(60), allow_redirects=False) as response:
+            if response.status != 200 or len(msgspec.json.decode(await response.read())) > 1:
                 log.warning(ROLLED, self.connector_name, index, alias)
         self._write_indexes[alias] = index
 

@@ -166,23 +166,25 @@ async def _items(
             line = await program.process.stdout.readline()
         if not line:
             break
-        message, why = _message(line)
+        message, reason = _message(line)
         kind, stream = str(message.get("type", "")).upper(), message.get("stream")
         named = topics[stream] if isinstance(stream, str) else ""
         if kind == "SCHEMA":
             names = message.get("key_properties") or []
             keys[str(stream)] = [names] if isinstance(names, str) else names
-        elif kind == "STATE" and not why and "value" in message:
+        elif kind == "STATE" and not reason and "value" in message:
             if (value := _position_of(message["value"])) != state:
                 state = value
                 yield Position(state)
-        elif kind == "RECORD" and named and not why and isinstance(message.get("record"), dict):
+        elif kind == "RECORD" and named and not reason and isinstance(message.get("record"), dict):
             yield _record(named, message["record"], keys.get(str(stream), []))
         elif kind == "BATCH":
             raise ConfigError("the tap writes BATCH messages.", hint="Remove batch_config from its settings.")
-        elif kind == "RECORD" or why:
-            why = why or str(message.get("ottla.error", "the message lacks its stream or its record"))  # see dlt.tap
-            yield Bad(Record(named, line.rstrip()), why)
+        elif kind == "RECORD" or reason:
+            reason = reason or str(
+                message.get("ottla.error", "the message lacks its stream or its record")
+            )  # see dlt.tap
+            yield Bad(Record(named, line.rstrip()), reason)
         elif kind in ("", "STATE") and line.strip():
             log.warning("%s wrote something else than a message: %r", name, line[:200])
         elif kind and kind not in unknown:

@@ -150,17 +150,17 @@ def explained(table: DestinationTable | None = None) -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:
-        code, why = getattr(error, "sqlite_errorname", ""), str(error)
+        code, reason = getattr(error, "sqlite_errorname", ""), str(error)
         if table is None or not isinstance(error, sqlite3.IntegrityError | sqlite3.DataError):
             hint = HINTS.get("_".join(code.split("_")[:2]), "")
-            raise TableError(f"SQLite refuses the write: {why}.", hint=hint) from error
+            raise TableError(f"SQLite refuses the write: {reason}.", hint=hint) from error
         if code.endswith(("_UNIQUE", "_PRIMARYKEY", "_FOREIGNKEY")):
-            raise ConflictError(why) from error
+            raise ConflictError(reason) from error
         if code.endswith("_TRIGGER"):  # which may refuse this row or all of them
             raise
-        null_in = why.removeprefix(f"NOT NULL constraint failed: {table.name}.") if code.endswith("_NOTNULL") else ""
-        is_type = code == "SQLITE_MISMATCH" or why.startswith("cannot store")
-        raise RefusedError(why, null_in=null_in, is_type=is_type) from error
+        null_in = reason.removeprefix(f"NOT NULL constraint failed: {table.name}.") if code.endswith("_NOTNULL") else ""
+        is_type = code == "SQLITE_MISMATCH" or reason.startswith("cannot store")
+        raise RefusedError(reason, null_in=null_in, is_type=is_type) from error
 
 
 class SqliteTables:

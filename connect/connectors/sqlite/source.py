@@ -200,8 +200,8 @@ class NewRows:
                     present |= seen
                     break
         if len(present) > SAME_MAX:
-            why = f"over {SAME_MAX} rows of {self._table} have {self._cursor_sql} = {value!r:.100}."
-            raise ConfigError(why, hint="Use a finer column.")
+            reason = f"over {SAME_MAX} rows of {self._table} have {self._cursor_sql} = {value!r:.100}."
+            raise ConfigError(reason, hint="Use a finer column.")
         if not rows and position is None:
             return [], None
         self._add_anchors(rows)
@@ -307,8 +307,8 @@ class SqliteSource(Source):
                     new = NewRows(database, unit, self._place(database, unit), self._warn)
                     definition = _definition(database, unit) | {"column": self.column}
                     begin = position
-                    if why := _outdated(database, unit, position, definition):
-                        self._warn(f"{why}, so {unit} is read again from its first row")
+                    if reason := _outdated(database, unit, position, definition):
+                        self._warn(f"{reason}, so {unit} is read again from its first row")
                         begin = {"rowid": None, "value": None, "seen": [], "anchors": [], "count": 0}
                     rows, after = (new.by_column if self.column else new.by_rowid)(begin, counts=counts)
                     after = after and after | definition

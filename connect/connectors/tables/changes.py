@@ -94,13 +94,13 @@ class Decoder:
             try:
                 cells[column.name] = convert(value)
             except RoundedError as error:
-                why = f"{self._table.name}.{column.name} is of the type {column.type}, which rounds or cuts values"
+                reason = f"{self._table.name}.{column.name} is of the type {column.type}, which rounds or cuts values"
                 if name in self._shape.types:
                     hint = "Change the column's type, or set add_columns = true."
-                    raise TableError(f"{why} such as {text_of(value):.60}.", hint=hint) from None
+                    raise TableError(f"{reason} such as {text_of(value):.60}.", hint=hint) from None
                 if column.name in self._key:  # it could become the key of another row
-                    raise ValueError(f"{why} such as the key {text_of(value):.60}") from None
-                self._warn(why)
+                    raise ValueError(f"{reason} such as the key {text_of(value):.60}") from None
+                self._warn(reason)
                 cells[column.name] = error.cell
         if missing:
             raise NeedsColumnsError(missing)

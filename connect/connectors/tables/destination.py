@@ -29,8 +29,8 @@ class ConflictError(Exception):
 class RefusedError(Exception):
     """The database refuses a value. ``null_in`` names a NOT NULL column, and ``is_type`` blames a column's type."""
 
-    def __init__(self, why: str, *, null_in: str = "", is_type: bool = False) -> None:
-        super().__init__(why)
+    def __init__(self, reason: str, *, null_in: str = "", is_type: bool = False) -> None:
+        super().__init__(reason)
         self.null_in, self.is_type = null_in, is_type
 
 

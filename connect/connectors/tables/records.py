@@ -84,8 +84,8 @@ class RecordRun(NamedTuple):
 class RecordError(Exception):
     """A fault of the record with this index. The sink turns it into ``Bad``."""
 
-    def __init__(self, records: Columns, index: int, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, records: Columns, index: int, reason: str) -> None:
+        super().__init__(reason)
         self.place = records.topic, records.partition, records.offsets[index]
 
 

@@ -515,10 +515,10 @@ class _TableWrite:
             if change.is_obsolete:
                 self.skipped["obsolete"] += 1
             else:
-                why = f"it lacks {', '.join(change.lacks)}, and {self.name} has no row to update"
+                reason = f"it lacks {', '.join(change.lacks)}, and {self.name} has no row to update"
                 if identity in changes.origins:
-                    raise RecordError(*changes.origins[identity], why)
-                change.reason, self.left[identity] = why, change
+                    raise RecordError(*changes.origins[identity], reason)
+                change.reason, self.left[identity] = reason, change
 
     async def _explain(self, failed: ChangeError, changes: TableChanges) -> None:
         """Remove the cause of a refusal, or raise the error that says whose fault it is."""

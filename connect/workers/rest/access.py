@@ -49,7 +49,7 @@ def read_secret(host: str, file: str | None) -> str | None:
     return secret
 
 
-def guard(secret: str | None, visitors: HttpAuthenticator) -> Middleware:
+def guard(secret: str | None, authenticator: HttpAuthenticator) -> Middleware:
     """Return the middleware that asks for the secret, or for a login of the cluster.
 
     A user needs ``describe`` or, for changes, ``alter`` on the cluster. A port without a secret is only for programs of
@@ -67,7 +67,7 @@ def guard(secret: str | None, visitors: HttpAuthenticator) -> Middleware:
             return await handler(request)
         if request.path in OPEN:
             return await handler(request)
-        authorize = partial(_authorize, request, visitors, needs_login=secret is not None)
+        authorize = partial(_authorize, request, authenticator, needs_login=secret is not None)
         with _refusals():
             await authorize()
         if request.method not in READING:
@@ -81,12 +81,14 @@ def guard(secret: str | None, visitors: HttpAuthenticator) -> Middleware:
     return middleware
 
 
-async def _authorize(request: web.Request, visitors: HttpAuthenticator, *, needs_login: bool) -> None:
+async def _authorize(request: web.Request, authenticator: HttpAuthenticator, *, needs_login: bool) -> None:
     """Let in whoever has the permission in the cluster. Raises the errors of ``HttpAuthenticator.check``."""
     operation = "describe" if request.method in READING else "alter"
     header, host = request.headers.get("authorization"), request.remote or ""
-    visit = await visitors.check(header, host, operation, "cluster", is_strict=needs_login, has_tls=request.secure)
-    if needs_login and visit.user is None:
+    caller = await authenticator.check(
+        header, host, operation, "cluster", is_strict=needs_login, has_tls=request.secure
+    )
+    if needs_login and caller.user is None:
         raise AuthenticationFailed("The secret is missing or wrong")
 
 

@@ -18,7 +18,7 @@ from ..separately import separately
 from ..statuses import TOPIC, Status
 from ..worker import ConnectWorker
 from .access import check_allowed
-from .problems import RestError, answer, body_of, unknown
+from .problems import RestError, body_of, handle, unknown
 
 LATE_S = 10.0
 """After a change, a worker waits at most so long until it has read the change itself."""
@@ -89,25 +89,25 @@ class ConnectorHandlers:
         names = sorted(self._worker.configs.connectors)
         shown = {"info": self._info, "status": self._status}
         parts = [part for part in request.query.getall("expand", []) if part in shown]
-        return answer({name: {part: shown[part](name) for part in parts} for name in names} if parts else names)
+        return handle({name: {part: shown[part](name) for part in parts} for name in names} if parts else names)
 
     async def info(self, request: web.Request) -> web.Response:
         """Show a connector."""
-        return answer(self._info(self.find(request)))
+        return handle(self._info(self.find(request)))
 
     async def config(self, request: web.Request) -> web.Response:
         """Show the settings of a connector."""
-        return answer(self._worker.configs.connectors[self.find(request)])
+        return handle(self._worker.configs.connectors[self.find(request)])
 
     async def status(self, request: web.Request) -> web.Response:
         """Show the state of a connector and its tasks."""
-        return answer(self._status(self.find(request)))
+        return handle(self._status(self.find(request)))
 
     async def tasks(self, request: web.Request) -> web.Response:
         """List the tasks of a connector."""
         name = self.find(request)
         config = self._worker.configs.connectors[name]
-        return answer([{"id": {"connector": name, "task": task[1]}, "config": config} for task in self._tasks_of(name)])
+        return handle([{"id": {"connector": name, "task": task[1]}, "config": config} for task in self._tasks_of(name)])
 
     def _find_task(self, request: web.Request) -> ConnectorTaskId:
         name, number = self.find(request), request.match_info["task"]
@@ -119,12 +119,12 @@ class ConnectorHandlers:
     async def task_status(self, request: web.Request) -> web.Response:
         """Show the state of a task."""
         name, number = self._find_task(request)
-        return answer(next(task for task in self._status(name)["tasks"] if task["id"] == number))
+        return handle(next(task for task in self._status(name)["tasks"] if task["id"] == number))
 
     async def topics(self, request: web.Request) -> web.Response:
         """List the topics that a connector has used."""
         name = request.match_info["name"]
-        return answer({name: {"topics": sorted(self._worker.statuses.topics.get(name, ()))}})
+        return handle({name: {"topics": sorted(self._worker.statuses.topics.get(name, ()))}})
 
     # --- changing ----------------------------------------------------------------------------------------------------
 
@@ -168,9 +168,9 @@ class ConnectorHandlers:
 
         await self._change(decide)
         if not is_new:
-            return answer({**self._info(name), "config": properties})
+            return handle({**self._info(name), "config": properties})
         shown = {"name": name, "config": properties, "tasks": [], "type": _type(properties)}
-        return answer(shown, 201, {"location": f"{request.scheme}://{request.host}/connectors/{name}"})
+        return handle(shown, 201, {"location": f"{request.scheme}://{request.host}/connectors/{name}"})
 
     async def create(self, request: web.Request) -> web.Response:
         """Create a connector."""
@@ -230,7 +230,7 @@ class ConnectorHandlers:
         for part in (status["connector"], *status["tasks"]):
             if part["state"] == ConnectorStatus.FAILED or not only:
                 part["state"] = ConnectorStatus.RESTARTING
-        return answer(status, 202)
+        return handle(status, 202)
 
     async def restart_task(self, request: web.Request) -> web.Response:
         """Restart one task."""

@@ -18,7 +18,7 @@ from ..properties import OF_KAFKA, full_class, is_sink, use_of
 from ..separately import separately
 from ..worker import ConnectWorker
 from .connectors import ConnectorHandlers
-from .problems import RestError, answer, body_of
+from .problems import RestError, body_of, handle
 
 TRIES, PAUSE_S = 50, 0.1
 """How long a stopped sink may need to leave its group."""
@@ -56,7 +56,7 @@ class OffsetHandlers:
                     {"partition": unit, "offset": msgspec.json.decode(position_value(position))}
                     for unit, position in await _positions(client, name, self._worker.place.group.offsets)
                 ]
-        return answer({"offsets": found})
+        return handle({"offsets": found})
 
     async def alter(self, request: web.Request) -> web.Response:
         """Let a stopped connector go on elsewhere."""
@@ -74,7 +74,7 @@ class OffsetHandlers:
             else:
                 positions = {unit_key(name, each["partition"]): each.get("offset") for each in changes}
                 await change_positions(client, name, positions, place.group.name, place.group.offsets)
-        return answer({"message": "The offsets for this connector have been altered successfully"})
+        return handle({"message": "The offsets for this connector have been altered successfully"})
 
     async def reset(self, request: web.Request) -> web.Response:
         """Let a stopped connector begin anew."""
@@ -84,7 +84,7 @@ class OffsetHandlers:
                 await _commit(client, name, dict.fromkeys(await _committed(client, name)))
             else:
                 await change_positions(client, name, None, place.group.name, place.group.offsets)
-        return answer({"message": "The offsets for this connector have been reset successfully"})
+        return handle({"message": "The offsets for this connector have been reset successfully"})
 
     async def _stopped(self, request: web.Request) -> str:
         """Return the name of a connector whose offsets may be changed. Raises RestError."""

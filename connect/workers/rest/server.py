@@ -24,7 +24,7 @@ from .access import guard
 from .connectors import ConnectorHandlers
 from .offsets import OffsetHandlers
 from .plugins import routes as plugin_routes
-from .problems import RestError, answer, body_of, problems
+from .problems import RestError, body_of, handle, problems
 
 # --- figures ----------------------------------------------------------------------------------------------------------
 # A worker's figures for Prometheus.
@@ -88,13 +88,13 @@ class LoggerHandlers:
     async def _all(self, request: web.Request) -> web.Response:
         known = logging.root.manager.loggerDict
         names = [name for name, each in known.items() if isinstance(each, logging.Logger) and each.level]
-        return answer({name: self._shown(name) for name in sorted({"root", *names})})
+        return handle({name: self._shown(name) for name in sorted({"root", *names})})
 
     async def _one(self, request: web.Request) -> web.Response:
         name = request.match_info["logger"]
         if name != "root" and name not in logging.root.manager.loggerDict:
             raise RestError(404, f"Logger {name} not found.")
-        return answer(self._shown(name))
+        return handle(self._shown(name))
 
     async def _set(self, request: web.Request) -> web.Response:
         body, name = await body_of(request), request.match_info["logger"]
@@ -105,7 +105,7 @@ class LoggerHandlers:
             raise RestError(404, f"invalid log level '{level}'.", hint=f"Give one of {', '.join(LEVELS)}.")
         self._changed_ms[name] = time.time_ns() // 1_000_000
         self._worker.set_level(name, LEVELS[level])
-        return answer([name])
+        return handle([name])
 
 
 # --- server -----------------------------------------------------------------------------------------------------------
@@ -146,24 +146,24 @@ async def serve(
     worker: ConnectWorker,
     secret: str | None,
     allowed: Collection[str] | None,
-    visitors: HttpAuthenticator,
+    authenticator: HttpAuthenticator,
     tls: WorkerTls | None = None,
 ) -> AsyncIterator[None]:
     """Answer requests at a port. The arguments are those of ``guard`` and ``ConnectorHandlers``."""
-    connectors, figures = ConnectorHandlers(worker, allowed), WorkerMetrics(worker)
+    connectors, samples = ConnectorHandlers(worker, allowed), WorkerMetrics(worker)
 
     async def metrics(request: web.Request) -> web.Response:
-        return web.Response(body=figures.page(), headers={"content-type": TEXT})
+        return web.Response(body=samples.page(), headers={"content-type": TEXT})
 
     async def health(request: web.Request) -> web.Response:
         if worker.is_ready:
-            return answer({"status": "healthy", "message": "The worker is ready."})
-        return answer({"status": "starting", "message": "The worker still reads its topics."}, 503)
+            return handle({"status": "healthy", "message": "The worker is ready."})
+        return handle({"status": "starting", "message": "The worker still reads its topics."}, 503)
 
     async def root(request: web.Request) -> web.Response:
-        return answer({"version": VERSION, "commit": "", "kafka_cluster_id": await worker.cluster_id()})
+        return handle({"version": VERSION, "commit": "", "kafka_cluster_id": await worker.cluster_id()})
 
-    site = web.Application(middlewares=[problems, guard(secret, visitors)])
+    site = web.Application(middlewares=[problems, guard(secret, authenticator)])
     site.add_routes([web.get("/", root), web.get("/health", health), web.get("/metrics", metrics)])
     for part in (connectors, OffsetHandlers(worker, connectors), LoggerHandlers(worker)):
         site.add_routes(part.routes())

@@ -35,8 +35,8 @@ CLUSTER = "kafka-cluster"
 def create_acls(context: DecisionContext, body: CreateAcls) -> Decision:
     """Add all entries or none."""
     for entry in body.entries:
-        if (why := why_illegal_entry(entry)) is not None:
-            return refuse("INVALID_REQUEST", why)
+        if (reason := why_illegal_entry(entry)) is not None:
+            return refuse("INVALID_REQUEST", reason)
     acls = context.image.security.acls
     added = sorted({entry for entry in body.entries if entry not in acls})
     if len(acls) + len(added) > ACLS_MAX:
@@ -86,15 +86,15 @@ def alter_quotas(context: DecisionContext, body: AlterQuotas) -> Decision:
     changed: dict[QuotaEntity, dict[str, float]] = {}
     failed: list[QuotaRefusal] = []
     for number, change in enumerate(body.changes):
-        if (why := why_illegal(change)) is not None:
-            failed.append(QuotaRefusal(number, "INVALID_REQUEST", why))
+        if (reason := why_illegal(change)) is not None:
+            failed.append(QuotaRefusal(number, "INVALID_REQUEST", reason))
             continue
         before = quotas.get(change.entity, {})
         merged = {**before, **change.limits}
         limits = {name: limit for name, limit in merged.items() if limit is not None}
         if limits and not before and len(quotas) >= QUOTAS_MAX:
-            why = f"there already are quotas for {QUOTAS_MAX} entities, and more are not allowed"
-            failed.append(QuotaRefusal(number, "POLICY_VIOLATION", why))
+            reason = f"there already are quotas for {QUOTAS_MAX} entities, and more are not allowed"
+            failed.append(QuotaRefusal(number, "POLICY_VIOLATION", reason))
         elif limits != before:
             changed[change.entity] = quotas[change.entity] = limits
             if not limits:

@@ -44,12 +44,12 @@ class Producer:
     def __init__(self, broker: OneBroker) -> None:
         self.broker = broker
         self.source = BatchSource()
-        self.gate = BatchValidator(broker.manager.run_blocking, None, broker.manager.clock)
+        self.validator = BatchValidator(broker.manager.run_blocking, None, broker.manager.clock)
 
     def send(self, data: bytes, *, acks: int = -1, timeout_ms: int = 60_000) -> PendingProduce:
         target = ProducePartition(TOPIC, 0, len(data))
         pending = PendingProduce(
-            self.broker.manager, self.gate, ProduceRequest(acks, timeout_ms, (target,)), self.source
+            self.broker.manager, self.validator, ProduceRequest(acks, timeout_ms, (target,)), self.source
         )
         pending.append([memoryview(data)])
         return pending
@@ -105,10 +105,10 @@ async def test_whoever_waits_when_the_look_fails_is_told(broker: OneBroker) -> N
         raise RuntimeError("the executor is gone")
 
     producer = Producer(broker)
-    producer.gate = BatchValidator(broken, None, broker.manager.clock)
+    producer.validator = BatchValidator(broken, None, broker.manager.clock)
     pending = [producer.send(records(b"k", sequence=n, size=BIG)) for n in range(3)]
     assert await producer.errors(*pending) == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 3
-    for task in list(producer.gate._tasks):
+    for task in list(producer.validator._tasks):
         with pytest.raises(RuntimeError):
             await task
 

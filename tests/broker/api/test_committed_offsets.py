@@ -27,7 +27,7 @@ class Shard:
         self.turn = 0
         self.asked: list[tuple[int, int]] = []
 
-    async def answer(self, request: OffsetFetchRequest) -> GroupResponse:
+    async def handle(self, request: OffsetFetchRequest) -> GroupResponse:
         assert request.partitions is not None
         self.asked.append((self.turn, len(request.partitions)))
         if len(self.asked) == 2 and self.last_error is not ErrorCode.NONE:
@@ -46,7 +46,7 @@ class Shard:
                 await asyncio.sleep(0)
 
         others = asyncio.create_task(other())
-        response = await fetch_in_steps(OffsetFetchRequest("g", partitions), self.offsets, self.answer)
+        response = await fetch_in_steps(OffsetFetchRequest("g", partitions), self.offsets, self.handle)
         others.cancel()
         assert isinstance(response, OffsetFetchResponse)
         return response
@@ -79,10 +79,10 @@ async def test_an_offset_that_only_waits_for_its_transaction_is_among_them() -> 
     value, producer = CommittedOffset(Offset(5), None, "", 0), (ProducerId(1), ProducerEpoch(0))
     shard.offsets.replay(GroupRecord(OffsetCommitKey("g", "c", 0), value, producer))
 
-    async def answer(request: OffsetFetchRequest) -> GroupResponse:
+    async def handle(request: OffsetFetchRequest) -> GroupResponse:
         return OffsetFetchResponse(ErrorCode.NONE, fetch(shard.offsets, request, lambda topic: None))
 
-    response = await fetch_in_steps(OffsetFetchRequest("g", None, with_pending=True), shard.offsets, answer)
+    response = await fetch_in_steps(OffsetFetchRequest("g", None, with_pending=True), shard.offsets, handle)
     assert isinstance(response, OffsetFetchResponse)
     assert len(response.partitions) == len(TOPICS) * COUNT + 1
     assert response.partitions[-1] == FetchedOffset("c", 0, pending=Offset(5))

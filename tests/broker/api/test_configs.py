@@ -133,8 +133,8 @@ def api() -> ConfigsApi:
     async def wait_applied(index: int, timeout_s: float) -> None:
         broker.manager.image = quorum.image
 
-    door = ControllerClient(manager=broker.manager, channel=Channel(), wait_applied=wait_applied, timeout_s=5.0)  # type: ignore[arg-type]
-    return ConfigsApi(manager=broker.manager, door=door, settings=Settings(rack="r1"))
+    controller = ControllerClient(manager=broker.manager, channel=Channel(), wait_applied=wait_applied, timeout_s=5.0)  # type: ignore[arg-type]
+    return ConfigsApi(manager=broker.manager, controller=controller, settings=Settings(rack="r1"))
 
 
 async def test_what_was_changed_is_told(api: ConfigsApi) -> None:
@@ -145,7 +145,7 @@ async def test_what_was_changed_is_told(api: ConfigsApi) -> None:
 
 
 async def test_a_topic_that_another_broker_has_just_created_is_described(api: ConfigsApi) -> None:
-    quorum = api._door._channel.quorum  # type: ignore[attr-defined]
+    quorum = api._controller._channel.quorum  # type: ignore[attr-defined]
     quorum.decide(CreateTopicWithConfigs("new", OTHER, assignments=((A,),), configs={"retention.ms": "5"}))
     assert "new" not in api._manager.image.topics
     told = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest("new"))).configs}
@@ -219,7 +219,7 @@ LATER = [
 
 
 def finalize(api: ConfigsApi, level: int = 2) -> None:
-    channel = api._door._channel
+    channel = api._controller._channel
     channel.quorum.finalize(level)  # type: ignore[attr-defined]
     api._manager.image = channel.quorum.image  # type: ignore[attr-defined]
 

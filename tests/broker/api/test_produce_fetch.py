@@ -7,9 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.broker.api.batch_validator import BatchSource, BatchValidator
-from ottla.broker.api.fetch import LongPolls, fetch, read_usual
+from ottla.broker.api.fetch import LongPolls, fetch, read_fast
 from ottla.broker.api.list_offsets import list_offsets
-from ottla.broker.api.produce import WAIT_S_MAX, DelayedProduce, FastPathProduce, PendingProduce, begin_usual
+from ottla.broker.api.produce import WAIT_S_MAX, DelayedProduce, FastPathProduce, PendingProduce, begin_fast
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.batch_format import TRANSACTIONAL_BIT
 from ottla.log.batch.checksum import crc32c
@@ -40,15 +40,15 @@ async def broker(request) -> OneBroker:
 
 def produce(broker: OneBroker, *batches: bytes, acks=-1, topics=(TOPIC,), timeout_ms=LONG_MS) -> DelayedProduce:
     targets = tuple(ProducePartition(topic, 0, len(b)) for topic, b in zip(topics, batches, strict=True))
-    gate, request = (
+    validator, request = (
         BatchValidator(broker.manager.run_blocking, None, broker.manager.clock),
         ProduceRequest(acks, timeout_ms, targets),
     )
     if broker.tries_short_path and len(batches) == 1:
-        usual = begin_usual(broker.manager, gate, request, memoryview(batches[0]), BatchSource(), False)
-        if usual is not None:
-            return usual
-    pending = PendingProduce(broker.manager, gate, request, BatchSource())
+        fast = begin_fast(broker.manager, validator, request, memoryview(batches[0]), BatchSource(), False)
+        if fast is not None:
+            return fast
+    pending = PendingProduce(broker.manager, validator, request, BatchSource())
     pending.append([memoryview(batch) for batch in batches])
     return pending
 
@@ -409,8 +409,8 @@ async def test_latest_is_the_high_watermark_and_unknown_until_the_epoch_is_cover
     produce(broker, a_batch(), acks=1)
     assert ((await where(LATEST)).offset, (await where(EARLIEST)).offset) == (0, 0)
     broker.replica().leader.epoch_start = 1  # as after a failover: one record of an older epoch is not committed yet
-    answer = await where(LATEST)
-    assert (answer.error, answer.offset) == (ErrorCode.OFFSET_NOT_AVAILABLE, None)
+    response = await where(LATEST)
+    assert (response.error, response.offset) == (ErrorCode.OFFSET_NOT_AVAILABLE, None)
     Followers(broker).acknowledge(1)
     assert (await where(LATEST)).offset == 1
     assert (await where("middle")).error is ErrorCode.INVALID_REQUEST
@@ -432,7 +432,7 @@ async def test_only_bytes_that_are_sent_count_as_traffic(broker):
 @pytest.mark.parametrize("committed", [False, True])
 async def test_the_usual_fetch_returns_only_committed_batches_and_only_enough_of_them(broker, committed):
     def read(min_bytes: int):
-        found = read_usual(broker.manager, TOPIC, [(0, -1, 0, -1, -1, 1 << 20)], 1 << 20, min_bytes, committed)
+        found = read_fast(broker.manager, TOPIC, [(0, -1, 0, -1, -1, 1 << 20)], 1 << 20, min_bytes, committed)
         return found and [batch.base_offset for batch in batches_in(found[0][3])]
 
     for _ in range(2):

@@ -52,27 +52,29 @@ async def replica(monkeypatch):
     return broker.replica()
 
 
-def past_its_first_batches(gate, replica, *client):
+def past_its_first_batches(validator, replica, *client):
     source = BatchSource(*client)
     for _ in range(FIRST_BATCHES):
-        assert gate.admit(replica, memoryview(GOOD), source) == GOOD
+        assert validator.admit(replica, memoryview(GOOD), source) == GOOD
     return source
 
 
 def test_a_client_that_was_wrong_is_validated_on_all_its_connections(replica):
-    gate = BatchValidator(None, None, HandClock())
-    faulty, again, other = (past_its_first_batches(gate, replica, "h", name) for name in ("old", "old", "new"))
+    validator = BatchValidator(None, None, HandClock())
+    faulty, again, other = (past_its_first_batches(validator, replica, "h", name) for name in ("old", "old", "new"))
     unset = memoryview(Batch([Record(NOW_MS)] * 2, header={"max_timestamp": -1}).encode())
     with capture_logs() as logs:
-        assert gate.admit(replica, unset, faulty) == GOOD
-        assert isinstance(gate.admit(replica, memoryview(EQUAL_OFFSETS), again), ApiError)
+        assert validator.admit(replica, unset, faulty) == GOOD
+        assert isinstance(validator.admit(replica, memoryview(EQUAL_OFFSETS), again), ApiError)
     assert [(each["event"], each["client"]) for each in logs] == [("produce.invalid_batch", "old")]
-    assert gate.admit(replica, memoryview(GOOD), other) == GOOD
-    assert gate.counts == {"valid": 3 * FIRST_BATCHES, "corrected": 1, "refused": 1, "skipped": 1}
+    assert validator.admit(replica, memoryview(GOOD), other) == GOOD
+    assert validator.counts == {"valid": 3 * FIRST_BATCHES, "corrected": 1, "refused": 1, "skipped": 1}
 
 
 def test_no_batch_is_stored_that_followers_could_not_fetch(replica):
-    gate = BatchValidator(None, None, HandClock(), batch_bytes_max=1000)
+    validator = BatchValidator(None, None, HandClock(), batch_bytes_max=1000)
     replica.log.config = type(replica.log.config)(compression_type="uncompressed")
-    refused = gate.admit(replica, memoryview(Batch([Record(NOW_MS, value=bytes(1000))], GZIP).encode()), BatchSource())
+    refused = validator.admit(
+        replica, memoryview(Batch([Record(NOW_MS, value=bytes(1000))], GZIP).encode()), BatchSource()
+    )
     assert refused.error is ErrorCode.MESSAGE_TOO_LARGE

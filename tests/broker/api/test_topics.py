@@ -19,7 +19,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.image import empty_image
 from ottla.raft.metadata.results import Done, PartitionCreation
 
-from ...simulation.crashing_storage import SeededChance
+from ...simulation.crashing_storage import SeededRandomSource
 from ..small_quorum import OTHER, TOPIC, A, OneBroker, SmallQuorum
 
 
@@ -51,10 +51,10 @@ def lagging():
         if index == quorum.image.index:
             broker.manager.apply_image(quorum.image)
 
-    door = ControllerClient(manager=broker.manager, channel=channel, wait_applied=wait_applied, timeout_s=5.0)
+    controller = ControllerClient(manager=broker.manager, channel=channel, wait_applied=wait_applied, timeout_s=5.0)
     api = TopicsApi(
-        door=door,
-        chance=SeededChance(1),
+        controller=controller,
+        rng=SeededRandomSource(1),
         default_partitions=1,
         default_replication_factor=None,
     )

@@ -25,7 +25,7 @@ class Leader:
 
     def __init__(self, broker: OneBroker) -> None:
         self._broker = broker
-        self._gate = TransactionVerifier(self._join)
+        self._validator = TransactionVerifier(self._join)
         self.error = ErrorCode.NONE
         self.asked: list[list[int]] = []
         """The partitions in each request to the coordinator."""
@@ -50,11 +50,11 @@ class Leader:
             try:
                 if refused is None:
                     replica.append(batch, need_all=True, in_transaction=True)
-            except ApiError as why:
-                refused = why
+            except ApiError as reason:
+                refused = reason
             done.set_result(refused)
 
-        self._gate.admit(ProduceRequest(ACKS_ALL, 1000, (), "id", begins), replica, batch, then)
+        self._validator.admit(ProduceRequest(ACKS_ALL, 1000, (), "id", begins), replica, batch, then)
         return done
 
     def end(self, epoch: int, partitions: Iterable[int], *, raises_epoch: bool = True) -> None:

@@ -79,27 +79,27 @@ class ClassicReader:
             case "joined":
                 return self._sync(lost)
             case "joining" | "syncing":
-                return self._take(self.world.answers.get(self.waiter))
+                return self._take(self.world.responses.get(self.waiter))
             case "given":
                 return self._apply()
-        answer = self.world.ask(HeartbeatRequest(GROUP, self.generation, self.member_id, self.instance_id))
-        return answer if lost else self._check(answer if isinstance(answer, ErrorCode) else answer.error)
+        response = self.world.ask(HeartbeatRequest(GROUP, self.generation, self.member_id, self.instance_id))
+        return response if lost else self._check(response if isinstance(response, ErrorCode) else response.error)
 
     def _ask(self, request, phase: str, lost: bool):
         self.attempts += 1
         self.waiter = f"{self.name}:{self.serial}:{self.attempts}"
-        answer = self.world.ask(request, self.waiter)
+        response = self.world.ask(request, self.waiter)
         if lost:
             self.phase = OUT
-            return answer
+            return response
         self.phase = phase
-        return self._take(answer)
+        return self._take(response)
 
     def _join(self, lost: bool):
         if not self.cooperative:
             self.owned = frozenset()
-        told = encode_subscription(MemberSubscription(self.topics, self.owned, max(0, self.generation)))
-        protocols = (JoinProtocol(self.assignor, told),)
+        changes = encode_subscription(MemberSubscription(self.topics, self.owned, max(0, self.generation)))
+        protocols = (JoinProtocol(self.assignor, changes),)
         request = JoinGroupRequest(
             GROUP, 10_000, 20_000, self.member_id, self.instance_id, "consumer", protocols, client_id=self.name
         )
@@ -127,20 +127,20 @@ class ClassicReader:
         )
         return self._ask(request, SYNCING, lost)
 
-    def _take(self, answer):
-        if answer is None:
+    def _take(self, response):
+        if response is None:
             return None
-        error = answer if isinstance(answer, ErrorCode) else answer.error
+        error = response if isinstance(response, ErrorCode) else response.error
         if error is ErrorCode.MEMBER_ID_REQUIRED:
-            self.member_id, self.phase = answer.member_id, OUT
+            self.member_id, self.phase = response.member_id, OUT
         elif error is not ErrorCode.NONE:
             self._check(error)
-        elif isinstance(answer, JoinGroupResponse):
-            self.member_id, self.generation = answer.member_id, answer.generation_id
-            self.joined, self.phase = answer, JOINED
-        elif isinstance(answer, SyncGroupResponse):
-            self.given, self.phase = decode_assignment(answer.assignment), GIVEN
-        return answer
+        elif isinstance(response, JoinGroupResponse):
+            self.member_id, self.generation = response.member_id, response.generation_id
+            self.joined, self.phase = response, JOINED
+        elif isinstance(response, SyncGroupResponse):
+            self.given, self.phase = decode_assignment(response.assignment), GIVEN
+        return response
 
     def _apply(self) -> None:
         """Adopt the assignment. If partitions were released, a cooperative member joins again to report it."""

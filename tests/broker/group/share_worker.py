@@ -24,18 +24,18 @@ class Worker:
         """Send a heartbeat. With ``lost``, its answer never comes."""
         names = self.topics if self.epoch == 0 else None
         request = ShareGroupHeartbeatRequest(GROUP, self.member_id, self.epoch, subscribed_topic_names=names)
-        answer = self.world.ask(request)
+        response = self.world.ask(request)
         if lost:
-            return answer
-        if not isinstance(answer, ShareGroupHeartbeatResponse):
+            return response
+        if not isinstance(response, ShareGroupHeartbeatResponse):
             self.epoch, self.shared = 0, frozenset()
-            return answer
-        self.epoch = answer.member_epoch
-        if answer.assignment is not None:
+            return response
+        self.epoch = response.member_epoch
+        if response.assignment is not None:
             self.shared = frozenset(
-                TopicIdPartition(topic.topic_id, n) for topic in answer.assignment for n in topic.partitions
+                TopicIdPartition(topic.topic_id, n) for topic in response.assignment for n in topic.partitions
             )
-        return answer
+        return response
 
     def leave(self):
         return self.world.ask(ShareGroupHeartbeatRequest(GROUP, self.member_id, -1))

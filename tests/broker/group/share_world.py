@@ -12,7 +12,7 @@ from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
-from ...simulation.crashing_storage import SeededChance
+from ...simulation.crashing_storage import SeededRandomSource
 from ..small_quorum import A, OneBroker, SmallQuorum
 
 GROUPS, JOBS, MAILS = TopicId("G" * 21 + "A"), TopicId("J" * 21 + "A"), TopicId("M" * 21 + "A")
@@ -70,7 +70,7 @@ class Sharing:
         self.confirmed = 0
         self.coordinator = GroupCoordinator(
             manager=broker.manager,
-            chance=SeededChance(1),
+            rng=SeededRandomSource(1),
             limits=GroupLimits(),
             create_topic=_nothing,
             commit_timeout_s=5.0,
@@ -101,7 +101,7 @@ class Sharing:
     async def ask(self, request):
         """Return the answer, once the groups are loaded."""
         while True:
-            response = await self.api.answer(request)
+            response = await self.api.handle(request)
             if response.error is not ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
                 return response
             await asyncio.sleep(0)

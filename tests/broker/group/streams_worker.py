@@ -32,9 +32,9 @@ def create(here: World, **topics: int) -> None:
     here.topics_changed()
 
 
-def create_missing(here: World, answer: StreamsGroupHeartbeatResponse) -> None:
+def create_missing(here: World, response: StreamsGroupHeartbeatResponse) -> None:
     """Create the missing internal topics that an answer names, as a node does."""
-    create(here, **{topic.name: topic.partitions for topic in answer.missing_topics})
+    create(here, **{topic.name: topic.partitions for topic in response.missing_topics})
 
 
 @dataclass
@@ -72,33 +72,33 @@ class Worker:
 
     def beat(self, *, lost: bool = False):
         """Send a heartbeat. With ``lost``, its answer never comes."""
-        answer = self.world.ask(self.request())
-        return answer if lost else self.take(answer)
+        response = self.world.ask(self.request())
+        return response if lost else self.take(response)
 
-    def take(self, answer):
-        if not isinstance(answer, StreamsGroupHeartbeatResponse):
+    def take(self, response):
+        if not isinstance(response, StreamsGroupHeartbeatResponse):
             self.epoch, self.owned = 0, NO_TASKS
-            return answer
-        self.epoch, self.endpoint_epoch = answer.member_epoch, answer.endpoint_epoch
-        if answer.active_tasks is not None:
-            kinds = (answer.active_tasks, answer.standby_tasks, answer.warmup_tasks)
+            return response
+        self.epoch, self.endpoint_epoch = response.member_epoch, response.endpoint_epoch
+        if response.active_tasks is not None:
+            kinds = (response.active_tasks, response.standby_tasks, response.warmup_tasks)
             self.owned = TasksByRole(*(tasks_of(kind or ()) for kind in kinds))
-        return answer
+        return response
 
     def leave(self, epoch: int = -1):
         request = StreamsGroupHeartbeatRequest(GROUP, self.member_id, epoch, instance_id=self.instance_id)
-        answer = self.world.ask(request)
+        response = self.world.ask(request)
         self.epoch, self.owned = 0, NO_TASKS
-        return answer
+        return response
 
 
 def settle(*workers: Worker, rounds: int = 6) -> None:
     for _ in range(rounds):
         for worker in workers:
-            answer = worker.beat()
-            if isinstance(answer, StreamsGroupHeartbeatResponse) and answer.missing_topics:
-                create_missing(worker.world, answer)
+            response = worker.beat()
+            if isinstance(response, StreamsGroupHeartbeatResponse) and response.missing_topics:
+                create_missing(worker.world, response)
 
 
-def statuses(answer: StreamsGroupHeartbeatResponse) -> list[int]:
-    return [status.code for status in answer.status]
+def statuses(response: StreamsGroupHeartbeatResponse) -> list[int]:
+    return [status.code for status in response.status]

@@ -47,9 +47,9 @@ def join(here: World, member_id: str = "", instance: str | None = None, waiter: 
 
 
 def newcomer(here: World) -> str:
-    answer = join(here)
-    assert answer.error is ErrorCode.MEMBER_ID_REQUIRED
-    return answer.member_id
+    response = join(here)
+    assert response.error is ErrorCode.MEMBER_ID_REQUIRED
+    return response.member_id
 
 
 def sync(here: World, joined: JoinGroupResponse, give: dict[str, bytes] | None = None, waiter: object = None):
@@ -58,13 +58,13 @@ def sync(here: World, joined: JoinGroupResponse, give: dict[str, bytes] | None =
 
 
 def heartbeat(here: World, member: str, generation: int, instance: str | None = None) -> ErrorCode:
-    answer = here.ask(HeartbeatRequest(GROUP, generation, member, instance))
-    return answer if isinstance(answer, ErrorCode) else answer.error
+    response = here.ask(HeartbeatRequest(GROUP, generation, member, instance))
+    return response if isinstance(response, ErrorCode) else response.error
 
 
 def commit(here: World, member: str, generation: int | None, instance: str | None = None) -> ErrorCode:
-    answer = here.ask(OffsetCommitRequest(GROUP, generation, member, (CommitPartition("t", 0, 7),), instance))
-    return answer if isinstance(answer, ErrorCode) else answer.error
+    response = here.ask(OffsetCommitRequest(GROUP, generation, member, (CommitPartition("t", 0, 7),), instance))
+    return response if isinstance(response, ErrorCode) else response.error
 
 
 @dataclass
@@ -86,10 +86,10 @@ def pair() -> Pair:
     assert join(here, second, waiter="second") is None
     assert heartbeat(here, first, joined.generation_id) is ErrorCode.REBALANCE_IN_PROGRESS
     leader = join(here, first)
-    other = here.answers["second"]
+    other = here.responses["second"]
     assert sync(here, other, waiter="sync") is None
     assert sync(here, leader, {first: b"one", second: b"two"}).assignment == b"one"
-    assert here.answers["sync"].assignment == b"two"
+    assert here.responses["sync"].assignment == b"two"
     return Pair(here, leader, other)
 
 
@@ -130,13 +130,13 @@ def test_who_does_not_join_in_time_is_out(pair: Pair) -> None:
     for _ in range(7):
         here.wait(3)
         heartbeat(here, pair.other.member_id, 2)
-    assert {m.member_id for m in here.answers["leader"].members} == {pair.leader.member_id, third}
+    assert {m.member_id for m in here.responses["leader"].members} == {pair.leader.member_id, third}
 
 
 def test_who_leaves_is_gone_at_once_and_the_last_one_leaves_an_empty_group(pair: Pair) -> None:
     here = pair.here
-    answer = here.ask(LeaveGroupRequest(GROUP, (LeavingMember(pair.other.member_id), LeavingMember("nobody"))))
-    assert [left.error for left in answer.members] == [ErrorCode.NONE, ErrorCode.UNKNOWN_MEMBER_ID]
+    response = here.ask(LeaveGroupRequest(GROUP, (LeavingMember(pair.other.member_id), LeavingMember("nobody"))))
+    assert [left.error for left in response.members] == [ErrorCode.NONE, ErrorCode.UNKNOWN_MEMBER_ID]
     assert heartbeat(here, pair.leader.member_id, 2) is ErrorCode.REBALANCE_IN_PROGRESS
     here.ask(LeaveGroupRequest(GROUP, (LeavingMember(pair.leader.member_id),)))
     assert (group(here).state, group(here).generation) == (ClassicGroupState.EMPTY, 3)
@@ -170,10 +170,10 @@ def test_a_leader_whose_assignment_the_log_refused_and_that_is_gone_is_out(pair:
     assert join(here, pair.leader.member_id, waiter="leader") is None  # it leads: a rebalance
     joined = join(here, pair.other.member_id)
     request = SyncGroupRequest(GROUP, joined.generation_id, pair.leader.member_id)
-    here.shard.answer_classic(request, "refused", "", here.now_s, here.now_ms)  # it changes nothing
+    here.shard.handle_classic(request, "refused", "", here.now_s, here.now_ms)  # it changes nothing
     assert sync(here, joined, waiter="waits") is None
     here.wait(20)
-    assert here.answers["waits"].error is ErrorCode.REBALANCE_IN_PROGRESS
+    assert here.responses["waits"].error is ErrorCode.REBALANCE_IN_PROGRESS
     assert join(here, pair.other.member_id).leader == pair.other.member_id
     assert list(group(here).members) == [pair.other.member_id]
 
@@ -187,9 +187,9 @@ def test_who_waited_for_the_assignment_has_a_full_session_from_the_answer_on(pai
     assert sync(here, joined, waiter="waits") is None
     here.wait(9.8)
     if leader_assigns:
-        sync(here, here.answers["leader"], {other: b"all"})
+        sync(here, here.responses["leader"], {other: b"all"})
     here.wait(0.15)  # its session is over, and that of the other one nearly
-    assert here.answers["waits"].error is (ErrorCode.NONE if leader_assigns else ErrorCode.REBALANCE_IN_PROGRESS)
+    assert here.responses["waits"].error is (ErrorCode.NONE if leader_assigns else ErrorCode.REBALANCE_IN_PROGRESS)
     here.wait(5)
     assert other in group(here).members
     here.wait(5)
@@ -203,9 +203,9 @@ def test_the_first_members_wait_a_little_for_each_other() -> None:
     here.wait(0.4)
     assert join(here, second, waiter="second") is None
     here.wait(0.4)
-    assert "first" not in here.answers
+    assert "first" not in here.responses
     here.wait(0.2)
-    assert here.answers["first"].generation_id == here.answers["second"].generation_id == 1
+    assert here.responses["first"].generation_id == here.responses["second"].generation_id == 1
 
 
 # --- static members --------------------------------------------------------------------------------------------------
@@ -264,7 +264,7 @@ def test_the_assignor_that_all_know_and_most_want_is_chosen() -> None:
         protocols = tuple(JoinProtocol(name, b"") for name in wish)
         join(here, join(here, protocols=protocols).member_id, protocols=protocols, waiter=n)
     here.wait(1)
-    assert {here.answers[n].protocol_name for n in range(3)} == {"range"}
+    assert {here.responses[n].protocol_name for n in range(3)} == {"range"}
 
 
 def test_the_two_protocols_do_not_mix_but_an_empty_group_changes_sides(pair: Pair) -> None:
@@ -305,15 +305,15 @@ class Members(RuleBasedStateMachine):
     def _ask(self, kind: str, member: str, request) -> None:
         self.count += 1
         waiter = f"{kind}:{member}:{self.count}"
-        answer = self.world.ask(request, waiter)
-        if not isinstance(answer, ErrorCode):
+        response = self.world.ask(request, waiter)
+        if not isinstance(response, ErrorCode):
             self.asked[waiter] = self.world.now_s
 
     @rule()
     def come(self) -> None:
-        answer = join(self.world)
-        if isinstance(answer, JoinGroupResponse):
-            self.ids.append(answer.member_id)
+        response = join(self.world)
+        if isinstance(response, JoinGroupResponse):
+            self.ids.append(response.member_id)
 
     @rule(pick=st.integers(0, 7), wish=st.sampled_from([b"t", b"u"]))
     def join(self, pick: int, wish: bytes) -> None:
@@ -373,16 +373,16 @@ class Members(RuleBasedStateMachine):
         if here is None:
             return
         for waiter in list(self.asked):
-            answer = here.answers.get(waiter)
-            if answer is None:
+            response = here.responses.get(waiter)
+            if response is None:
                 # The longest wait is for a rebalance to begin, its members, its leader, and one session more.
                 assert here.now_s - self.asked[waiter] < 20 + 20 + 20 + 10 + 25
                 continue
             del self.asked[waiter]
-            if isinstance(answer, JoinGroupResponse) and answer.error is ErrorCode.NONE:
-                self.joined[answer.member_id] = answer
-            if isinstance(answer, SyncGroupResponse) and answer.error is ErrorCode.NONE and answer.assignment:
-                generation, _, part = answer.assignment.partition(b":")
+            if isinstance(response, JoinGroupResponse) and response.error is ErrorCode.NONE:
+                self.joined[response.member_id] = response
+            if isinstance(response, SyncGroupResponse) and response.error is ErrorCode.NONE and response.assignment:
+                generation, _, part = response.assignment.partition(b":")
                 owner = self.given.setdefault(int(generation), {})
                 member = waiter.split(":")[1]
                 assert owner.setdefault(part, member) == member, "one part of a generation has one owner"
@@ -412,7 +412,7 @@ def test_a_member_that_joined_and_never_syncs_loses_its_partitions() -> None:
     first, second = newcomer(here), newcomer(here)
     join(here, first, waiter="one")
     join(here, second, waiter="two")
-    joined = here.answers["one"]
+    joined = here.responses["one"]
     assert sync(here, joined, {first: b"1", second: b"2"}).assignment == b"1"
     for _ in range(5):
         here.wait(5)
@@ -426,11 +426,13 @@ def test_a_member_that_syncs_late_keeps_its_partitions() -> None:
     first, second = newcomer(here), newcomer(here)
     join(here, first, waiter="one")
     join(here, second, waiter="two")
-    sync(here, here.answers["one"], {first: b"1", second: b"2"})
+    sync(here, here.responses["one"], {first: b"1", second: b"2"})
     here.wait(4)
-    assert sync(here, here.answers["two"]).assignment == b"2"
+    assert sync(here, here.responses["two"]).assignment == b"2"
     for _ in range(5):
         here.wait(5)
         for member in (first, second):
-            assert here.ask(HeartbeatRequest(GROUP, here.answers["one"].generation_id, member)).error is ErrorCode.NONE
+            assert (
+                here.ask(HeartbeatRequest(GROUP, here.responses["one"].generation_id, member)).error is ErrorCode.NONE
+            )
     assert set(group(here).members) == {first, second}

@@ -54,8 +54,8 @@ class Groups(RuleBasedStateMachine):
         if reader is None or reader.epoch <= 0:
             return
         before = reader.owned
-        answer = reader.beat()
-        if answer is not ErrorCode.NONE and reader.epoch > 0 and before - reader.owned:
+        response = reader.beat()
+        if response is not ErrorCode.NONE and reader.epoch > 0 and before - reader.owned:
             new, reader.owned = reader.owned, before
             reader.beat(lost=True)
             reader.owned = new
@@ -210,8 +210,8 @@ def test_epochs_are_fenced() -> None:
 
 
 def commit(here: World, member: str, epoch: int | None) -> object:
-    answer = here.ask(OffsetCommitRequest(GROUP, epoch, member, (CommitPartition("t", 0, 7),)))
-    return answer if isinstance(answer, ErrorCode) else answer.error
+    response = here.ask(OffsetCommitRequest(GROUP, epoch, member, (CommitPartition("t", 0, 7),)))
+    return response if isinstance(response, ErrorCode) else response.error
 
 
 def test_commits_are_fenced_by_the_member_epoch() -> None:
@@ -338,7 +338,7 @@ def test_a_compacted_log_gives_back_what_members_own_though_they_said_something_
     owned = state(here).members["a"].current
     here.failover(compact=True)
     assert state(here).members["a"].current == owned
-    assert state(here).members["a"].said.rack_id == "r1"
+    assert state(here).members["a"].subscription.rack_id == "r1"
 
 
 def test_each_time_to_let_go_is_a_full_one() -> None:

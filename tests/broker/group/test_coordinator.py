@@ -35,7 +35,7 @@ from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 from ottla.raft.metadata.commands import FenceBroker
 
-from ...simulation.crashing_storage import SeededChance
+from ...simulation.crashing_storage import SeededRandomSource
 from ..small_quorum import A, B, C, OneBroker, SmallQuorum
 from .share_world import StoredProgress
 
@@ -62,7 +62,7 @@ class Coordinating:
         self.quorum, self.broker = quorum, broker
         self.coordinator = GroupCoordinator(
             manager=broker.manager,
-            chance=SeededChance(1),
+            rng=SeededRandomSource(1),
             limits=GroupLimits(),
             create_topic=nothing,
             commit_timeout_s=5.0,
@@ -98,7 +98,7 @@ class Coordinating:
         request = OffsetCommitRequest(GROUP, None, "", (CommitPartition("t", 0, offset),))
         clock = self.broker.clock
         decide = lambda waiter: shard.state.commit(request, waiter, clock.monotonic(), clock.now_ms())  # noqa: E731
-        task = asyncio.create_task(shard.answer(request, decide))
+        task = asyncio.create_task(shard.handle(request, decide))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         return task
@@ -109,9 +109,9 @@ class Coordinating:
         request = JoinGroupRequest(group, 10_000, 10_000, "", "place-1", "consumer", (JoinProtocol("range", b""),))
 
         def decide(waiter: object) -> GroupResult:
-            return shard.state.answer_classic(request, waiter, "m", clock.monotonic(), clock.now_ms())
+            return shard.state.handle_classic(request, waiter, "m", clock.monotonic(), clock.now_ms())
 
-        task = asyncio.create_task(shard.answer(request, decide))
+        task = asyncio.create_task(shard.handle(request, decide))
         await asyncio.sleep(0)
         assert not task.done()
         return task
@@ -119,7 +119,7 @@ class Coordinating:
     async def fetch(self) -> asyncio.Task:
         shard = await self.loaded()
         request = OffsetFetchRequest(GROUP, (OffsetPartition("t", 0),))
-        task = asyncio.create_task(shard.answer(request, lambda waiter: shard.state.fetch(request, waiter)))
+        task = asyncio.create_task(shard.handle(request, lambda waiter: shard.state.fetch(request, waiter)))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         return task
@@ -177,7 +177,7 @@ async def test_a_new_coordinator_reads_what_the_old_one_wrote_deletions_too(here
     assert (await (await fresh.fetch())).partitions[0].offset == 3
     shard = await fresh.loaded()
     delete = OffsetDeleteRequest(GROUP, (OffsetPartition("t", 0),))
-    task = asyncio.create_task(shard.answer(delete, lambda waiter: shard.state.delete_offsets(delete, waiter)))
+    task = asyncio.create_task(shard.handle(delete, lambda waiter: shard.state.delete_offsets(delete, waiter)))
     await asyncio.sleep(0)
     here.followers_fetch()
     assert (await task).error is ErrorCode.NONE
@@ -327,7 +327,7 @@ async def test_offsets_are_told_by_who_knows_that_it_still_is_the_coordinator(
         join=no_transactions,
         create_topic=no_topics,
     )
-    response = await groups.answer(OffsetFetchRequest(GROUP, ()))
+    response = await groups.handle(OffsetFetchRequest(GROUP, ()))
     assert isinstance(response, OffsetFetchResponse)
     assert (response.error, asked[1:]) == (error, [7] if problem is None else [])
 
@@ -369,7 +369,7 @@ async def commit_in_transaction(here: Coordinating, offset: int) -> None:
     shard = await here.loaded()
     of = TransactionOf("bill", ProducerId(1), 0)
     request = OffsetCommitRequest(GROUP, None, "", (CommitPartition("t", 0, offset),), transaction=of)
-    task = asyncio.create_task(shard.answer(request, lambda waiter: shard.state.commit(request, waiter, 0.0, 0)))
+    task = asyncio.create_task(shard.handle(request, lambda waiter: shard.state.commit(request, waiter, 0.0, 0)))
     await asyncio.sleep(0)
     here.followers_fetch()
     assert (await task).error is ErrorCode.NONE
@@ -395,7 +395,7 @@ async def test_a_reader_of_stable_offsets_waits_for_the_marker(
         create_topic=no_topics,
     )
     await commit_in_transaction(here, 5)
-    reading = asyncio.create_task(groups.answer(STABLE))
+    reading = asyncio.create_task(groups.handle(STABLE))
     await asyncio.sleep(0)
     await commit_in_transaction(here, 6)  # wakes it too early
     for _ in range(5):
@@ -420,7 +420,7 @@ async def test_a_reader_of_stable_offsets_waits_a_moment_only(
     await commit_in_transaction(here, 5)
     shard = await here.loaded()
     await shard.until_stable(STABLE)
-    response = await shard.answer(STABLE, lambda waiter: shard.state.fetch(STABLE, waiter))
+    response = await shard.handle(STABLE, lambda waiter: shard.state.fetch(STABLE, waiter))
     assert isinstance(response, OffsetFetchResponse)
     assert response.partitions[0].error is ErrorCode.UNSTABLE_OFFSET_COMMIT
 
@@ -430,5 +430,5 @@ async def test_a_fenced_producer_commits_no_offsets(here: Coordinating) -> None:
     shard.append_marker(Marker(ProducerId(1), ProducerEpoch(1), False, 0), raises_epoch=True)
     of = TransactionOf("bill", ProducerId(1), 0)
     request = OffsetCommitRequest(GROUP, None, "", (CommitPartition("t", 0, 5),), transaction=of)
-    response = await shard.answer(request, lambda waiter: shard.state.commit(request, waiter, 0.0, 0))
+    response = await shard.handle(request, lambda waiter: shard.state.commit(request, waiter, 0.0, 0))
     assert response.error is ErrorCode.INVALID_PRODUCER_EPOCH

@@ -263,7 +263,7 @@ def test_who_waits_for_a_rebalance_when_the_group_changes_over_is_told_to_join_a
     second.step()
     assert second.phase == "joining"
     Reader(here, "new").beat()
-    assert here.answers[second.waiter].error is ErrorCode.REBALANCE_IN_PROGRESS
+    assert here.responses[second.waiter].error is ErrorCode.REBALANCE_IN_PROGRESS
     assert first.step() is ErrorCode.REBALANCE_IN_PROGRESS
 
 
@@ -273,8 +273,8 @@ def test_commits_of_classic_members_are_fenced_by_their_epoch() -> None:
     old = first.generation
 
     def commit(epoch: int | None, member: str = first.member_id) -> ErrorCode:
-        answer = here.ask(OffsetCommitRequest(GROUP, epoch, member, (CommitPartition("t", 0, 7),)))
-        return answer if isinstance(answer, ErrorCode) else answer.error
+        response = here.ask(OffsetCommitRequest(GROUP, epoch, member, (CommitPartition("t", 0, 7),)))
+        return response if isinstance(response, ErrorCode) else response.error
 
     new = Reader(here, "new")
     new.beat()
@@ -311,8 +311,8 @@ def test_a_sync_names_the_generation_and_the_protocol() -> None:
     settle(new, first, rounds=9)
 
     def sync(generation: int, kind: str | None = None, name: str | None = None) -> object:
-        answer = here.ask(SyncGroupRequest(GROUP, generation, first.member_id, None, kind, name))
-        return answer if isinstance(answer, ErrorCode) else answer.error
+        response = here.ask(SyncGroupRequest(GROUP, generation, first.member_id, None, kind, name))
+        return response if isinstance(response, ErrorCode) else response.error
 
     assert sync(first.generation - 1) is ErrorCode.ILLEGAL_GENERATION
     assert sync(first.generation, "consumer", "range") is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
@@ -327,8 +327,8 @@ def test_what_a_classic_member_of_a_consumer_group_may_not_say_when_it_joins() -
 
     def join(kind: str = "consumer", name: str = "cooperative-sticky", data: bytes = b"", session_ms: int = 10_000):
         request = JoinGroupRequest(GROUP, session_ms, 20_000, "", None, kind, (JoinProtocol(name, data),))
-        answer = here.ask(request)
-        return answer if isinstance(answer, ErrorCode) else answer.error
+        response = here.ask(request)
+        return response if isinstance(response, ErrorCode) else response.error
 
     assert join(session_ms=1) is ErrorCode.INVALID_SESSION_TIMEOUT
     assert join(kind="connect") is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
@@ -504,8 +504,8 @@ def test_offsets_of_what_a_classic_member_reads_are_not_deleted() -> None:
     (first,) = settled_classics(here, "a")
     new = Reader(here, "new", topics=())
     settle(new, first)
-    answer = here.ask(OffsetDeleteRequest(GROUP, (OffsetPartition("t", 0), OffsetPartition("u", 0))))
-    assert [each.error for each in answer.partitions] == [ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE]
+    response = here.ask(OffsetDeleteRequest(GROUP, (OffsetPartition("t", 0), OffsetPartition("u", 0))))
+    assert [each.error for each in response.partitions] == [ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE]
 
 
 # --- regular expressions ---------------------------------------------------------------------------------------------
@@ -525,29 +525,29 @@ def by_pattern(here: World, pattern: str | None, names: tuple[str, ...] = (), ep
     )
 
 
-def topics_of(answer) -> set[str]:
-    return {topic.topic_id[0] for topic in answer.assignment or ()}
+def topics_of(response) -> set[str]:
+    return {topic.topic_id[0] for topic in response.assignment or ()}
 
 
 def test_topics_by_regular_expression_those_too_that_come_later() -> None:
     here = world()
     for name in ("orders-1", "xorders-1", "__consumer_offsets"):
         here.topics[name] = (topic_id(name[0]), 1)
-    answer = by_pattern(here, "orders-.*|__.*|t")
-    assert topics_of(answer) == {"o", "t"}, "whole names, and none of the cluster's own"
+    response = by_pattern(here, "orders-.*|__.*|t")
+    assert topics_of(response) == {"o", "t"}, "whole names, and none of the cluster's own"
     here.topics["orders-2"] = (topic_id("2"), 1)
     here.topics_changed()
-    answer = by_pattern(here, None, (), answer.member_epoch)
-    assert topics_of(answer) == {"o", "t", "2"}
+    response = by_pattern(here, None, (), response.member_epoch)
+    assert topics_of(response) == {"o", "t", "2"}
     here.failover(compact=True)
     here.topics["orders-3"] = (topic_id("3"), 1)
-    answer = by_pattern(here, None, (), answer.member_epoch)
-    assert topics_of(answer) == {"o", "t", "2", "3"}, "the pattern is in the log"
-    answer = by_pattern(here, "", ("t",), answer.member_epoch)
-    answer = here.ask(
-        ConsumerGroupHeartbeatRequest(GROUP, "m", answer.member_epoch, topic_partitions=answer.assignment)
+    response = by_pattern(here, None, (), response.member_epoch)
+    assert topics_of(response) == {"o", "t", "2", "3"}, "the pattern is in the log"
+    response = by_pattern(here, "", ("t",), response.member_epoch)
+    response = here.ask(
+        ConsumerGroupHeartbeatRequest(GROUP, "m", response.member_epoch, topic_partitions=response.assignment)
     )
-    assert topics_of(answer) in (set(), {"t"}), "an empty one is none"
+    assert topics_of(response) in (set(), {"t"}), "an empty one is none"
     assert {partition.topic_id for partition in consumer_group(here).owners} == {topic_id("t")}
 
 
@@ -555,8 +555,8 @@ def test_topics_by_regular_expression_those_too_that_come_later() -> None:
 def test_a_pattern_that_cannot_be_had_is_refused(pattern: str) -> None:
     here = world()
     assert by_pattern(here, pattern) is ErrorCode.INVALID_REGULAR_EXPRESSION
-    answer = by_pattern(here, "t")
-    assert by_pattern(here, pattern, (), answer.member_epoch) is ErrorCode.INVALID_REGULAR_EXPRESSION
+    response = by_pattern(here, "t")
+    assert by_pattern(here, pattern, (), response.member_epoch) is ErrorCode.INVALID_REGULAR_EXPRESSION
 
 
 def test_a_pattern_that_would_take_for_ever_elsewhere_does_not() -> None:

@@ -25,9 +25,9 @@ def here() -> World:
 
 
 def commit(here: World, *partitions: CommitPartition) -> list[ErrorCode]:
-    answer = here.ask(OffsetCommitRequest(GROUP, None, "", partitions))
-    assert answer.error is ErrorCode.NONE
-    return [result.error for result in answer.partitions]
+    response = here.ask(OffsetCommitRequest(GROUP, None, "", partitions))
+    assert response.error is ErrorCode.NONE
+    return [result.error for result in response.partitions]
 
 
 def committed(here: World, *wheres: tuple[str, int]) -> dict[tuple[str, int], int | None]:
@@ -83,8 +83,8 @@ def test_what_members_read_is_not_deleted_nor_is_their_group(here: World) -> Non
     commit(here, CommitPartition("t", 0, 5), CommitPartition("u", 0, 6))
     reader = Reader(here, "m", topics=("t",))
     reader.beat()
-    answer = here.ask(OffsetDeleteRequest(GROUP, (OffsetPartition("t", 0), OffsetPartition("u", 0))))
-    assert [result.error for result in answer.partitions] == [ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE]
+    response = here.ask(OffsetDeleteRequest(GROUP, (OffsetPartition("t", 0), OffsetPartition("u", 0))))
+    assert [result.error for result in response.partitions] == [ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE]
     with pytest.raises(ApiError) as refused:
         here.shard.delete(GROUP)
     assert refused.value.error is ErrorCode.NON_EMPTY_GROUP
@@ -147,8 +147,8 @@ def test_what_classic_members_read_is_kept_and_all_where_they_are_no_consumers(
     here: World, kind: str, kept: set[tuple[str, int]]
 ) -> None:
     commit(here, CommitPartition("t", 0, 5), CommitPartition("u", 0, 6))
-    told = encode_subscription(MemberSubscription(("t",)))
-    join = JoinGroupRequest(GROUP, 10_000, 10_000, "", None, kind, (JoinProtocol("p", told),), needs_member_id=False)
+    changes = encode_subscription(MemberSubscription(("t",)))
+    join = JoinGroupRequest(GROUP, 10_000, 10_000, "", None, kind, (JoinProtocol("p", changes),), needs_member_id=False)
     joined = here.ask(join)
     delete = OffsetDeleteRequest(GROUP, (OffsetPartition("t", 0), OffsetPartition("u", 0)))
     if kind == "consumer":
@@ -157,11 +157,11 @@ def test_what_classic_members_read_is_kept_and_all_where_they_are_no_consumers(
     here.now_s += here.limits.retention_ms / 1000
     sweep(here)
     assert set(here.shard.offsets.of(GROUP)) == kept
-    answer = here.ask(delete)
+    response = here.ask(delete)
     if kind == "connect":
-        assert answer is ErrorCode.NON_EMPTY_GROUP
+        assert response is ErrorCode.NON_EMPTY_GROUP
     else:
-        assert [r.error for r in answer.partitions] == [ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE]
+        assert [r.error for r in response.partitions] == [ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE]
 
 
 def test_the_epoch_that_an_offset_fetch_names_is_checked_in_consumer_groups_only(here: World) -> None:
@@ -186,8 +186,8 @@ def test_a_consumer_that_assigns_its_own_partitions_commits_whatever_its_member_
             ErrorCode.UNKNOWN_MEMBER_ID
         )
         reader.leave()
-    answer = here.ask(OffsetCommitRequest(GROUP, None, "mine" if other else "", (CommitPartition("t", 0, 5),)))
-    assert answer.partitions[0].error is ErrorCode.NONE
+    response = here.ask(OffsetCommitRequest(GROUP, None, "mine" if other else "", (CommitPartition("t", 0, 5),)))
+    assert response.partitions[0].error is ErrorCode.NONE
     assert committed(here) == {("t", 0): 5}
 
 

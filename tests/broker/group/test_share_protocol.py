@@ -82,7 +82,7 @@ class Groups(RuleBasedStateMachine):
         self.world.topics_changed()
 
     @rule(crash=st.booleans(), some=st.integers(0, 3))
-    def upkeep(self, crash: bool, some: int) -> None:
+    def initializer(self, crash: bool, some: int) -> None:
         """Do some of the work. With ``crash``, it is not noted."""
         left = self.progress.left()
         done = StateChanges(left.make[some:], left.remove[some:])
@@ -178,8 +178,8 @@ def test_a_member_that_lost_its_answer_goes_on_with_its_last_epoch() -> None:
     one.beat()
     progress.settle()
     one.beat(lost=True)
-    answer = one.beat()
-    assert isinstance(answer, ShareGroupHeartbeatResponse)
+    response = one.beat()
+    assert isinstance(response, ShareGroupHeartbeatResponse)
     assert one.shared == all_of(here, "t")
     assert one.beat().assignment is None, "nothing has changed"
 

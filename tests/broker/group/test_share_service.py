@@ -168,7 +168,7 @@ async def test_the_deletion_of_a_group_removes_its_progress_first(here: Sharing)
     await here.ask(OPEN)
     epochs = [epoch for epoch, _ in here.progress.stored.values()]
     here.progress.open.clear()
-    deleting = asyncio.create_task(here.api.answer(DeleteGroupsRequest(("workers", "none"))))
+    deleting = asyncio.create_task(here.api.handle(DeleteGroupsRequest(("workers", "none"))))
     await until(lambda: here.progress.asked >= 6)
     assert here.coordinator.coordinates("workers")
     here.progress.open.set()
@@ -205,12 +205,12 @@ async def test_a_member_joins_even_if_progress_cannot_be_stored(here: Sharing, m
 
 async def test_a_group_with_members_is_not_deleted(here: Sharing) -> None:
     joined = await here.ask(JOIN)
-    [deleted] = (await here.api.answer(DeleteGroupsRequest(("workers",)))).groups  # type: ignore[union-attr]
+    [deleted] = (await here.api.handle(DeleteGroupsRequest(("workers",)))).groups  # type: ignore[union-attr]
     assert deleted.error is ErrorCode.NON_EMPTY_GROUP
     left = await here.ask(ShareGroupHeartbeatRequest("workers", "m", -1))
     assert (left.error, left.member_epoch) == (ErrorCode.NONE, -1)
     assert joined.member_epoch > 0
-    [deleted] = (await here.api.answer(DeleteGroupsRequest(("workers",)))).groups  # type: ignore[union-attr]
+    [deleted] = (await here.api.handle(DeleteGroupsRequest(("workers",)))).groups  # type: ignore[union-attr]
     assert deleted.error is ErrorCode.NONE
 
 
@@ -227,7 +227,7 @@ async def test_groups_are_listed_and_described(here: Sharing) -> None:
         ("idle", "share", "Empty", 0),
         ("workers", "share", "Stable", 1),
     ]
-    described = await here.api.answer(ShareGroupDescribeRequest(("workers", "idle", "none")))
+    described = await here.api.handle(ShareGroupDescribeRequest(("workers", "idle", "none")))
     assert isinstance(described, ShareGroupDescribeResponse)
     workers, idle, none = described.groups
     [member] = workers.members

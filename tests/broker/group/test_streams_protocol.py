@@ -138,7 +138,7 @@ class Groups(RuleBasedStateMachine):
         group = getattr(self, "world", None) and self.world.shard.groups.get(GROUP)
         if isinstance(group, StreamsGroupState):
             for one, other in combinations(group.members.values(), 2):
-                if one.said.process_id == other.said.process_id:
+                if one.subscription.process_id == other.subscription.process_id:
                     assert set(one.current.held).isdisjoint(other.current.held)
 
     @invariant()
@@ -162,20 +162,20 @@ TestGroups = Groups.TestCase
 def test_the_first_member_hears_which_topics_are_missing_and_gets_all_tasks_when_they_exist() -> None:
     here = world(3)
     worker = Worker(here, "a")
-    answer = worker.beat()
-    assert statuses(answer) == [MISSING_INTERNAL_TOPICS]
-    assert [(topic.name, topic.partitions, topic.configs) for topic in answer.missing_topics] == [
+    response = worker.beat()
+    assert statuses(response) == [MISSING_INTERNAL_TOPICS]
+    assert [(topic.name, topic.partitions, topic.configs) for topic in response.missing_topics] == [
         (COUNTS.name, 3, COUNTS.configs),
         (WORDS.name, 3, WORDS.configs),
     ]
     assert worker.owned == NO_TASKS
-    create_missing(here, answer)
-    answer = worker.beat()
-    assert statuses(answer) == []
+    create_missing(here, response)
+    response = worker.beat()
+    assert statuses(response) == []
     assert sorted(worker.owned.active) == all_tasks(3)
     before = len(here.log)
-    answer = worker.beat()
-    assert (answer.active_tasks, answer.standby_tasks, answer.warmup_tasks) == (None, None, None)
+    response = worker.beat()
+    assert (response.active_tasks, response.standby_tasks, response.warmup_tasks) == (None, None, None)
     assert len(here.log) == before, "a heartbeat of a settled group writes nothing"
 
 
@@ -266,8 +266,8 @@ def test_epochs_are_fenced() -> None:
 
 
 def commit(here: World, member: str, epoch: int | None, topic: str = "lines", partition: int = 0) -> ErrorCode:
-    answer = here.ask(OffsetCommitRequest(GROUP, epoch, member, (CommitPartition(topic, partition, 7),)))
-    return answer if isinstance(answer, ErrorCode) else answer.error
+    response = here.ask(OffsetCommitRequest(GROUP, epoch, member, (CommitPartition(topic, partition, 7),)))
+    return response if isinstance(response, ErrorCode) else response.error
 
 
 def test_commits_are_checked_against_the_epoch_in_which_a_task_was_given() -> None:
@@ -343,13 +343,13 @@ def test_members_hear_where_state_can_be_queried() -> None:
     settle(first, thread, second)
     assert first.beat().endpoints is None, "it knows them"
     first.endpoint_epoch = -1
-    answer: StreamsGroupHeartbeatResponse = first.beat()
-    assert answer.endpoints is not None
-    told = {each.endpoint.port: each for each in answer.endpoints}
-    active = {port: {(t.topic, n) for t in each.active for n in t.partitions} for port, each in told.items()}
+    response: StreamsGroupHeartbeatResponse = first.beat()
+    assert response.endpoints is not None
+    changes = {each.endpoint.port: each for each in response.endpoints}
+    active = {port: {(t.topic, n) for t in each.active for n in t.partitions} for port, each in changes.items()}
     assert active[1] | active[2] == {(topic, number) for topic in ("lines", WORDS.name) for number in range(2)}
     assert active[1].isdisjoint(active[2])
-    copies = {(t.topic, n) for t in told[1].standby for n in t.partitions}
+    copies = {(t.topic, n) for t in changes[1].standby for n in t.partitions}
     assert copies == {place for place in active[2] if place[0] == WORDS.name}
 
 

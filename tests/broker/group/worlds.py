@@ -40,7 +40,7 @@ class World:
     def __post_init__(self) -> None:
         self.log: list[tuple[bytes, bytes | None, Any]] = []  # key, value and producer; those of a marker are empty
         self.written_ms: list[int] = []  # of each record there
-        self.answers: dict[object, object] = {}
+        self.responses: dict[object, object] = {}
         self.shard = self._new()
         self._ids = 0
 
@@ -62,8 +62,8 @@ class World:
             self.written_ms.append(self.now_ms)
             self.shard.replay(record, self.now_ms)
         for waiter, response in outcome.replies + (outcome.accept() if outcome.accept is not None else []):
-            assert waiter not in self.answers, f"{waiter} is answered twice"
-            self.answers[waiter] = response
+            assert waiter not in self.responses, f"{waiter} is answered twice"
+            self.responses[waiter] = response
 
     def end_transaction(self, producer: int, *, commits: bool) -> None:
         marker = Marker(ProducerId(producer), ProducerEpoch(0), commits, 0)
@@ -80,7 +80,7 @@ class World:
             self.carry_out(self._decide(request, waiter, new_id))
         except ApiError as refused:
             return refused.error
-        return self.answers.get(waiter)
+        return self.responses.get(waiter)
 
     def _decide(self, request, waiter: object, new_id: str) -> GroupResult:
         match request:
@@ -91,7 +91,7 @@ class World:
             case OffsetDeleteRequest():
                 return self.shard.delete_offsets(request, waiter)
             case ConsumerGroupHeartbeatRequest():
-                return self.shard.answer_consumer(request, waiter, new_id, self.now_s)
+                return self.shard.handle_consumer(request, waiter, new_id, self.now_s)
             case ShareGroupHeartbeatRequest():
                 return self.shard.share.heartbeat(request, waiter, self.now_s, self.now_ms)
             case OpenQueueRequest():
@@ -99,9 +99,9 @@ class World:
             case AlterShareOffsetsRequest() | DeleteShareOffsetsRequest():
                 return self.shard.share.change_offsets(request, waiter, self.now_ms)
             case StreamsGroupHeartbeatRequest():
-                return self.shard.answer_streams(request, waiter, self.now_s)
+                return self.shard.handle_streams(request, waiter, self.now_s)
             case _:
-                return self.shard.answer_classic(request, waiter, new_id, self.now_s, self.now_ms)
+                return self.shard.handle_classic(request, waiter, new_id, self.now_s, self.now_ms)
 
     def wait(self, seconds: float) -> None:
         """Let time pass, with the deadlines in their order."""
@@ -161,27 +161,27 @@ class Reader:
 
     def beat(self, *, lost: bool = False):
         """Send a heartbeat. With ``lost``, its answer never comes."""
-        answer = self.world.ask(self.request())
+        response = self.world.ask(self.request())
         if lost:
             self.full = True
-            return answer
-        return self.take(answer)
+            return response
+        return self.take(response)
 
-    def take(self, answer):
-        if isinstance(answer, ConsumerGroupHeartbeatResponse):
-            self.epoch, self.full = answer.member_epoch, False
-            if answer.assignment is not None:
+    def take(self, response):
+        if isinstance(response, ConsumerGroupHeartbeatResponse):
+            self.epoch, self.full = response.member_epoch, False
+            if response.assignment is not None:
                 self.owned = frozenset(
-                    TopicIdPartition(topic.topic_id, n) for topic in answer.assignment for n in topic.partitions
+                    TopicIdPartition(topic.topic_id, n) for topic in response.assignment for n in topic.partitions
                 )
         else:
             self.epoch, self.owned, self.full = 0, frozenset(), True
-        return answer
+        return response
 
     def leave(self, epoch: int = -1):
-        answer = self.world.ask(ConsumerGroupHeartbeatRequest(GROUP, self.member_id, epoch, self.instance_id))
+        response = self.world.ask(ConsumerGroupHeartbeatRequest(GROUP, self.member_id, epoch, self.instance_id))
         self.epoch, self.owned, self.full = 0, frozenset(), True
-        return answer
+        return response
 
 
 def as_topics(partitions: frozenset[TopicIdPartition]) -> tuple[TopicPartitions, ...]:

@@ -7,7 +7,7 @@ import pytest
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.replication.replica_session import FollowerStream, ReplicaSession
 from ottla.log.model import LeaderEpoch
-from ottla.protocol.compact_fetch import decode_answer, encode_question
+from ottla.protocol.compact_fetch import decode_compact_response, encode_question
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
 from ottla.protocol.frames import decode_response, encode_frame
 from ottla.protocol.nodes import DescribeNodeRequest
@@ -120,12 +120,12 @@ async def test_a_wait_that_is_over_is_answered_with_nothing(world):
 async def test_a_follower_that_reads_short_answers_gets_them(world):
     world.append()
     world.stream.on_message(encode_frame(1, ReplicaFetchRequest(60_000, BUDGET, (name(0),), short=True)))
-    [(number, epoch, size, high_watermark, _)], [data] = decode_answer(await world.stream.sent.get())
+    [(number, epoch, size, high_watermark, _)], [data] = decode_compact_response(await world.stream.sent.get())
     assert (number, epoch, size, high_watermark) == (0, 0, len(data), 0)
     world.stream.on_message(encode_question([(0, 1)]))
     assert world.stream.sent.empty(), "it waits as long as the last long question said"
     world.append(b"two")
-    _, [data] = decode_answer(await world.stream.sent.get())
+    _, [data] = decode_compact_response(await world.stream.sent.get())
     assert b"two" in bytes(data)
 
 

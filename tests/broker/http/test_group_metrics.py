@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ottla.broker.coordinator.group.coordinator import GroupProgress
 from ottla.broker.http import group_metrics
-from ottla.broker.http.group_metrics import GroupLagSample, GroupMetrics, figures_of
+from ottla.broker.http.group_metrics import GroupLagSample, GroupMetrics, metrics_of
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
@@ -25,7 +25,7 @@ from ottla.protocol.offsets import EARLIEST, ListOffsetsRequest, OffsetResult
 
 LAG, MEMBERS = "kafka_consumergroup_lag_sum", "kafka_consumergroup_members"
 GROUPS = [f"group-{number}" for number in range(12)]
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 Samples = dict[tuple[str, ...], float]
 
 
@@ -40,13 +40,13 @@ def read(page: str, name: str) -> Samples:
 
 
 def scrape(address: str) -> str:
-    with urllib.request.urlopen(f"http://{address}/metrics", timeout=30) as answer:
-        return str(answer.read().decode())
+    with urllib.request.urlopen(f"http://{address}/metrics", timeout=30) as response:
+        return str(response.read().decode())
 
 
 def told_by_all(servers: LocalCluster, name: str, until: Callable[[list[Samples]], bool]) -> list[Samples]:
     """Return the samples of each running node, once they are as expected. A scrape itself waits for new figures."""
-    deadline_s = time.monotonic() + PATIENCE_S
+    deadline_s = time.monotonic() + TIMEOUT_S
     while True:
         found = [read(scrape(servers.servers[number - 1]), name) for number in servers.running()]
         if until(found) or time.monotonic() > deadline_s:
@@ -139,28 +139,28 @@ def group(name: str, **committed: Sequence[int]) -> GroupProgress:
 
 async def test_the_lag_has_the_records_that_still_exist() -> None:
     leaders = Leaders()
-    found = await figures_of([group("g", a=[0, 7], b=[10, 12])], leaders.image, leaders.ask)
+    found = await metrics_of([group("g", a=[0, 7], b=[10, 12])], leaders.image, leaders.ask)
     assert found["g"].members == 1
     assert found["g"].lags == {"a": 5 + 3, "b": 0}
 
 
 async def test_a_lag_that_needs_a_silent_leader_is_missing() -> None:
     leaders = Leaders(2)
-    found = await figures_of([group("g", a=[0, 7], b=[9])], leaders.image, leaders.ask)
+    found = await metrics_of([group("g", a=[0, 7], b=[9])], leaders.image, leaders.ask)
     assert found["g"].lags == {"b": 1}
 
 
 async def test_assigned_partitions_without_a_commit_count_with_all_their_records() -> None:
     assigned = frozenset({("a", 0), ("a", 1), ("b", 0), ("b", -1), ("b", 2), ("gone", 0)})
     progress, leaders, half = group("g", a=[7])._replace(assigned=assigned), Leaders(), Leaders(2)
-    assert (await figures_of([progress], leaders.image, leaders.ask))["g"].lags == {"a": 3 + 5, "b": 5}
-    assert (await figures_of([progress], half.image, half.ask))["g"].lags == {"b": 5}
+    assert (await metrics_of([progress], leaders.image, leaders.ask))["g"].lags == {"a": 3 + 5, "b": 5}
+    assert (await metrics_of([progress], half.image, half.ask))["g"].lags == {"b": 5}
 
 
 async def test_leaders_are_asked_for_many_partitions_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_metrics, "BATCH", 100)
     leaders = Leaders(2, partitions=300)
-    await figures_of([group(f"g{n}", a=[10] * 300) for n in range(50)], leaders.image, leaders.ask)
+    await metrics_of([group(f"g{n}", a=[10] * 300) for n in range(50)], leaders.image, leaders.ask)
     assert sorted(leaders.asked) == [(1, "latest", 50), (1, "latest", 100), (2, "latest", 100)]
 
 
@@ -182,7 +182,7 @@ class Measured:
     def __init__(self) -> None:
         self.clock = Clock()
         self.times = 0
-        self.answer: Mapping[str, GroupLagSample] | None = {
+        self.response: Mapping[str, GroupLagSample] | None = {
             "g": GroupLagSample(1, {("t", 0): Offset(3)}, {("t", 0): 7})
         }
         self.may_end = asyncio.Event()
@@ -195,7 +195,7 @@ class Measured:
     async def _measure(self) -> Mapping[str, GroupLagSample] | None:
         self.times += 1
         await self.may_end.wait()
-        return self.answer
+        return self.response
 
     async def told(self) -> Samples:
         await self.metrics.renew()
@@ -226,7 +226,7 @@ async def test_a_reader_does_not_wait_for_slow_leaders(monkeypatch: pytest.Monke
 async def test_unknown_and_old_figures_are_missing() -> None:
     measured = Measured()
     assert await measured.told()
-    measured.answer = None
+    measured.response = None
     measured.clock.now_s += group_metrics.KEPT_S - 1
     assert await measured.told() == {("g", "t"): 7}
     measured.clock.now_s += 1

@@ -13,8 +13,8 @@ from tests.broker.kafka.node import Raw
 @pytest.mark.parametrize("kafka", [True, False])
 def test_the_log_names_the_right_port_once(kafka: bool) -> None:
     with capture_logs() as logs, cluster(kafka=kafka) as running:
-        with urllib.request.urlopen(f"http://{running.servers[0]}/health/ready", timeout=10) as answer:
-            assert answer.status == 200
+        with urllib.request.urlopen(f"http://{running.servers[0]}/health/ready", timeout=10) as response:
+            assert response.status == 200
         assert not [line for line in logs if line["event"] == "http.kafka_client"]
         for _ in range(2):
             with Raw(running.servers[0]) as client:

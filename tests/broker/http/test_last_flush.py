@@ -16,18 +16,18 @@ SECONDS_MAX = 15  # half the delivery timeout
 async def test_records_that_cannot_be_delivered_do_not_delay_the_end() -> None:
     with cluster(1) as servers:
         door = RecordHandlers(lambda: connect(servers), "", SystemClock(), lambda: 3)
-        letters = DeadLetterWriter(door.client)
+        dead_letters = DeadLetterWriter(door.client)
         client = await door.client()
         await client.admin.create_topic("a", partitions=1)
-        letters._producer = client.producer()
-        producers = letters._producer, await door.producer()
+        dead_letters._producer = client.producer()
+        producers = dead_letters._producer, await door.producer()
         for producer in producers:
             await producer.send("a", b"stored")
         servers.pause(1)
         late = [asyncio.ensure_future(producer.send("a", b"late")) for producer in producers]
         await asyncio.sleep(0)
         async with asyncio.timeout(SECONDS_MAX):
-            await letters.close()
+            await dead_letters.close()
             await door.close()
         for sent in late:
             with pytest.raises(OttlaError, match="closed before"):

@@ -68,8 +68,8 @@ class FakeApi:
             return SimpleNamespace(deferred=0, failed=False)
         return FakeProduce(self._begun(request))
 
-    def when_produced(self, pending, tell):
-        pending.gate.add_done_callback(lambda gate: gate.cancelled() or tell(gate.result()[0]))
+    def when_produced(self, pending, on_done):
+        pending.gate.add_done_callback(lambda gate: gate.cancelled() or on_done(gate.result()[0]))
 
     def _begun(self, request):
         gate = asyncio.get_running_loop().create_future()
@@ -196,7 +196,7 @@ def framed(header: bytes) -> bytes:
 def bad_frames() -> list[bytes]:
     """Return frames without a readable number, so that no answer could name their request."""
     good = encode_frame(1, produce(), [b"xyz"])
-    chance = random.Random(5)
+    rng = random.Random(5)
     header = b"\x92\x01" + b"\x91" * 5000  # nested deeper than any message
     return [
         b"",
@@ -213,7 +213,7 @@ def bad_frames() -> list[bytes]:
         framed(msgspec.msgpack.encode((True, ["no such request"]))),
         framed(msgspec.msgpack.encode({"a": 1})),
         framed(b""),
-        *(chance.randbytes(chance.randrange(1, 60)) for _ in range(6)),
+        *(rng.randbytes(rng.randrange(1, 60)) for _ in range(6)),
     ]
 
 

@@ -24,10 +24,10 @@ def refusal(cluster: LocalCluster, path: str, body: bytes) -> tuple[int, dict[st
 
 def test_confluents_client_may_send_several_records_and_times_as_text(topic: LocalCluster) -> None:
     stamped = b'{"value": {"data": 1}, "timestamp": "2026-11-01T00:00:00Z"}'
-    answer = json.loads(ask(topic, V3, stamped))
-    assert (answer["error_code"], answer["offset"], answer["timestamp"]) == (200, 0, 1_793_491_200_000)
-    answers = ask(topic, V3, b'{"value": {"data": 2}}{"value": {"data": 3}, "partition_id": 7}').splitlines()
-    first, second = map(json.loads, answers)
+    response = json.loads(ask(topic, V3, stamped))
+    assert (response["error_code"], response["offset"], response["timestamp"]) == (200, 0, 1_793_491_200_000)
+    responses = ask(topic, V3, b'{"value": {"data": 2}}{"value": {"data": 3}, "partition_id": 7}').splitlines()
+    first, second = map(json.loads, responses)
     assert (first["error_code"], first["offset"]) == (200, 1)
     assert (second["error_code"], "not 7" in second["message"]) == (404, True)
     assert values(topic) == [b"1", b"2"]

@@ -20,14 +20,14 @@ TOPIC_ID = TopicId("T" * 21 + "A")
 class FakeView:
     """A cluster with topic ``t``.
 
-    ``answer`` belongs to the next request: an error to refuse with, or a function of it.
+    ``response`` belongs to the next request: an error to refuse with, or a function of it.
     """
 
     local = BrokerId(1)
     quorum_leader = 1
 
-    def __init__(self, answer: Any = None, *, addresses: dict[int, AdvertisedAddress] | None = None) -> None:
-        self.answer = answer
+    def __init__(self, response: Any = None, *, addresses: dict[int, AdvertisedAddress] | None = None) -> None:
+        self.response = response
         self.late_ends = EndTxnFence()
         self.api = SimpleNamespace(meter=QuotaManager(), now_s=lambda: 0.0)
         self.asked: list[Any] = []
@@ -44,11 +44,11 @@ class FakeView:
             topic_by_id=lambda topic_id: topic if topic_id == TOPIC_ID else None,
         )
 
-    async def ask(self, request: Any, answer: Any, *, checked: bool = False) -> Any:
+    async def ask(self, request: Any, response: Any, *, checked: bool = False) -> Any:
         self.asked.append(request)
-        if isinstance(self.answer, ErrorCode):
-            raise ApiError(self.answer, "no")
-        return self.answer(request) if callable(self.answer) else self.answer
+        if isinstance(self.response, ErrorCode):
+            raise ApiError(self.response, "no")
+        return self.response(request) if callable(self.response) else self.response
 
     def address(self, caller: KafkaClient, broker_id: BrokerId) -> AdvertisedAddress | None:
         return self._addresses.get(broker_id)
@@ -63,13 +63,13 @@ async def handled(view: FakeView, entity: Any, listener: str = KAFKA, caller: Ka
     """Return the answer to one of kio's requests, before it is encoded."""
     key = ApiKey(entity.__api_key__)
     header = RequestHeader(key, entity.__version__, 1, "client", 0)
-    answer = await _handlers()[key](view, caller or KafkaClient("10.0.0.9", "10.0.0.1", listener), header, entity)  # type: ignore[arg-type]
-    return answer() if callable(answer) else answer
+    response = await _handlers()[key](view, caller or KafkaClient("10.0.0.9", "10.0.0.1", listener), header, entity)  # type: ignore[arg-type]
+    return response() if callable(response) else response
 
 
-def code_of(answer: Any) -> int:
+def code_of(response: Any) -> int:
     """Return the error code of the one partition."""
-    [topic] = answer["topics"]
+    [topic] = response["topics"]
     [partition] = topic["partitions"]
     return int(partition["error_code"])
 

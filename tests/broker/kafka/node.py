@@ -10,7 +10,7 @@ from ottla.broker.kafka.versions import ApiKey
 
 from .kio_bytes import frame_of, on_the_wire, read_response, request_class, split_header
 
-ANSWER_S = 30.0
+RESPONSE_TIMEOUT_S = 30.0
 logins: list[bytes] = []
 """If there is any, each new connection logs in with the last one, which is a SASL message."""
 
@@ -21,7 +21,7 @@ class Raw:
     def __init__(self, address: str, tls: ssl.SSLContext | None = None) -> None:
         self.address = address
         host, _, port = address.rpartition(":")
-        self._socket = socket.create_connection((host, int(port)), timeout=ANSWER_S)
+        self._socket = socket.create_connection((host, int(port)), timeout=RESPONSE_TIMEOUT_S)
         if tls is not None:
             self._socket = tls.wrap_socket(self._socket, server_hostname="localhost")
         if logins:
@@ -75,7 +75,7 @@ class Raw:
         except BlockingIOError:
             return True
         finally:
-            self._socket.settimeout(ANSWER_S)
+            self._socket.settimeout(RESPONSE_TIMEOUT_S)
 
     def ask(self, entity: Any, client: str = "test") -> Any:
         """Return the response to one of kio's requests, read by kio. ``client`` is the client id."""

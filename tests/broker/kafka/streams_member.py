@@ -62,6 +62,6 @@ def heartbeat(epoch: int, **more: Any) -> StreamsGroupHeartbeatRequest:
 
 def ask_coordinator(raw: Raw, request: Any) -> Any:
     raw.ask(request_class(ApiKey.FIND_COORDINATOR, 2)(key="app", key_type=0))  # creates the coordinator's topic
-    while (answer := raw.ask(request)).error_code in (14, 15, 16):
+    while (response := raw.ask(request)).error_code in (14, 15, 16):
         pass
-    return answer
+    return response

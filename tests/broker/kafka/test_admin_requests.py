@@ -8,7 +8,7 @@ import pytest
 from ottla.broker.kafka.apis.describe_cluster import PAGE_PARTITIONS_MAX
 from ottla.broker.kafka.codec.frames import read_header
 from ottla.broker.kafka.request_context import AdvertisedAddress, CloseConnection, KafkaClient
-from ottla.broker.kafka.router import answer_cold
+from ottla.broker.kafka.router import handle_uncached
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 from ottla.protocol.admin import (
@@ -122,8 +122,8 @@ async def test_a_cluster_has_no_controllers_apart_from_its_brokers() -> None:
     view = FakeView(MetadataResponse("c", 1, BrokerId(1), BrokerId(1), 1, (), ()))
     schema = request_class(ApiKey.DESCRIBE_CLUSTER, 1)
     for kind, code, brokers in ((1, 0, 1), (2, 114, 0), (3, 115, 0)):
-        answer = await handled(view, schema(include_cluster_authorized_operations=False, endpoint_type=kind))
-        assert (answer["error_code"], len(answer["brokers"])) == (code, brokers)
+        response = await handled(view, schema(include_cluster_authorized_operations=False, endpoint_type=kind))
+        assert (response["error_code"], len(response["brokers"])) == (code, brokers)
 
 
 async def test_a_page_of_topics_is_bounded_whatever_is_asked_for() -> None:
@@ -134,9 +134,9 @@ async def test_a_page_of_topics_is_bounded_whatever_is_asked_for() -> None:
     topic = TopicMetadata(ErrorCode.NONE, "t", TOPIC_ID, partitions)
     view = FakeView(MetadataResponse("c", 1, BrokerId(1), BrokerId(1), 1, (), (topic,)))
     asked = request_class(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0)(topics=(), response_partition_limit=10**6, cursor=None)
-    answer = await handled(view, asked)
-    assert len(answer["topics"][0]["partitions"]) == PAGE_PARTITIONS_MAX
-    assert answer["next_cursor"] == {"topic_name": "t", "partition_index": PAGE_PARTITIONS_MAX}
+    response = await handled(view, asked)
+    assert len(response["topics"][0]["partitions"]) == PAGE_PARTITIONS_MAX
+    assert response["next_cursor"] == {"topic_name": "t", "partition_index": PAGE_PARTITIONS_MAX}
 
 
 @pytest.mark.parametrize(
@@ -151,8 +151,8 @@ async def test_a_page_of_topics_is_bounded_whatever_is_asked_for() -> None:
 async def test_resources_with_configs_are_listed_by_kind(
     version: int, fields: dict[str, Any], kinds: list[int]
 ) -> None:
-    answer = await handled(FakeView(), request_class(ApiKey.LIST_CONFIG_RESOURCES, version)(**fields))
-    assert [resource["resource_type"] for resource in answer["config_resources"]] == kinds
+    response = await handled(FakeView(), request_class(ApiKey.LIST_CONFIG_RESOURCES, version)(**fields))
+    assert [resource["resource_type"] for resource in response["config_resources"]] == kinds
 
 
 @pytest.mark.parametrize("wanted", [True, False])
@@ -178,8 +178,8 @@ async def test_moves_are_listed_of_all_topics_none_or_some(topics: tuple[str, ..
     moving = SimpleNamespace(reassigning=True, replicas=(1, 2), adding=(2,), removing=())
     view.image.topics["t"].partitions = (moving,)
     named = None if topics is None else tuple(inner(schema, "topics")(name=n, partition_indexes=(0,)) for n in topics)
-    answer = await handled(view, schema(topics=named))
-    assert [topic["name"] for topic in answer["topics"]] == told
+    response = await handled(view, schema(topics=named))
+    assert [topic["name"] for topic in response["topics"]] == told
 
 
 @pytest.mark.parametrize(("named", "told"), [(True, [(0, 84)]), (False, [])])
@@ -240,7 +240,9 @@ async def test_a_refusal_ends_the_connection_only_if_the_answer_has_no_place_for
     async def answered(version: int) -> Any:
         entity = request_class(ApiKey.DESCRIBE_LOG_DIRS, version)(topics=None)
         view: Any = FakeView(ErrorCode.NOT_COORDINATOR)
-        parts = await answer_cold(view, KafkaClient("", ""), read_header(memoryview(frame_of(entity))), entity, aside)
+        parts = await handle_uncached(
+            view, KafkaClient("", ""), read_header(memoryview(frame_of(entity))), entity, aside
+        )
         return read_response(ApiKey.DESCRIBE_LOG_DIRS, version, bytes(parts[1]))
 
     with pytest.raises(CloseConnection, match="DESCRIBE_LOG_DIRS: no"):

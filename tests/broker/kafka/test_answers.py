@@ -75,21 +75,21 @@ def fetch(topic: str | UUID, offset: int = 0, version: int = 12, wait: timedelta
     return schema(**given, max_wait=wait, topics=topics, forgotten_topics_data=())
 
 
-def result_of(answer: Any) -> Any:
+def result_of(response: Any) -> Any:
     """Return the result of the one partition."""
-    topics = answer.responses if hasattr(answer, "responses") else answer.topics
+    topics = response.responses if hasattr(response, "responses") else response.topics
     [topic] = topics
     [partition] = topic.partition_responses if hasattr(topic, "partition_responses") else topic.partitions
     return partition
 
 
-def error_of(answer: Any) -> int:
-    return int(result_of(answer).error_code)
+def error_of(response: Any) -> int:
+    return int(result_of(response).error_code)
 
 
-def found(answer: Any) -> list[int]:
+def found(response: Any) -> list[int]:
     """Return the offsets of the received batches."""
-    return [each.base_offset for each in batches_in(bytes(result_of(answer).records or b""))]
+    return [each.base_offset for each in batches_in(bytes(result_of(response).records or b""))]
 
 
 # --- produce ---------------------------------------------------------------------------------------------------------
@@ -194,8 +194,8 @@ def test_a_fetch_waits_for_its_bytes_and_no_longer(three: LocalCluster, raw: Raw
 
 def test_a_fetch_session_is_not_known(raw: Raw, topic: str) -> None:
     assert raw.ask(fetch(topic, session_id=5, session_epoch=1)).error_code == 70
-    answer = raw.ask(fetch(topic, session_id=0, session_epoch=0))
-    assert (answer.error_code, answer.session_id) == (0, 0)
+    response = raw.ask(fetch(topic, session_id=0, session_epoch=0))
+    assert (response.error_code, response.session_id) == (0, 0)
 
 
 def test_who_believes_in_another_epoch_is_told(raw: Raw, topic: str) -> None:
@@ -222,8 +222,8 @@ def test_who_believes_in_an_epoch_that_is_over_is_fenced(three: LocalCluster, ra
     with Raw(three.kafka_servers[1]) as connection:
         while error_of(connection.ask(fetch(topic))):
             pass  # it will lead soon
-        answers = [connection.ask(fetch(topic, epoch=old)), connection.ask(list_offsets(topic, -1, epoch=old))]
-    assert [error_of(answer) for answer in answers] == [74, 74]
+        responses = [connection.ask(fetch(topic, epoch=old)), connection.ask(list_offsets(topic, -1, epoch=old))]
+    assert [error_of(response) for response in responses] == [74, 74]
 
 
 # --- offsets ---------------------------------------------------------------------------------------------------------

@@ -462,9 +462,9 @@ BY_SCHEMA = [(key, version) for key, version in every_version() if key in _handl
 @pytest.mark.integration
 @pytest.mark.parametrize(("key", "version"), BY_SCHEMA)
 def test_responses_are_written_as_kio_writes_them(key: ApiKey, version: int) -> None:
-    chance = random.Random(f"{key.name} {version}")
+    rng = random.Random(f"{key.name} {version}")
     for _ in range(examples(20, by_day=6)):
-        response = example(load_response_schema(key, version), chance)
+        response = example(load_response_schema(key, version), rng)
         assert encode(key, version, _mapping(response)) == body_of(response)
 
 

@@ -79,8 +79,8 @@ class FakeDoor:
 
     def __init__(self) -> None:
         self.begun: list[int] = []
-        self.answers: dict[int, asyncio.Future[ResponseBuffers]] = {}
-        self.tell: dict[int, Any] = {}
+        self.responses: dict[int, asyncio.Future[ResponseBuffers]] = {}
+        self.on_done: dict[int, Any] = {}
         self.forgotten: list[int] = []
         self.on_append = lambda: None
         self.inflight = 0
@@ -96,22 +96,22 @@ class FakeDoor:
     def future(self, header: RequestHeader) -> asyncio.Future[ResponseBuffers]:
         self.begun.append(header.correlation_id)
         future: asyncio.Future[ResponseBuffers] = asyncio.get_running_loop().create_future()
-        self.answers[header.correlation_id] = future
+        self.responses[header.correlation_id] = future
         return future
 
-    def begin_usual_produce(self, caller: KafkaClient, header: RequestHeader, frame: memoryview, tell: Any) -> Any:
+    def begin_fast_produce(self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Any) -> Any:
         """A request that ends with "u" is usual. With "U", its response is known at once."""
         if frame[-1:] not in (b"u", b"U"):
             return None
         self.on_append()
         number = header.correlation_id
         self.begun.append(number)
-        self.tell[number] = partial(tell, (struct.pack(">i", number),))
+        self.on_done[number] = partial(on_done, (struct.pack(">i", number),))
         if frame[-1:] == b"U":
-            self.tell.pop(number)()
+            self.on_done.pop(number)()
         return SimpleNamespace(forget=partial(self.forgotten.append, number))
 
-    def answer_usual_fetch(
+    def handle_fast_fetch(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> ResponseBuffers | None:
         return (struct.pack(">i", header.correlation_id),) if frame[-1:] == b"u" else None
@@ -126,10 +126,10 @@ class FakeDoor:
         if frame[-1:] == b"x":
             raise CloseConnection("as asked")
         if frame[-1:] == b"?":
-            raise Postponed(self.answer(caller, header, frame))
+            raise Postponed(self.handle(caller, header, frame))
         return self.future(header)
 
-    async def answer(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
+    async def handle(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
         return await self.future(header)
 
     def opened(self, connection: KafkaConnection) -> bool:
@@ -175,8 +175,8 @@ class Story:
             self.connection.buffer_updated(size)
             data = data[size:]
 
-    async def answer(self, number: int, body: bytes = b"") -> None:
-        self.door.answers[number].set_result((response_header(ApiKey.HEARTBEAT, 3, number), body))
+    async def handle(self, number: int, body: bytes = b"") -> None:
+        self.door.responses[number].set_result((response_header(ApiKey.HEARTBEAT, 3, number), body))
         await settle()
 
     @property
@@ -195,10 +195,10 @@ async def test_produces_are_begun_as_they_come_and_answered_in_order() -> None:
         story.send(ApiKey.PRODUCE, number)
     assert story.door.begun == [1, 2, 3], "before anything was waited for"
     await settle()
-    await story.answer(3)
-    await story.answer(2)
+    await story.handle(3)
+    await story.handle(2)
     assert story.answered == []
-    await story.answer(1)
+    await story.handle(1)
     assert story.answered == [1, 2, 3]
     assert story.door.inflight == 0
 
@@ -210,11 +210,11 @@ async def test_anything_else_waits_for_what_came_before_and_is_waited_for() -> N
     story.send(ApiKey.PRODUCE, 3)
     await settle()
     assert story.door.begun == [1]
-    await story.answer(1)
+    await story.handle(1)
     assert story.door.begun == [1, 2], "a produce behind another request is not begun before it is over"
-    await story.answer(2)
+    await story.handle(2)
     assert story.door.begun == [1, 2, 3]
-    await story.answer(3)
+    await story.handle(3)
     assert story.answered == [1, 2, 3]
 
 
@@ -223,7 +223,7 @@ async def test_what_wants_no_answer_gets_none() -> None:
     story.send(ApiKey.PRODUCE, 1, b"!")
     story.send(ApiKey.PRODUCE, 2)
     await settle()
-    await story.answer(2)
+    await story.handle(2)
     assert story.answered == [2]
     assert len(story.transport.written) == 1
     assert story.door.inflight == 0
@@ -234,7 +234,7 @@ async def test_a_large_answer_is_written_in_its_pieces_and_none_is_missing() -> 
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
     pieces = [b"%d" % number * JOINED_BYTES_MAX for number in range(3)]
-    story.door.answers[1].set_result(pieces)
+    story.door.responses[1].set_result(pieces)
     await settle()
     whole = b"".join(pieces)
     assert b"".join(story.transport.written) == struct.pack(">i", len(whole)) + whole
@@ -255,7 +255,7 @@ async def test_too_many_requests_stop_the_reading_until_some_are_answered() -> N
         story.send(ApiKey.PRODUCE, number)
     assert not story.transport.reading
     await settle()
-    await story.answer(0)
+    await story.handle(0)
     assert story.transport.reading
 
 
@@ -264,7 +264,7 @@ async def test_too_many_bytes_stop_it_too() -> None:
     story.send(ApiKey.PRODUCE, 1, bytes(LIMITS.request_bytes))
     assert not story.transport.reading
     await settle()
-    await story.answer(1)
+    await story.handle(1)
     assert story.transport.reading
 
 
@@ -274,7 +274,7 @@ async def test_nothing_is_read_while_the_node_has_no_room() -> None:
     story.send(ApiKey.PRODUCE, 1)
     assert not story.transport.reading
     await settle()
-    await story.answer(1)
+    await story.handle(1)
     assert not story.transport.reading
     story.door.has_room.set()
     await settle()
@@ -287,7 +287,7 @@ async def test_a_client_that_does_not_read_gets_no_next_answer_made() -> None:
     story.send(ApiKey.HEARTBEAT, 2)
     await settle()
     story.connection.pause_writing()
-    await story.answer(1)
+    await story.handle(1)
     assert story.door.begun == [1]
     assert story.door.unsent_bytes > 0
     story.connection.resume_writing()
@@ -309,7 +309,7 @@ async def test_a_client_may_read_a_large_answer_slowly_but_must_read(monkeypatch
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
     story.connection.pause_writing()
-    await story.answer(1)
+    await story.handle(1)
     await asyncio.wait_for(aborted.wait(), 30)
     assert looks == 11
 
@@ -319,7 +319,7 @@ async def test_what_a_lost_client_did_not_take_counts_no_longer() -> None:
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
     story.connection.pause_writing()
-    await story.answer(1)
+    await story.handle(1)
     assert story.door.unsent_bytes > 0
     story.connection.connection_lost(None)
     await settle()
@@ -332,15 +332,15 @@ async def test_no_produce_overtakes_one_that_waits_for_its_partition() -> None:
         story.send(ApiKey.PRODUCE, number, tail)
     await settle()
     assert story.door.begun == [1]
-    await story.answer(1)
+    await story.handle(1)
     assert story.door.begun == [1, 2]
     story.send(ApiKey.PRODUCE, 4)
     await settle()
     assert story.door.begun == [1, 2]
-    await story.answer(2)
+    await story.handle(2)
     assert story.door.begun == [1, 2, 3, 4]
-    await story.answer(3)
-    await story.answer(4)
+    await story.handle(3)
+    await story.handle(4)
     assert story.answered == [1, 2, 3, 4]
 
 
@@ -379,7 +379,7 @@ async def test_a_lost_connection_gives_back_all_that_it_took() -> None:
     story.connection.connection_lost(None)
     await settle()
     assert (story.door.inflight, story.door.partial) == (0, 0)
-    assert all(future.cancelled() for future in story.door.answers.values())
+    assert all(future.cancelled() for future in story.door.responses.values())
 
 
 async def test_a_connection_that_is_lost_as_soon_as_it_asked_gives_back_too() -> None:
@@ -396,7 +396,7 @@ async def test_no_more_produces_are_begun_than_may_be_unanswered() -> None:
     story.receive(b"".join(one[:8] + struct.pack(">i", number) + one[12:] for number in range(20)))
     assert story.door.begun == list(range(LIMITS.requests))
     await settle()
-    await story.answer(0)
+    await story.handle(0)
     assert story.door.begun == list(range(LIMITS.requests + 1))
 
 
@@ -450,7 +450,7 @@ async def test_idle_is_who_has_asked_nothing_since_its_last_answer() -> None:
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
     story.connection.deadline_s = loop.time()
-    await story.answer(1)
+    await story.handle(1)
     assert story.connection.deadline_s - loop.time() > LIMITS.idle_s - 1
 
 
@@ -459,7 +459,7 @@ async def test_who_takes_no_answer_in_time_is_hung_up_on() -> None:
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
     story.connection.pause_writing()
-    await story.answer(1)
+    await story.handle(1)
     await settle()
     assert story.transport.aborted
 
@@ -469,7 +469,7 @@ async def test_requests_that_wait_are_known_as_busy() -> None:
     story.send(ApiKey.HEARTBEAT, 1)
     assert story.connection.busy
     await settle()
-    await story.answer(1)
+    await story.handle(1)
     assert not story.connection.busy
 
 
@@ -490,7 +490,7 @@ async def test_one_that_is_busy_ends_after_its_last_answer_and_takes_no_more_req
     story.send(ApiKey.PRODUCE, 4)
     for number in (1, 2, 3):
         assert not story.transport.ended
-        await story.answer(number)
+        await story.handle(number)
     assert story.transport.ended
     assert (story.door.begun, story.answered) == ([1, 2, 3], [1, 2, 3])
     assert story.door.inflight == 0
@@ -507,7 +507,7 @@ async def test_one_that_finishes_is_read_on_for_an_end_with_unread_bytes_would_b
     story.send(ApiKey.PRODUCE, 4)
     assert story.transport.reading
     for number in range(4):
-        await story.answer(number)
+        await story.handle(number)
     assert story.door.begun == [0, 1, 2, 3]
 
 
@@ -527,9 +527,9 @@ async def test_usual_requests_are_answered_in_order_without_a_task() -> None:
     assert story.answered == [1, 2]
     for number, tail in ((3, b"u"), (4, b"U"), (5, b"u")):
         story.send(ApiKey.PRODUCE, number, tail)
-    story.door.tell[5]()
+    story.door.on_done[5]()
     assert story.answered == [1, 2]
-    story.door.tell[3]()
+    story.door.on_done[3]()
     assert story.answered == [1, 2, 3, 4, 5]
     assert (story.door.inflight, story.connection.busy, asyncio.all_tasks()) == (0, False, tasks)
 
@@ -540,11 +540,11 @@ async def test_no_usual_request_overtakes_another_request() -> None:
         story.send(key, number, b"u")
     await settle()
     assert (story.door.begun, story.answered) == ([1], [])
-    story.door.tell[1]()
+    story.door.on_done[1]()
     assert story.door.begun == [1], "nothing is appended while a replica reports a commit"
     await settle()
-    await story.answer(2)
-    await story.answer(3)
+    await story.handle(2)
+    await story.handle(3)
     assert story.answered == [1, 2, 3]
 
 
@@ -553,10 +553,10 @@ async def test_no_more_usual_produces_are_begun_than_may_be_unanswered() -> None
     story.receive(b"".join(on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, n, 0) + b"u") for n in range(5)))
     assert (story.door.begun, story.transport.reading) == ([0, 1, 2, 3], False)
     for number in range(4):
-        story.door.tell[number]()
+        story.door.on_done[number]()
     assert story.transport.reading
     await settle()
-    await story.answer(4)
+    await story.handle(4)
     assert story.answered == [0, 1, 2, 3, 4]
 
 
@@ -572,7 +572,7 @@ async def test_a_client_that_does_not_read_gets_no_next_usual_answer(key: ApiKey
     story.connection.resume_writing()
     await settle()
     if key is ApiKey.FETCH:
-        await story.answer(2)
+        await story.handle(2)
     assert (story.answered, story.door.unsent_bytes, story.connection.busy) == ([1, 2], 0, False)
 
 
@@ -590,7 +590,7 @@ async def test_a_finishing_connection_ends_once_after_its_last_usual_answer() ->
     story.connection.finish()
     assert not story.transport.ended
     story.connection.pause_writing()
-    story.door.tell[1]()
+    story.door.on_done[1]()
     assert (story.answered, story.transport.ended) == ([1], False)  # a part of it may still be in its file
     story.connection.resume_writing()
     await settle()
@@ -602,32 +602,32 @@ async def test_a_failed_write_ends_the_connection_and_spares_the_replica(monkeyp
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"u")
     monkeypatch.setattr(story.transport, "write", None)
-    story.door.tell[1]()
+    story.door.on_done[1]()
     assert story.transport.aborted
 
 
-async def random_story(chance: random.Random) -> tuple[Story, list[int]]:
+async def random_story(rng: random.Random) -> tuple[Story, list[int]]:
     """Send requests of all kinds, and answer them in any order. Returns the numbers of those that want a response."""
     story, wanted = Story(), []
     door, connection = story.door, story.connection
     kinds = [(ApiKey.PRODUCE, tail) for tail in (b"u", b"u", b"u", b"U", b"", b"!")] + [(ApiKey.FETCH, b"u")]
 
     def answer_one() -> None:
-        if waiting := [*door.tell, *door.answers]:
-            number = chance.choice(waiting)
-            if number in door.tell:
-                door.tell.pop(number)()
+        if waiting := [*door.on_done, *door.responses]:
+            number = rng.choice(waiting)
+            if number in door.on_done:
+                door.on_done.pop(number)()
             else:
-                door.answers.pop(number).set_result((struct.pack(">i", number),))
+                door.responses.pop(number).set_result((struct.pack(">i", number),))
 
-    door.on_append = lambda: chance.random() < 0.5 and answer_one()
+    door.on_append = lambda: rng.random() < 0.5 and answer_one()
     for number in range(30):
         if story.transport.reading:
-            key, tail = chance.choice(kinds)
+            key, tail = rng.choice(kinds)
             wanted += [] if tail == b"!" else [number]
             story.send(key, number, tail)
-        chance.choice([answer_one] * 6 + [connection.pause_writing, connection.resume_writing])()
-        if chance.random() < 0.5:
+        rng.choice([answer_one] * 6 + [connection.pause_writing, connection.resume_writing])()
+        if rng.random() < 0.5:
             await settle()
     connection.resume_writing()
     for _ in range(2 * LIMITS.requests):

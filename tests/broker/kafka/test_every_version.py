@@ -37,9 +37,9 @@ def raw(servers: LocalCluster) -> Iterator[Raw]:
 
 @pytest.mark.parametrize(("key", "version"), [each for each in every_version() if each[0] not in OF_LOGINS])
 def test_it_is_answered(raw: Raw, key: ApiKey, version: int) -> None:
-    chance = random.Random(f"{key.name} {version}")
+    rng = random.Random(f"{key.name} {version}")
     for _ in range(6):
-        entity = example(request_class(key, version), chance)
+        entity = example(request_class(key, version), rng)
         if key is ApiKey.PRODUCE and entity.acks == 0:
             continue
         if key is ApiKey.JOIN_GROUP:
@@ -67,10 +67,10 @@ def test_who_asks_for_unknown_versions_is_told_the_known_ones_and_may_go_on(raw:
 
 
 def test_pipelined_requests_are_answered_in_their_order(raw: Raw) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     asked = [ApiKey.METADATA, ApiKey.FETCH, ApiKey.API_VERSIONS, ApiKey.LIST_GROUPS, ApiKey.METADATA]
     for number, key in enumerate(asked):
-        raw.send(frame_of(example(request_class(key, SUPPORTED_VERSIONS[key].newest), chance), correlation_id=number))
+        raw.send(frame_of(example(request_class(key, SUPPORTED_VERSIONS[key].newest), rng), correlation_id=number))
     for number, key in enumerate(asked):
         response = raw.receive()
         assert response is not None

@@ -96,8 +96,8 @@ def test_records_for_a_topic_that_is_not_known_yet_are_stored_in_order(three: Lo
             assert response is not None
             result = result_of(read_response(ApiKey.PRODUCE, 8, split_header(ApiKey.PRODUCE, 8, response)[1]))
             assert (result.error_code, result.base_offset) == (0, offset)
-        answer = leader.ask(fetch("early"))
-        assert found(answer) == [0, 1, 2]
+        reply = leader.ask(fetch("early"))
+        assert found(reply) == [0, 1, 2]
 
 
 def test_a_partition_that_does_not_come_is_unknown_and_the_others_are_stored(

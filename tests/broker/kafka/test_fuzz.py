@@ -30,25 +30,25 @@ MEMORY_MAX = 256 << 20
 EDGES = (b"\xff\xff\xff\xff", b"\x7f\xff\xff\xff", b"\x80\x00\x00\x00", b"\xff\xff\xff\xff\x0f", b"\x00", b"\xff" * 10)
 
 
-def corpus(chance: random.Random) -> list[bytes]:
+def corpus(rng: random.Random) -> list[bytes]:
     """Return whole requests of every kind."""
-    return [frame_of(example(request_class(*each), chance)) for each in every_version() for _ in range(3)]
+    return [frame_of(example(request_class(*each), rng)) for each in every_version() for _ in range(3)]
 
 
-def spoilt(frame: bytes, chance: random.Random) -> bytes:
+def spoilt(frame: bytes, rng: random.Random) -> bytes:
     """Return a frame with some bytes changed, cut, doubled, or replaced by an extreme length."""
     data = bytearray(frame)
-    for _ in range(chance.choice((1, 1, 2, 5))):
-        at = chance.randrange(8, max(9, len(data))) if chance.random() < 0.9 else chance.randrange(len(data) or 1)
-        match chance.randrange(5):
+    for _ in range(rng.choice((1, 1, 2, 5))):
+        at = rng.randrange(8, max(9, len(data))) if rng.random() < 0.9 else rng.randrange(len(data) or 1)
+        match rng.randrange(5):
             case 0:
-                data[at : at + 1] = bytes([chance.randrange(256)])
+                data[at : at + 1] = bytes([rng.randrange(256)])
             case 1:
-                del data[at : at + chance.randrange(1, 9)]
+                del data[at : at + rng.randrange(1, 9)]
             case 2:
-                data[at:at] = data[at : at + chance.randrange(1, 30)]
+                data[at:at] = data[at : at + rng.randrange(1, 30)]
             case 3:
-                edge = chance.choice(EDGES)
+                edge = rng.choice(EDGES)
                 data[at : at + len(edge)] = edge
             case _:
                 data = data[:at]
@@ -71,14 +71,14 @@ def swallow(frame: bytes) -> None:
 
 
 def fuzz(count: int, seed: int) -> None:
-    chance = random.Random(seed)
-    whole = corpus(chance)
+    rng = random.Random(seed)
+    whole = corpus(rng)
     for number in range(count):
         if number % 10:
-            swallow(spoilt(chance.choice(whole), chance))
+            swallow(spoilt(rng.choice(whole), rng))
         else:
-            key, version = chance.choice(every_version())
-            swallow(struct.pack(">hhi", key, version, 1) + chance.randbytes(chance.randrange(200)))
+            key, version = rng.choice(every_version())
+            swallow(struct.pack(">hhi", key, version, 1) + rng.randbytes(rng.randrange(200)))
 
 
 def test_any_inputs_are_requests_or_malformed() -> None:
@@ -88,18 +88,18 @@ def test_any_inputs_are_requests_or_malformed() -> None:
 
 
 def test_streams_of_anything_are_cut_into_requests_or_malformed() -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     shared = bytearray(1 << 12)
     for _ in range(2_000):
         reader = RequestFrameReader(shared, 1 << 20)
         data = b"".join(
-            on_the_wire(chance.randbytes(chance.randrange(10, 300))) if chance.random() < 0.9 else chance.randbytes(7)
+            on_the_wire(rng.randbytes(rng.randrange(10, 300))) if rng.random() < 0.9 else rng.randbytes(7)
             for _ in range(5)
         )
         try:
             while data:
                 buffer = reader.buffer()
-                size = min(len(buffer), len(data), chance.randrange(1, 200))
+                size = min(len(buffer), len(data), rng.randrange(1, 200))
                 buffer[:size] = data[:size]
                 reader.received(size)
                 data = data[size:]
@@ -108,16 +108,16 @@ def test_streams_of_anything_are_cut_into_requests_or_malformed() -> None:
 
 
 def test_a_node_lives_through_it_and_serves_on(caplog: pytest.LogCaptureFixture) -> None:
-    chance = random.Random(11)
-    whole = [frame for frame in corpus(chance) if struct.unpack_from(">h", frame)[0] != ApiKey.JOIN_GROUP]
+    rng = random.Random(11)
+    whole = [frame for frame in corpus(rng) if struct.unpack_from(">h", frame)[0] != ApiKey.JOIN_GROUP]
     with cluster(kafka=True, offsets_topic_num_partitions=1) as running:
         for _ in range(400):
             with Raw(running.kafka_servers[0]) as connection, contextlib.suppress(ConnectionError):
-                for _ in range(chance.choice((1, 3))):
-                    connection.send(spoilt(chance.choice(whole), chance))
+                for _ in range(rng.choice((1, 3))):
+                    connection.send(spoilt(rng.choice(whole), rng))
         with Raw(running.kafka_servers[0]) as connection:
-            answer = connection.ask(request_class(ApiKey.METADATA, 4)(topics=(), allow_auto_topic_creation=False))
-            assert [broker.node_id for broker in answer.brokers] == [1]
+            response = connection.ask(request_class(ApiKey.METADATA, 4)(topics=(), allow_auto_topic_creation=False))
+            assert [broker.node_id for broker in response.brokers] == [1]
     assert not [record for record in caplog.records if "request.failed" in record.getMessage()]
 
 

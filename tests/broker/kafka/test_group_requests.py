@@ -45,7 +45,7 @@ async def test_a_coordinator_that_the_client_cannot_reach_is_none() -> None:
     for listener, said in ((KAFKA, "coordinator's Kafka listener"), (KAFKA_EXTERNAL, "external Kafka listener")):
         [found] = (await handled(view, schema(key_type=0, coordinator_keys=("g",)), listener))["coordinators"]
         assert said in found["error_message"]
-    view = FakeView(view.answer, addresses={2: AdvertisedAddress("two", 9093)})
+    view = FakeView(view.response, addresses={2: AdvertisedAddress("two", 9093)})
     [found] = (await handled(view, schema(key_type=0, coordinator_keys=("g",))))["coordinators"]
     assert (found["error_code"], found["node_id"], found["host"], found["port"]) == (0, 2, "two", 9093)
 
@@ -69,17 +69,17 @@ async def test_a_join_means_what_its_version_can_say(
     version: int, fields: dict[str, Any], needs_id: bool, rebalance_ms: int, instance: str | None
 ) -> None:
     view = FakeView(JoinGroupResponse(ErrorCode.MEMBER_ID_REQUIRED, member_id="given"))
-    answer = await handled(view, join(version, **fields))
+    response = await handled(view, join(version, **fields))
     [asked] = view.asked
     assert (asked.needs_member_id, asked.session_timeout_ms, asked.rebalance_timeout_ms) == (needs_id, 7, rebalance_ms)
     assert (asked.group_instance_id, asked.client_id, asked.client_host) == (instance, "client", "10.0.0.9")
-    assert (answer["member_id"], answer["error_code"]) == ("given", 79)
+    assert (response["member_id"], response["error_code"]) == ("given", 79)
 
 
 @pytest.mark.parametrize(("version", "nothing"), [(6, ""), (7, None)])
 async def test_a_join_without_a_protocol_has_null_for_it_where_that_is_known(version: int, nothing: str | None) -> None:
-    answer = await handled(FakeView(ErrorCode.NOT_COORDINATOR), join(version, rebalance_timeout=milliseconds(9)))
-    assert (answer["error_code"], answer["protocol_name"], answer["generation_id"]) == (16, nothing, -1)
+    response = await handled(FakeView(ErrorCode.NOT_COORDINATOR), join(version, rebalance_timeout=milliseconds(9)))
+    assert (response["error_code"], response["protocol_name"], response["generation_id"]) == (16, nothing, -1)
 
 
 @pytest.mark.parametrize(("version", "code", "asked"), [(4, 0, 1), (5, 23, 0)])
@@ -94,8 +94,8 @@ async def test_a_member_that_leaves_alone_is_told_of_itself(version: int, code: 
     view = FakeView(LeaveGroupResponse(ErrorCode.NONE, (LeftMember("m", None, ErrorCode.UNKNOWN_MEMBER_ID),)))
     schema = request_class(ApiKey.LEAVE_GROUP, version)
     asked = schema(group_id="g", member_id="m") if version < 3 else schema(group_id="g", members=())
-    answer = await handled(view, asked)
-    assert (answer["error_code"], answer["members"][0]["error_code"]) == (code, 25)
+    response = await handled(view, asked)
+    assert (response["error_code"], response["members"][0]["error_code"]) == (code, 25)
 
 
 @pytest.mark.parametrize(("timeout_ms", "meant"), [(-1, None), (0, 0), (500, 500)])
@@ -113,12 +113,12 @@ async def test_a_heartbeat_of_kip_848_says_only_what_has_changed(
         subscribed_topic_regex=regex,
         topic_partitions=None,
     )
-    answer = await handled(view, beat)
+    response = await handled(view, beat)
     [asked] = view.asked
     assert (asked.rebalance_timeout_ms, asked.subscribed_topic_regex, asked.topic_partitions) == (meant, regex, None)
     assert asked.subscribed_topic_names is None
-    assert answer["assignment"] is None, "null is as before, an empty one is nothing"
-    view.answer = ConsumerGroupHeartbeatResponse(ErrorCode.NONE, member_epoch=3, assignment=())
+    assert response["assignment"] is None, "null is as before, an empty one is nothing"
+    view.response = ConsumerGroupHeartbeatResponse(ErrorCode.NONE, member_epoch=3, assignment=())
     assert (await handled(view, beat))["assignment"] == {"topic_partitions": []}
 
 
@@ -226,5 +226,5 @@ async def test_a_fetch_of_offsets_that_is_refused_is_told_at_each_partition_too(
     """Versions below 2 have no other place for the error."""
     schema = request_class(ApiKey.OFFSET_FETCH, 1)
     topics = (inner(schema, "topics")(name="t", partition_indexes=(0,)),)
-    answer = await handled(FakeView(ErrorCode.NOT_COORDINATOR), schema(group_id="g", topics=topics))
-    assert (answer["error_code"], code_of(answer)) == (16, 16)
+    response = await handled(FakeView(ErrorCode.NOT_COORDINATOR), schema(group_id="g", topics=topics))
+    assert (response["error_code"], code_of(response)) == (16, 16)

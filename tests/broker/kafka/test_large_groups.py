@@ -63,8 +63,8 @@ def commit(group_id: str, offsets: dict[int, int], topic: str = "t") -> Any:
     return schema(group_id=group_id, generation_id_or_member_epoch=-1, member_id="", topics=topics)
 
 
-def codes(answer: Any) -> dict[int, int]:
-    return {each.partition_index: int(each.error_code) for each in answer.topics[0].partitions}
+def codes(response: Any) -> dict[int, int]:
+    return {each.partition_index: int(each.error_code) for each in response.topics[0].partitions}
 
 
 def test_offsets_of_very_many_partitions(raw: Raw) -> None:
@@ -89,13 +89,13 @@ async def test_very_many_partitions_cost_one_question() -> None:
 
 
 async def test_an_error_counts_for_the_partitions_that_it_is_about() -> None:
-    def answer(request: Any) -> OffsetCommitResponse:
+    def handle(request: Any) -> OffsetCommitResponse:
         if request.partitions[0].partition > 0:
             return OffsetCommitResponse(ErrorCode.NOT_COORDINATOR)
         done = tuple(CommittedPartition(each.topic, each.partition, ErrorCode.NONE) for each in request.partitions)
         return OffsetCommitResponse(ErrorCode.NONE, done)
 
-    answered = await handled(FakeView(answer), commit("g", dict.fromkeys(range(15_000), 5)))
+    answered = await handled(FakeView(handle), commit("g", dict.fromkeys(range(15_000), 5)))
     found = [each["error_code"] for each in answered["topics"][0]["partitions"]]
     assert found == [0] * 10_000 + [16] * 5_000
 
@@ -154,6 +154,6 @@ def test_many_groups_are_found_described_and_deleted_at_once(raw: Raw) -> None:
         (ApiKey.DELETE_GROUPS, 2, "groups_names", 69),
     ):
         more = {} if key is ApiKey.DELETE_GROUPS else {"include_authorized_operations": False}
-        answer = raw.ask(request_class(key, version)(**{named: names}, **more))
-        results = answer.results if key is ApiKey.DELETE_GROUPS else answer.groups
+        response = raw.ask(request_class(key, version)(**{named: names}, **more))
+        results = response.results if key is ApiKey.DELETE_GROUPS else response.groups
         assert [(each.group_id, each.error_code) for each in results] == [(name, missing) for name in names]

@@ -102,10 +102,10 @@ def produce(version: int, **changes: Any) -> Any:
 def test_who_asks_the_wrong_node_is_told_the_right_one(three: LocalCluster) -> None:
     leader, other = leader_and_other(three)
     with Raw(three.kafka_servers[other - 1]) as connection:
-        answer = connection.ask(produce(10))
-        [result] = answer.responses[0].partition_responses
+        response = connection.ask(produce(10))
+        [result] = response.responses[0].partition_responses
         assert (result.error_code, result.current_leader.leader_id) == (6, leader)
-        assert [(n.node_id, f"{n.host}:{n.port}") for n in answer.node_endpoints] == [
+        assert [(n.node_id, f"{n.host}:{n.port}") for n in response.node_endpoints] == [
             (leader, three.kafka_servers[leader - 1])
         ]
     with Raw(three.kafka_servers[leader - 1]) as connection:

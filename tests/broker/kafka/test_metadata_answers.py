@@ -34,7 +34,7 @@ class FakeView:
     def image(self) -> "FakeView":
         return self
 
-    async def ask(self, request: Any, answer: Any) -> MetadataResponse:
+    async def ask(self, request: Any, response: Any) -> MetadataResponse:
         self.asked += 1
         leader: Any = self.quorum_leader
         return MetadataResponse("c", self.index, BrokerId(1), leader, 1, (), self.topics)
@@ -45,13 +45,13 @@ class FakeView:
 
 async def test_an_answer_holds_until_topics_brokers_or_the_controller_are_others() -> None:
     view = FakeView()
-    answers = MetadataHandler(view)  # type: ignore[arg-type]
+    responses = MetadataHandler(view)  # type: ignore[arg-type]
     request = request_class(ApiKey.METADATA, 8)(
         topics=(), include_cluster_authorized_operations=False, include_topic_authorized_operations=False
     )
 
     async def controller() -> int:
-        body = await answers.answer(KafkaClient("", ""), 8, memoryview(body_of(request)), 0, aside)
+        body = await responses.handle(KafkaClient("", ""), 8, memoryview(body_of(request)), 0, aside)
         return int(read_response(ApiKey.METADATA, 8, body).controller_id)
 
     assert [await controller(), await controller(), view.asked] == [1, 1, 1]
@@ -76,33 +76,33 @@ def request(*names: str) -> memoryview:
 async def test_what_is_missing_is_looked_for_again() -> None:
     """A missing topic may be created without a change of this node's image, so each request looks again."""
     view = FakeView()
-    answers = MetadataHandler(view)  # type: ignore[arg-type]
+    responses = MetadataHandler(view)  # type: ignore[arg-type]
     for error, asked in ((ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, [1, 2]), (ErrorCode.NONE, [3, 3])):
         view.topics = (TopicMetadata(error, "t", None, ()),)
         for times in asked:
-            await answers.answer(KafkaClient("", ""), 4, request("t"), 0, aside)
+            await responses.handle(KafkaClient("", ""), 4, request("t"), 0, aside)
             assert view.asked == times
 
 
 async def test_each_is_told_the_address_by_which_it_came() -> None:
-    answers = MetadataHandler(FakeView())  # type: ignore[arg-type]
+    responses = MetadataHandler(FakeView())  # type: ignore[arg-type]
     for host in ("10.0.0.1", "10.0.0.2", "10.0.0.1"):
-        body = await answers.answer(KafkaClient("", host), 4, request(), 0, aside)
+        body = await responses.handle(KafkaClient("", host), 4, request(), 0, aside)
         assert [broker.host for broker in read_response(ApiKey.METADATA, 4, body).brokers] == [host, host]
 
 
 async def test_an_answer_is_only_for_the_listener_that_was_asked() -> None:
     view = FakeView()
-    answers = MetadataHandler(view)  # type: ignore[arg-type]
+    responses = MetadataHandler(view)  # type: ignore[arg-type]
     for listener, asked in (("ONE", 1), ("TWO", 2), ("ONE", 2)):
-        await answers.answer(KafkaClient("", "", listener), 4, request(), 0, aside)
+        await responses.handle(KafkaClient("", "", listener), 4, request(), 0, aside)
         assert view.asked == asked
 
 
 async def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata, "REMEMBERED_BYTES_MAX", 4_000)
-    answers = MetadataHandler(FakeView())  # type: ignore[arg-type]
+    responses = MetadataHandler(FakeView())  # type: ignore[arg-type]
     for number in range(200):
-        await answers.answer(KafkaClient("", ""), 4, request(f"topic-{number}"), 0, aside)
-        held = sum(len(key.asked) + len(body) for key, (_, body, _) in answers._remembered.items())
+        await responses.handle(KafkaClient("", ""), 4, request(f"topic-{number}"), 0, aside)
+        held = sum(len(key.asked) + len(body) for key, (_, body, _) in responses._remembered.items())
         assert 0 < held <= 4_000

@@ -55,8 +55,8 @@ async def test_who_asks_for_an_epochs_end_says_which_it_believes_in(current: int
     schema = request_class(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4)
     partition = inner(schema, "topics", "partitions")(partition=0, current_leader_epoch=current, leader_epoch=3)
     view = FakeView(OffsetForLeaderEpochResponse((EpochEnd(TOPIC_ID, 0, ErrorCode.UNKNOWN_TOPIC_ID),)))
-    answer = await handled(view, schema(topics=(inner(schema, "topics")(topic="t", partitions=(partition,)),)))
-    assert code_of(answer) == 3
+    response = await handled(view, schema(topics=(inner(schema, "topics")(topic="t", partitions=(partition,)),)))
+    assert code_of(response) == 3
     [query] = view.asked[0].partitions
     assert (query.leader_epoch, query.current_leader_epoch) == (3, meant)
 
@@ -90,9 +90,9 @@ async def test_a_produce_waits_for_whom_and_how_long_it_says(acks: int, timeout_
     )
     view: Any = FakeView()
     view.api.begin_produce = begin
-    answer = begin_produce(view, KafkaClient("", ""), read_header(frame), frame)
-    assert answer is not None
-    answer.close()  # type: ignore[attr-defined]
+    response = begin_produce(view, KafkaClient("", ""), read_header(frame), frame)
+    assert response is not None
+    response.close()  # type: ignore[attr-defined]
     [(request, batches, options)] = seen
     assert (request.acks, request.timeout_ms, batches, options) == (
         acks,

@@ -61,22 +61,22 @@ def connected(servers: LocalCluster, name: str) -> Raw:
     return raw
 
 
-def codes(answer: Any) -> set[int]:
+def codes(response: Any) -> set[int]:
     """Return all error codes in a response."""
-    if isinstance(answer, tuple):
-        return {code for each in answer for code in codes(each)}
-    if not is_dataclass(answer):
+    if isinstance(response, tuple):
+        return {code for each in response for code in codes(each)}
+    if not is_dataclass(response):
         return set()
-    found = {int(getattr(answer, each.name)) for each in fields(answer) if each.name.endswith("error_code")}
-    return found.union(*(codes(getattr(answer, each.name)) for each in fields(answer)))
+    found = {int(getattr(response, each.name)) for each in fields(response) if each.name.endswith("error_code")}
+    return found.union(*(codes(getattr(response, each.name)) for each in fields(response)))
 
 
 @pytest.mark.parametrize("key", [key for key in SUPPORTED_VERSIONS if key not in EVERYONE])
 def test_without_any_permission_each_request_is_refused(servers: LocalCluster, key: ApiKey) -> None:
-    chance, raw, found = random.Random(key), connected(servers, "nobody"), set[int]()
+    rng, raw, found = random.Random(key), connected(servers, "nobody"), set[int]()
     for version in range(SUPPORTED_VERSIONS[key].oldest, SUPPORTED_VERSIONS[key].newest + 1):
         for _ in range(5):
-            entity = example(request_class(key, version), chance)
+            entity = example(request_class(key, version), rng)
             if key is ApiKey.PRODUCE and entity.acks == 0:
                 continue
             raw.send(frame_of(entity))
@@ -85,10 +85,10 @@ def test_without_any_permission_each_request_is_refused(servers: LocalCluster, k
                 raw.close()
                 raw = connected(servers, "nobody")
                 continue
-            answer = read_response(key, version, split_header(key, version, response)[1])
-            found |= codes(answer)
+            reply = read_response(key, version, split_header(key, version, response)[1])
+            found |= codes(reply)
             if key in FILTERED:
-                assert not answer.groups if key is ApiKey.LIST_GROUPS else not answer.transaction_states
+                assert not reply.groups if key is ApiKey.LIST_GROUPS else not reply.transaction_states
     raw.close()
     assert found <= OTHERS | REFUSALS
     assert found & REFUSALS or key in FILTERED
@@ -119,8 +119,8 @@ def test_a_forbidden_topic_looks_like_one_that_does_not_exist(servers: LocalClus
         assert found[0] is not None
         assert found[1] is not None
         assert found[0].replace(b"other", b"never") == found[1]
-        answer = read_response(ApiKey.METADATA, version, split_header(ApiKey.METADATA, version, found[0])[1])
-        assert [(each.error_code, each.partitions) for each in answer.topics] == [(29, ())]
+        response = read_response(ApiKey.METADATA, version, split_header(ApiKey.METADATA, version, found[0])[1])
+        assert [(each.error_code, each.partitions) for each in response.topics] == [(29, ())]
         everything = raw.ask(schema(topics=None, **more)).topics
         assert [each.name for each in everything] == [TOPIC]
     with as_admin(servers) as client:

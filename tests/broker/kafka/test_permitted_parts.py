@@ -38,7 +38,7 @@ def test_a_transaction_gets_all_partitions_or_none(servers: LocalCluster, raw: R
     topics = tuple(inner(schema, "v3_and_below_topics")(name=name, partitions=(0,)) for name in ("other", TOPIC))
 
     def results(name: str) -> dict[str, int]:
-        answer = raw.ask(
+        response = raw.ask(
             schema(
                 v3_and_below_transactional_id=name,
                 v3_and_below_producer_id=1,
@@ -48,7 +48,7 @@ def test_a_transaction_gets_all_partitions_or_none(servers: LocalCluster, raw: R
         )
         return {
             topic.name: int(topic.results_by_partition[0].partition_error_code)
-            for topic in answer.results_by_topic_v3_and_below
+            for topic in response.results_by_topic_v3_and_below
         }
 
     assert results("t") == {"other": 29, TOPIC: 55}
@@ -60,8 +60,8 @@ def test_only_visible_topics_are_described(raw: Raw) -> None:
 
     def described(*names: str) -> list[tuple[str, int, int]]:
         topics = tuple(inner(schema, "topics")(name=name) for name in names)
-        answer = raw.ask(schema(topics=topics, response_partition_limit=10, cursor=None))
-        return [(each.name, int(each.error_code), len(each.partitions)) for each in answer.topics]
+        response = raw.ask(schema(topics=topics, response_partition_limit=10, cursor=None))
+        return [(each.name, int(each.error_code), len(each.partitions)) for each in response.topics]
 
     assert described() == [(TOPIC, 0, 1)]
     assert described("other", TOPIC) == [(TOPIC, 0, 1), ("other", 29, 0)]
@@ -74,8 +74,8 @@ def test_a_new_topic_has_no_settings_for_a_client_that_may_not_read_them(servers
     def created(raw: Raw, *names: str) -> list[tuple[str, int, int, bool]]:
         one = inner(schema, "topics")
         topics = tuple(one(name=n, num_partitions=1, replication_factor=1, assignments=(), configs=()) for n in names)
-        answer = raw.ask(schema(topics=topics, timeout=timedelta(seconds=30), validate_only=False))
-        return [(e.name, int(e.error_code), int(e.topic_config_error_code), bool(e.configs)) for e in answer.topics]
+        response = raw.ask(schema(topics=topics, timeout=timedelta(seconds=30), validate_only=False))
+        return [(e.name, int(e.error_code), int(e.topic_config_error_code), bool(e.configs)) for e in response.topics]
 
     with as_admin(servers) as client:
         client.admin.add_user("maker", "secret")

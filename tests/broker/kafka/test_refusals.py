@@ -20,10 +20,10 @@ CODE = ErrorCode.INVALID_REQUEST
 def test_every_response_can_refuse_a_request_that_names_something(key: ApiKey, version: int) -> None:
     if key is ApiKey.PRODUCE:
         return  # this request is answered without kio
-    chance = random.Random(f"{key.name} {version}")
+    rng = random.Random(f"{key.name} {version}")
     answered = 0
     for _ in range(40):
-        refusal = encode_error(key, version, CODE, example(request_class(key, version), chance))
+        refusal = encode_error(key, version, CODE, example(request_class(key, version), rng))
         if refusal is not None:
             answered += 1
             assert "invalid_request" in repr(read_response(key, version, refusal))

@@ -9,7 +9,7 @@ import pytest
 from ottla.broker.kafka.apis.configs import describe_configs
 from ottla.broker.kafka.codec.frames import read_header
 from ottla.broker.kafka.request_context import KafkaClient
-from ottla.broker.kafka.router import answer_cold, read_body
+from ottla.broker.kafka.router import handle_uncached, read_body
 from ottla.broker.kafka.versions import ApiKey
 from ottla.protocol.admin import DescribeConfigsResponse
 
@@ -44,7 +44,7 @@ class FakeView:
     def image(self) -> "FakeView":
         return self
 
-    async def ask(self, request: Any, answer: Any) -> DescribeConfigsResponse:
+    async def ask(self, request: Any, response: Any) -> DescribeConfigsResponse:
         self.asked += 1
         return DescribeConfigsResponse(())
 
@@ -57,7 +57,7 @@ async def calls_for(entity: Any, view: FakeView) -> tuple[int, int]:
     aside.calls = 0
     request = await read_body(header, frame, aside)
     read = aside.calls
-    await answer_cold(view, caller, header, request, aside)  # type: ignore[arg-type]
+    await handle_uncached(view, caller, header, request, aside)  # type: ignore[arg-type]
     return read, aside.calls - read
 
 
@@ -86,8 +86,8 @@ async def test_others_get_their_turn_while_much_is_described() -> None:
 
 async def test_what_is_asked_for_twice_is_told_once() -> None:
     view = FakeView(0)
-    answer = await describe_configs(view, KafkaClient("", ""), None, describe("t" for _ in range(20_000)))  # type: ignore[arg-type]
-    assert (len(answer["results"]), view.asked) == (1, 1)
+    response = await describe_configs(view, KafkaClient("", ""), None, describe("t" for _ in range(20_000)))  # type: ignore[arg-type]
+    assert (len(response["results"]), view.asked) == (1, 1)
 
 
 def describe(names: Any) -> Any:

@@ -61,7 +61,7 @@ class Door:
         frame = memoryview(frame_of(entity))
         header, is_last = read_header(frame), False
         try:
-            parts = await self.logins.answer(caller, header, frame)
+            parts = await self.logins.handle(caller, header, frame)
         except FinalResponse as last:
             parts, is_last = last.parts, True
         _, body = split_header(header.key, header.version, b"".join(parts))
@@ -107,8 +107,8 @@ async def test_scram_logs_in_also_with_bare_tokens(door: Door, mechanism: str, i
 
     async def send(message: bytes) -> bytes:
         if is_bare:
-            [answer] = await door.logins.answer(caller, BARE_TOKEN, memoryview(message))
-            return bytes(answer)
+            [reply] = await door.logins.handle(caller, BARE_TOKEN, memoryview(message))
+            return bytes(reply)
         response, _ = await door.send(caller, message)
         assert response.error_code == 0
         return bytes(response.auth_bytes)

@@ -93,12 +93,15 @@ async def test_entries_are_created_one_by_one() -> None:
 async def test_entries_are_listed_by_pattern() -> None:
     other = AclEntry("topic", "orders", "literal", "User:b", "10.0.0.1", "all", "allow")
     view = FakeView(ListAclsResponse("open", (LOGS, ORDERS, other)))
-    answer = await handled(view, request_class(ApiKey.DESCRIBE_ACLS, 3)(**ANYTHING))
-    assert [(each["resource_name"], each["pattern_type"], len(each["acls"])) for each in answer["resources"]] == [
+    response = await handled(view, request_class(ApiKey.DESCRIBE_ACLS, 3)(**ANYTHING))
+    assert [(each["resource_name"], each["pattern_type"], len(each["acls"])) for each in response["resources"]] == [
         ("log-", 4, 1),
         ("orders", 3, 2),
     ]
-    assert answer["resources"][1]["acls"][1] | {"host": "10.0.0.1", "operation": 2} == answer["resources"][1]["acls"][1]
+    assert (
+        response["resources"][1]["acls"][1] | {"host": "10.0.0.1", "operation": 2}
+        == response["resources"][1]["acls"][1]
+    )
     [asked] = view.asked
     assert asked.selected == AclFilter()
     wrong = await handled(view, request_class(ApiKey.DESCRIBE_ACLS, 3)(**{**ANYTHING, "operation": 0}))

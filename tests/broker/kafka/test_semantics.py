@@ -43,9 +43,11 @@ def raw(servers: LocalCluster) -> Iterator[Raw]:
 def test_java_clients_before_3_9_hear_of_no_feature_that_begins_at_zero(
     raw: Raw, version: int, lowest: dict[str, int]
 ) -> None:
-    answer = raw.ask(request_class(ApiKey.API_VERSIONS, version)(client_software_name="x", client_software_version="1"))
-    assert {each.name: each.min_version for each in answer.supported_features} == lowest
-    assert "group.version" in {each.name for each in answer.finalized_features}
+    response = raw.ask(
+        request_class(ApiKey.API_VERSIONS, version)(client_software_name="x", client_software_version="1")
+    )
+    assert {each.name: each.min_version for each in response.supported_features} == lowest
+    assert "group.version" in {each.name for each in response.finalized_features}
 
 
 def test_a_fetch_of_nothing_waits_for_nothing(raw: Raw) -> None:
@@ -87,11 +89,11 @@ def test_topics_that_are_not_there_take_no_room_on_a_page(raw: Raw) -> None:
     names = ["a", "a1", "a2", "a3", "a4", "b", "b1", "c", "zz"]
     wanted, seen, place = tuple(topic(name=name) for name in names), [], None
     for _ in range(30):
-        answer = raw.ask(schema(topics=wanted, response_partition_limit=1, cursor=place))
-        seen += [(t.name, t.error_code, [p.partition_index for p in t.partitions]) for t in answer.topics]
-        if answer.next_cursor is None:
+        response = raw.ask(schema(topics=wanted, response_partition_limit=1, cursor=place))
+        seen += [(t.name, t.error_code, [p.partition_index for p in t.partitions]) for t in response.topics]
+        if response.next_cursor is None:
             break
-        place = cursor(topic_name=answer.next_cursor.topic_name, partition_index=answer.next_cursor.partition_index)
+        place = cursor(topic_name=response.next_cursor.topic_name, partition_index=response.next_cursor.partition_index)
     assert [(name, code) for name, code, found in seen if not found] == [
         (name, 3) for name in names if name not in ("a", "b", "c")
     ]

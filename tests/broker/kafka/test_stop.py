@@ -37,7 +37,7 @@ class Peer:
     def write(self, data: bytes) -> None:
         self._writer.write(data)
 
-    async def answer(self, key: ApiKey, version: int) -> Any:
+    async def handle(self, key: ApiKey, version: int) -> Any:
         async with asyncio.timeout(HANGS_S):
             size = struct.unpack(">i", await self._reader.readexactly(4))[0]
             _, body = split_header(key, version, await self._reader.readexactly(size))
@@ -45,7 +45,7 @@ class Peer:
 
     async def ask(self, entity: Any) -> Any:
         self.send(entity)
-        return await self.answer(ApiKey(entity.__api_key__), entity.__version__)
+        return await self.handle(ApiKey(entity.__api_key__), entity.__version__)
 
     async def has_ended(self) -> bool:
         """Return whether the connection ends without further data. Raises ConnectionResetError after a reset."""
@@ -167,9 +167,9 @@ async def test_what_waits_is_answered_and_every_connection_ends_without_a_reset(
 
     stop = asyncio.create_task(stopping.node.stop())
     for _ in range(2):
-        [partition] = (await reading.answer(ApiKey.FETCH, 12)).responses[0].partitions
+        [partition] = (await reading.handle(ApiKey.FETCH, 12)).responses[0].partitions
         assert (partition.error_code, partition.records or b"") == (0, b"")
-    assert (await second.answer(ApiKey.JOIN_GROUP, 5)).error_code == NOT_COORDINATOR
+    assert (await second.handle(ApiKey.JOIN_GROUP, 5)).error_code == NOT_COORDINATOR
     all_answered.set()
     for peer in (reading, first, second, idle, half):
         assert await peer.has_ended()

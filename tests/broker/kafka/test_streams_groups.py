@@ -31,13 +31,13 @@ def test_a_member_gets_its_topics_and_tasks_and_everybody_can_see_them(
     servers: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with Raw(servers.kafka_servers[0]) as raw, sync.connect(servers) as client:
-        answer = ask_coordinator(raw, heartbeat(0))
-        assert [status.status_code for status in answer.status] == [MISSING_INTERNAL_TOPICS]
+        response = ask_coordinator(raw, heartbeat(0))
+        assert [status.status_code for status in response.status] == [MISSING_INTERNAL_TOPICS]
         for topic, policy in ((REPARTITION.name, "delete"), (CHANGELOG.name, "compact")):
             assert ("cleanup.policy", policy) in [(each.name, each.value) for each in client.admin.topic_config(topic)]
-        answer = raw.ask(heartbeat(answer.member_epoch))
-        assert (answer.error_code, answer.status) == (0, ())
-        assert [(each.subtopology_id, each.partitions) for each in answer.active_tasks] == [
+        response = raw.ask(heartbeat(response.member_epoch))
+        assert (response.error_code, response.status) == (0, ())
+        assert [(each.subtopology_id, each.partitions) for each in response.active_tasks] == [
             ("0", (0, 1, 2)),
             ("1", (0, 1, 2)),
         ]
@@ -64,8 +64,8 @@ def test_what_the_cluster_cannot_create_is_said(servers: LocalCluster) -> None:
     topic = TopicInfo(name="app-x-changelog", partitions=0, replication_factor=5, topic_configs=())
     part = subtopology("0", source_topics=("lines",), state_changelog_topics=(topic,))
     with Raw(servers.kafka_servers[0]) as raw:
-        answer = ask_coordinator(raw, heartbeat(0, topology=Topology(epoch=0, subtopologies=(part,))))
-        [status] = answer.status
+        response = ask_coordinator(raw, heartbeat(0, topology=Topology(epoch=0, subtopologies=(part,))))
+        [status] = response.status
         assert status.status_code == MISSING_INTERNAL_TOPICS
         assert "app-x-changelog cannot be created" in status.status_detail
 

@@ -104,13 +104,13 @@ async def test_a_refused_commit_means_to_its_producer(error: ErrorCode, version:
 
 
 async def test_the_partition_that_stores_the_groups_offsets_joins_the_transaction() -> None:
-    def answer(request: Any) -> Any:
+    def handle(request: Any) -> Any:
         if isinstance(request, FindCoordinatorRequest):  # creates the topic
             view.image.topics[INTERNAL_TOPIC] = SimpleNamespace(partitions=(None,) * 50)
             return FindCoordinatorResponse((Coordinator("g", ErrorCode.NONE, 1),))
         return TransactionResponse(ErrorCode.PRODUCER_FENCED)
 
-    view = FakeView(answer)
+    view = FakeView(handle)
     for version, told in ((1, 47), (2, 90)):
         add = request_class(ApiKey.ADD_OFFSETS_TO_TXN, version)
         assert (await handled(view, add(**PRODUCER)))["error_code"] == told

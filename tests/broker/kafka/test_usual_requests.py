@@ -48,7 +48,7 @@ class Paths:
         self.stops_declined = False  # a fetch that the short path declines gets DECLINED
         self.handled = 0
         self.view: Any = None
-        for name in ("answer_usual_fetch", "begin_usual_produce"):
+        for name in ("handle_fast_fetch", "begin_fast_produce"):
             monkeypatch.setattr(server, name, self._switched(getattr(fast_path, name)))
 
     def _switched(self, short: Any) -> Any:
@@ -90,8 +90,8 @@ def produce(topic: str, batch: bytes, version: int = 11, partition: int = 0, **m
 def fetch(topic_id: UUID, *partitions: dict[str, int], version: int = 16, **more: Any) -> Any:
     schema = request_class(ApiKey.FETCH, version)
     asked = inner(schema, "topics", "partitions")
-    usual = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}
-    topic = inner(schema, "topics")(topic_id=topic_id, partitions=tuple(asked(**usual | each) for each in partitions))
+    fast = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}
+    topic = inner(schema, "topics")(topic_id=topic_id, partitions=tuple(asked(**fast | each) for each in partitions))
     limits = {"max_wait": timedelta(0), "min_bytes": 1, "max_bytes": 1 << 22}
     return schema(topics=(topic,), forgotten_topics_data=(), **limits | more)
 
@@ -135,9 +135,9 @@ def paths(monkeypatch: pytest.MonkeyPatch, raw: Raw) -> Paths:
     return paths
 
 
-def any_fetch(topic_id: UUID, chance: random.Random) -> Any:
-    def mostly(usual: list[Any], *rare: Any) -> Any:
-        return chance.choice(rare if chance.random() < 0.08 else usual)
+def any_fetch(topic_id: UUID, rng: random.Random) -> Any:
+    def mostly(fast: list[Any], *rare: Any) -> Any:
+        return rng.choice(rare if rng.random() < 0.08 else fast)
 
     partitions = [
         {
@@ -147,27 +147,27 @@ def any_fetch(topic_id: UUID, chance: random.Random) -> Any:
             "last_fetched_epoch": mostly([-1, 0], 1),
             "partition_max_bytes": mostly([1, 1_000, 100_000, 1 << 20], 0, -1),
         }
-        for number in range(chance.choice([1, 1, 2, 3]))
+        for number in range(rng.choice([1, 1, 2, 3]))
     ]
     return fetch(
         mostly([topic_id], UUID(int=1)),
         *partitions,
-        version=chance.choice(FETCH_VERSIONS),
+        version=rng.choice(FETCH_VERSIONS),
         min_bytes=mostly([1, 1, 0], 200_000, -1),
         max_bytes=mostly([1, 1_000, 100_000, 1 << 22], 0, -1),
         isolation_level=mostly([0, 1], 2),
         session_id=mostly([0], 5),
-        session_epoch=chance.choice([-1, 0]),
+        session_epoch=rng.choice([-1, 0]),
         rack_id=mostly([""], "a"),
     )
 
 
 def test_fetches_get_the_same_bytes_on_both_paths(filled: UUID, raw: Raw, paths: Paths) -> None:
-    chance, paths.stops_declined, outcomes = random.Random(1), True, Counter[bool]()
+    rng, paths.stops_declined, outcomes = random.Random(1), True, Counter[bool]()
     for number in range(3_000):
-        frame = frame_of(any_fetch(filled, chance))
+        frame = frame_of(any_fetch(filled, rng))
         if number % 2:
-            frame = frame[:7] + b"\0\0\4test\0" + spoilt(frame[7:], chance)[8:]  # with a valid header
+            frame = frame[:7] + b"\0\0\4test\0" + spoilt(frame[7:], rng)[8:]  # with a valid header
         short, counted = paths.exchange(raw, frame, "filled", is_on=True)
         outcomes[short == DECLINED] += 1
         if short == DECLINED:
@@ -229,13 +229,13 @@ def test_a_reader_of_committed_records_learns_of_transactions(servers: LocalClus
 def test_produces_get_the_same_bytes_on_both_paths(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
     for name in ("twin-a", "twin-b"):
         create(servers, name, config={"max.message.bytes": "50000"})
-    chance, sequence, errors = random.Random(2), 0, set()
+    rng, sequence, errors = random.Random(2), 0, set()
     for _ in range(300):
-        sequence = max(0, sequence + chance.choice([1, 1, 1, 0, -1, 2]))
-        batch = a_batch(b"x" * chance.choice([0, 60, 200, 20_000, 60_000]), 1, chance.choice([None, (7, 0, sequence)]))
-        batch = chance.choice([batch] * 9 + [batch[:-1] + b"?", b"\1" + batch[1:], batch[:22], batch[:30], b"", None])
-        version, partition = chance.choice(PRODUCE_VERSIONS), chance.choice([0] * 9 + [1, PARTITIONS, -1])
-        more = {"acks": chance.choice([-1] * 9 + [1, 2])}
+        sequence = max(0, sequence + rng.choice([1, 1, 1, 0, -1, 2]))
+        batch = a_batch(b"x" * rng.choice([0, 60, 200, 20_000, 60_000]), 1, rng.choice([None, (7, 0, sequence)]))
+        batch = rng.choice([batch] * 9 + [batch[:-1] + b"?", b"\1" + batch[1:], batch[:22], batch[:30], b"", None])
+        version, partition = rng.choice(PRODUCE_VERSIONS), rng.choice([0] * 9 + [1, PARTITIONS, -1])
+        more = {"acks": rng.choice([-1] * 9 + [1, 2])}
         if partition not in range(PARTITIONS):
             more["acks"] = 2  # or the node would wait for the partition to appear
         short, general = (
@@ -244,8 +244,8 @@ def test_produces_get_the_same_bytes_on_both_paths(servers: LocalCluster, raw: R
         )
         assert short[0] is not None
         assert (short[0].replace(b"twin-a", b"twin-b"), short[1]) == general
-        answer = read_response(ApiKey.PRODUCE, version, split_header(ApiKey.PRODUCE, version, short[0])[1])
-        errors.add(int(answer.responses[0].partition_responses[0].error_code))
+        response = read_response(ApiKey.PRODUCE, version, split_header(ApiKey.PRODUCE, version, short[0])[1])
+        errors.add(int(response.responses[0].partition_responses[0].error_code))
     assert errors >= {0, 2, 10, 45, 87}
     assert paths.handled > 100
 
@@ -260,10 +260,10 @@ def test_the_time_of_the_append_is_reported(servers: LocalCluster, raw: Raw, pat
 
 
 def test_responses_of_both_paths_keep_their_order(servers: LocalCluster, raw: Raw, paths: Paths) -> None:
-    topic_id, chance = create(servers, "mixed"), random.Random(3)
+    topic_id, rng = create(servers, "mixed"), random.Random(3)
     kinds = [produce("mixed", a_batch()), produce("mixed", a_batch(), acks=1), fetch(topic_id, {})]
     for _ in range(50):
-        asked = chance.choices(kinds, k=4)
+        asked = rng.choices(kinds, k=4)
         raw.write(b"".join(on_the_wire(frame_of(each, correlation_id=n)) for n, each in enumerate(asked)))
         assert [struct.unpack_from(">i", raw.receive())[0] for _ in asked] == [0, 1, 2, 3]
     assert 50 < paths.handled < 150
@@ -280,10 +280,10 @@ def test_produces_that_wait_for_syncs_all_get_responses(servers: LocalCluster, r
 
 
 def test_the_short_decoder_of_produce_accepts_only_what_the_general_one_reads_alike() -> None:
-    chance, accepted = random.Random(4), 0
+    rng, accepted = random.Random(4), 0
     for _ in range(5_000):
-        asked = produce("t" * chance.choice([1, 126, 127]), a_batch(b"x" * chance.choice([0, 60, 17_000])))
-        frame = memoryview(frame_of(asked)[:7] + b"\0\0\4test\0" + spoilt(frame_of(asked)[7:], chance)[8:])
+        asked = produce("t" * rng.choice([1, 126, 127]), a_batch(b"x" * rng.choice([0, 60, 17_000])))
+        frame = memoryview(frame_of(asked)[:7] + b"\0\0\4test\0" + spoilt(frame_of(asked)[7:], rng)[8:])
         if (short := fast_path._decode_produce(frame, 15)) is not None:
             accepted += 1
             timeout_ms, _, name, partition, batch = short
@@ -298,15 +298,15 @@ def test_the_short_decoder_of_headers_reads_as_the_general_one(monkeypatch: pyte
         except Malformed as error:
             return str(error)
 
-    chance, frames = random.Random(5), []
+    rng, frames = random.Random(5), []
     for _ in range(5_000):
-        name = chance.choice([b"", b"id", "größe".encode(), b"x" * 255, b"x" * 256, b"\xff"])
-        length = chance.choice([len(name)] * 9 + [-1, len(name) + 1, len(name) + 3])
-        frame = struct.pack(">hhih", chance.randrange(-1, 3), chance.randrange(-1, 19), 7, length) + name
-        frames.append((frame + chance.choice([b"", b"\0", b"\0ab", b"\1\0\1x"]))[: chance.choice([9] + [999] * 9)])
-    assert sum(header_module._read_usual(memoryview(frame)) is not None for frame in frames) > 300
+        name = rng.choice([b"", b"id", "größe".encode(), b"x" * 255, b"x" * 256, b"\xff"])
+        length = rng.choice([len(name)] * 9 + [-1, len(name) + 1, len(name) + 3])
+        frame = struct.pack(">hhih", rng.randrange(-1, 3), rng.randrange(-1, 19), 7, length) + name
+        frames.append((frame + rng.choice([b"", b"\0", b"\0ab", b"\1\0\1x"]))[: rng.choice([9] + [999] * 9)])
+    assert sum(header_module._read_fast(memoryview(frame)) is not None for frame in frames) > 300
     found = list(map(outcome, frames))
-    monkeypatch.setattr(header_module, "_read_usual", lambda frame: None)
+    monkeypatch.setattr(header_module, "_read_fast", lambda frame: None)
     assert found == list(map(outcome, frames))
 
 

@@ -47,8 +47,8 @@ def test_nodes_have_the_metrics_of_all_rules() -> None:
     with cluster() as servers:
         with ottla.connect(servers.servers) as client, client.producer() as producer:
             producer.send("orders", b"tea")
-        with urllib.request.urlopen(f"http://{servers.servers[0]}/metrics", timeout=30) as answer:
-            page = answer.read().decode()
+        with urllib.request.urlopen(f"http://{servers.servers[0]}/metrics", timeout=30) as response:
+            page = response.read().decode()
     known = set(re.findall(r"^# TYPE (\w+) ", page, re.MULTILINE)) | set(re.findall(r"^(\w+)[{ ]", page, re.MULTILINE))
     for rule in rules():
         assert (used := metrics_in(rule["expr"])) or "up{" in rule["expr"]

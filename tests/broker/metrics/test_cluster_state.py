@@ -135,8 +135,8 @@ async def test_a_late_timer_is_lag(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def scrape(address: str) -> dict[str, float]:
-    with urllib.request.urlopen(f"http://{address}/metrics", timeout=DEADLINE_S) as answer:
-        return values(text_string_to_metric_families(answer.read().decode()))
+    with urllib.request.urlopen(f"http://{address}/metrics", timeout=DEADLINE_S) as response:
+        return values(text_string_to_metric_families(response.read().decode()))
 
 
 def test_a_node_reports_its_certificate_and_its_syncs(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ async def test_a_client_over_its_quota_waits() -> None:
         lambda: [OpenConnection("kafka", "User:shop", name, "", transport, 0.0) for name in ("etl", "other")]
     )
     meter.use(PRODUCE, "shop", "etl", 1_050.0, 0.0)  # 10 seconds' worth are free
-    found = (await clients.answer()).clients
+    found = (await clients.handle()).clients
     assert [(each.client_id, each.throttled_ms, each.received_bytes) for each in found] == [
         ("etl", 500, None),
         ("other", 0, None),

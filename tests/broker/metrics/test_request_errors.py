@@ -113,11 +113,11 @@ def kafka_errors(decoded):
 @pytest.mark.parametrize("key", [key for key in SUPPORTED_VERSIONS if key not in OF_LOGINS], ids=lambda key: key.name)
 @pytest.mark.parametrize("mode", ["opened", "secured"])
 def test_every_kafka_request(request, mode, key):
-    servers, chance = request.getfixturevalue(mode), random.Random(key)
+    servers, rng = request.getfixturevalue(mode), random.Random(key)
     with counted_exactly(servers) as found:
         for version in {SUPPORTED_VERSIONS[key].oldest, SUPPORTED_VERSIONS[key].newest}:
             for _ in range(4):
-                entity = example(request_class(key, version), chance)
+                entity = example(request_class(key, version), rng)
                 if key is ApiKey.PRODUCE and entity.acks == 0:
                     continue
                 if key is ApiKey.JOIN_GROUP:  # it would wait for other members

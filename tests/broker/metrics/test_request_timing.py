@@ -131,7 +131,7 @@ async def test_a_kafka_produce_appends_waits_for_replicas_and_is_read_late(tail)
     await settle()
     door.now_s += 4
     story.connection.pause_writing()
-    door.tell[1]() if tail else await story.answer(1)
+    door.on_done[1]() if tail else await story.handle(1)
     door.now_s += 8
     assert spent(door.request_metrics, "kafka", "produce") == {}
     story.connection.resume_writing()
@@ -144,7 +144,7 @@ async def test_a_response_that_waits_for_an_earlier_one_is_being_sent():
     story.send(ApiKey.PRODUCE, 1, b"u")
     story.send(ApiKey.PRODUCE, 2, b"U")
     story.door.now_s += 4
-    story.door.tell[1]()
+    story.door.on_done[1]()
     assert spent(story.door.request_metrics, "kafka", "produce") == {"remote": 4, "send": 4, "total": 8}
 
 
@@ -155,20 +155,20 @@ async def test_a_kafka_request_behind_another_one_is_in_the_queue():
     await settle()
     for number in (1, 2):
         story.door.now_s += 2 * number
-        await story.answer(number)
+        await story.handle(number)
     assert spent(story.door.request_metrics, "kafka", "fetch") == {"remote": 2, "total": 2}
     assert spent(story.door.request_metrics, "kafka", "heartbeat") == {"queue": 2, "remote": 4, "total": 6}
 
 
 async def test_the_fast_path_of_a_kafka_fetch_is_local():
     story = Story()
-    answer = story.door.answer_usual_fetch
+    response = story.door.handle_fast_fetch
 
     def slowly(*arguments):
         story.door.now_s += 2
-        return answer(*arguments)
+        return response(*arguments)
 
-    story.door.answer_usual_fetch = slowly
+    story.door.handle_fast_fetch = slowly
     story.send(ApiKey.FETCH, 1, b"u")
     assert spent(story.door.request_metrics, "kafka", "fetch") == {"local": 2, "total": 2}
 
@@ -343,9 +343,9 @@ def test_the_topics_of_each_kafka_request_are_those_that_its_schema_declares(key
             found |= {*names} if "TopicName" in str(field.type) else declared(inner)
         return found - {"", None}
 
-    chance = random.Random(key)
+    rng = random.Random(key)
     for version in [SUPPORTED_VERSIONS[key].oldest, SUPPORTED_VERSIONS[key].newest] * 10:
-        request = example(request_class(key, version), chance)
+        request = example(request_class(key, version), rng)
         assert set(named_in(request, lambda topic_id: "by id").topics) - {"by id"} == declared(request)
 
 

@@ -43,12 +43,12 @@ def test_a_traceback_for_a_terminal_has_colours_and_local_variables() -> None:
 
 
 def test_a_traceback_is_plain_if_no_file_can_be_opened(monkeypatch: pytest.MonkeyPatch) -> None:
-    usual = builtins.__import__
+    fast = builtins.__import__
 
     def without_descriptors(name: str, *more: Any) -> Any:
         if name.startswith("rich"):
             raise OSError(errno.EMFILE, "Too many open files")
-        return usual(name, *more)
+        return fast(name, *more)
 
     with monkeypatch.context() as patch:
         patch.setattr(builtins, "__import__", without_descriptors)

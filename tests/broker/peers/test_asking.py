@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ottla.broker.peers.controller_channel import LinkLost
-from ottla.broker.peers.node_streams import ANSWER_TIMEOUT_S, RpcChannel
+from ottla.broker.peers.node_streams import RESPONSE_TIMEOUT_S, RpcChannel
 from tests.wire.test_deadlines import on_virtual_time
 
 
@@ -22,10 +22,10 @@ def test_only_the_unanswered_question_fails() -> None:
         stream = FakeStream()
         link = RpcChannel(stream, lambda number, question: b"", lambda frame: (frame[0], "yes"), "the other")
         first = asyncio.create_task(link.ask("?"))
-        await asyncio.sleep(ANSWER_TIMEOUT_S / 2)
+        await asyncio.sleep(RESPONSE_TIMEOUT_S / 2)
         second = asyncio.create_task(link.ask("?"))
         with pytest.raises(LinkLost, match="the other does not answer"):
-            await asyncio.wait_for(first, ANSWER_TIMEOUT_S)
+            await asyncio.wait_for(first, RESPONSE_TIMEOUT_S)
         stream.on_message(b"\x01")  # too late
         stream.on_message(b"\x02")
         assert await second == "yes"

@@ -37,7 +37,7 @@ class FakeLink:
         self.asked: list[Command] = []
         self.replies: list[Submitted | Exception] = []
         self.gate = asyncio.Event()
-        self.answer: HeartbeatResult | None = HeartbeatResult(True, None, 5, False, False)
+        self.response: HeartbeatResult | None = HeartbeatResult(True, None, 5, False, False)
         self.beats: list[Heartbeat] = []
         self.closed = asyncio.Event()
         self.barriers: list[int | Exception | None] = []
@@ -68,10 +68,10 @@ class FakeLink:
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         self.beats.append(beat)
-        if self.answer is None:
+        if self.response is None:
             await self.closed.wait()
             raise LinkLost("closed")
-        return self.answer
+        return self.response
 
     def close(self) -> None:
         self.closed.set()
@@ -142,15 +142,15 @@ async def test_a_result_wakes_one_of_the_waiting_commands_and_not_all(channel, c
     controllers.script.append(OK)
     await channel.submit(BODY)
     (link,) = controllers.links
-    answers = asyncio.Semaphore(0)
-    monkeypatch.setattr(link.gate, "wait", answers.acquire)
+    responses = asyncio.Semaphore(0)
+    monkeypatch.setattr(link.gate, "wait", responses.acquire)
     resolved = CountingEvent()
     monkeypatch.setattr(channel, "_resolved", resolved)
     count = 2 * RESULT_WINDOW
     asking = [asyncio.create_task(channel.submit(BODY)) for _ in range(count)]
     for _ in range(count):
         await turns(10)
-        answers.release()
+        responses.release()
     await asyncio.gather(*asking)
     assert sequences(link) == list(range(count + 1))
     assert 0 < resolved.waits <= count
@@ -231,7 +231,7 @@ async def test_a_removed_voter_still_reaches_the_controller(channel, controllers
     async with asyncio.timeout(20):
         while len(link.beats) < before + 3:
             await asyncio.sleep(0)
-        link.answer = HeartbeatResult(False, None, 5, False, False)  # the controller has changed
+        link.response = HeartbeatResult(False, None, 5, False, False)  # the controller has changed
         await link.closed.wait()
     assert controllers.links == [link]
     beating.cancel()
@@ -314,7 +314,7 @@ async def test_a_controller_that_hangs_is_left_well_within_a_session(channel, co
     beating = asyncio.create_task(channel.beat_forever(lambda: 7))
     while not controllers.links or not controllers.links[0].beats:
         await asyncio.sleep(0)
-    controllers.links[0].answer = None  # it sends no more answers, but its socket stays open
+    controllers.links[0].response = None  # it sends no more answers, but its socket stays open
     asked = len(controllers.links[0].beats)
     while len(controllers.links[0].beats) == asked:
         await asyncio.sleep(0)
@@ -331,7 +331,7 @@ async def test_a_controller_that_hangs_is_left_well_within_a_session(channel, co
 async def test_an_inactive_controller_is_dialled_anew(channel, controllers):
     asking = asyncio.create_task(channel.commit_index())
     assert await asking == 5
-    controllers.links[0].answer = HeartbeatResult(False, 2, 5, False, False)
+    controllers.links[0].response = HeartbeatResult(False, 2, 5, False, False)
     await channel._beat(1)
     assert controllers.links[0].closed.is_set()
 
@@ -413,7 +413,7 @@ def test_heartbeats_follow_the_clock_unless_their_answers_are_late(answer_s: flo
     async def heartbeat(beat: Heartbeat) -> HeartbeatResult | None:
         times.append(loop.time())
         await asyncio.sleep(answer_s)
-        return link.answer
+        return link.response
 
     async def dial(node: int) -> SimpleNamespace:
         return SimpleNamespace(heartbeat=heartbeat)

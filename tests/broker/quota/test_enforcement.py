@@ -77,9 +77,9 @@ def fetch() -> Any:
 def test_a_producer_over_its_quota_is_answered_and_then_not_read(servers: LocalCluster, limit: Limits) -> None:
     limit({"produce": LITTLE}, client="greedy")
     with Raw(servers.kafka_servers[0]) as raw, Raw(servers.kafka_servers[0]) as other:
-        answer = raw.ask(produce(), client="greedy")
-        assert answer.throttle_time == timedelta(seconds=PAUSE_S_MAX)
-        assert answer.responses[0].partition_responses[0].error_code == 0
+        response = raw.ask(produce(), client="greedy")
+        assert response.throttle_time == timedelta(seconds=PAUSE_S_MAX)
+        assert response.responses[0].partition_responses[0].error_code == 0
         raw.send(frame_of(request_class(ApiKey.METADATA, 1)(topics=())))
         for _ in range(20):
             assert other.ask(produce(), client="modest").throttle_time == timedelta(0)
@@ -137,8 +137,8 @@ def test_a_share_consumer_over_its_quota_gets_nothing(servers: LocalCluster, lim
         with sync.connect(servers) as client, client.producer() as producer:
             producer.send("jobs", b"x")
         with Raw(servers.kafka_servers[0]) as raw:
-            answer = raw.ask(request, client=client_id)
-        return any(each.records for topic in answer.responses for each in topic.partitions), answer.throttle_time
+            response = raw.ask(request, client=client_id)
+        return any(each.records for topic in response.responses for each in topic.partitions), response.throttle_time
 
     limit({"consume": LITTLE}, client="worker")
     assert fetch_a_new_record("worker") == (True, timedelta(seconds=PAUSE_S_MAX))
@@ -161,8 +161,8 @@ def test_partitions_are_created_as_far_as_the_quota_goes(
     with Raw(servers.kafka_servers[0]) as raw:
         assert raw.ask(create(f"first-{version}"), client=client).topics[0].error_code == 0
     with Raw(servers.kafka_servers[0]) as raw:
-        answer = raw.ask(create(f"second-{version}"), client=client)
-        assert (answer.topics[0].error_code, answer.throttle_time) == (error, timedelta(seconds=PAUSE_S_MAX))
+        response = raw.ask(create(f"second-{version}"), client=client)
+        assert (response.topics[0].error_code, response.throttle_time) == (error, timedelta(seconds=PAUSE_S_MAX))
 
 
 def test_the_processors_time_is_limited(servers: LocalCluster, limit: Limits) -> None:
@@ -186,8 +186,8 @@ def test_an_address_with_too_many_connections_is_not_served(servers: LocalCluste
 def test_new_clients_of_the_http_port_count_too(servers: LocalCluster, limit: Limits) -> None:
     url = f"http://{servers.servers[0]}"
     limit({"connections": 0.1}, ip="127.0.0.1")
-    with urllib.request.urlopen(f"{url}/v1/topics/{TOPIC}/records", timeout=30) as answer:
-        assert answer.status == 200
+    with urllib.request.urlopen(f"{url}/v1/topics/{TOPIC}/records", timeout=30) as response:
+        assert response.status == 200
     with Raw(servers.kafka_servers[0]) as kafka:
         kafka.is_served()  # both ports have the same allowance
     with pytest.raises(urllib.error.HTTPError) as refused:
@@ -197,8 +197,8 @@ def test_new_clients_of_the_http_port_count_too(servers: LocalCluster, limit: Li
     assert 0 < int(refused.value.headers["Retry-After"]) <= 10
     with pytest.raises(ConnectFailed, match="over its quota connection_creation_rate"), sync.connect(servers):
         pass
-    with urllib.request.urlopen(f"{url}/health/live", timeout=30) as answer:
-        assert answer.status == 200
+    with urllib.request.urlopen(f"{url}/health/live", timeout=30) as response:
+        assert response.status == 200
 
 
 def end_of_log(client: sync.Client) -> int | None:
@@ -234,8 +234,8 @@ def test_http_clients_are_told_when_to_come_again(servers: LocalCluster, limit: 
     url = f"http://{servers.servers[0]}/v1/topics/{TOPIC}/records"
     for body in (b'{"value": {"data": 1}}', None):
         request = urllib.request.Request(url, body, {"content-type": "application/json"})
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            assert answer.status == 200
+        with urllib.request.urlopen(request, timeout=30) as response:
+            assert response.status == 200
         with pytest.raises(urllib.error.HTTPError) as refused:
             urllib.request.urlopen(request, timeout=30)
         assert refused.value.code == 429

@@ -24,7 +24,7 @@ from ottla.raft.metadata.commands import (
     Reassignment,
 )
 from tests.log.directory.moving import SOURCE, TARGET, started
-from tests.simulation.crashing_storage import SeededChance
+from tests.simulation.crashing_storage import SeededRandomSource
 
 from ..small_quorum import OTHER, TOPIC, A, B, OneBroker, SmallQuorum, a_batch
 
@@ -44,7 +44,7 @@ class TwoDisks(OneBroker):
         self.manager = ReplicaManager(local=A, logs=self.disks, clock=self.clock, run_blocking=self._run, lag_s_max=5)
         self.bugs: list[BaseException] = []
         self.manager.on_bug = self.bugs.append
-        self.moves = DirectoryMoves(self.manager, self.disks, self.storage, SeededChance(1))
+        self.moves = DirectoryMoves(self.manager, self.disks, self.storage, SeededRandomSource(1))
         self.api = LogDirectoriesApi(self.manager, self.moves, Audit(self.clock.now_ms))
 
     async def _run(self, call: Callable[[], Any]) -> Any:

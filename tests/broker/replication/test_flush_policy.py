@@ -132,20 +132,20 @@ async def test_a_follower_acknowledges_once_durable() -> None:
     await idle()
     broker.executor.free.clear()
     data = leaders_batch(0)
-    link.answer(
+    link.handle(
         FetchResult(TOPIC, 0, ErrorCode.NONE, size=len(data), high_watermark=0, leader_epoch=LeaderEpoch(0)), body=data
     )
     assert named(await link.next()) == {}, "the session goes on for the other partitions"
     assert broker.replica().log.log_end_offset == 1
     await broker.release()
     assert named(await link.next()) == {"T": 1}
-    link.answer()
+    link.handle()
     broker.executor.free.clear()
-    link.answer(FetchResult(TOPIC, 0, ErrorCode.NONE, size=len(data), leader_epoch=0), body=leaders_batch(1))
+    link.handle(FetchResult(TOPIC, 0, ErrorCode.NONE, size=len(data), leader_epoch=0), body=leaders_batch(1))
     assert named(await link.next()) == {}
     fetcher.follow(broker.replica())  # as after a deletion of records
     assert named(await link.next()) == {}, "a short request for another reason does not acknowledge the record either"
-    link.answer()
+    link.handle()
     await broker.release()
     assert named(await link.next()) == {"T": 2}
     await fetcher.stop()

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.records import batches_in
-from ottla.protocol.compact_fetch import decode_answer
+from ottla.protocol.compact_fetch import decode_compact_response
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
 from ottla.protocol.frames import encode_frame
@@ -41,28 +41,28 @@ class Leader:
         named = tuple(FetchPartition(TOPIC, number, 0, 0, 0) for number in range(PARTITIONS))
         self.session.receive(ReplicaFetchRequest(0, 1, named))
 
-    async def step(self, chance: random.Random) -> None:
-        (what,) = chance.choices(list(STEPS), list(STEPS.values()))
-        replica = self.replicas[chance.random() < 0.2]
+    async def step(self, rng: random.Random) -> None:
+        (what,) = rng.choices(list(STEPS), list(STEPS.values()))
+        replica = self.replicas[rng.random() < 0.2]
         if what == "answer":
-            self.answer(chance.choice([1 << 20] * 5 + [100, 0]))
+            self.handle(rng.choice([1 << 20] * 5 + [100, 0]))
         elif replica.leader is None:
             pass
         elif what == "append":
-            replica.append(memoryview(chance.choice(VALUES)), need_all=False)
+            replica.append(memoryview(rng.choice(VALUES)), need_all=False)
         elif what == "other":
             asked = FetchPartition(TOPIC, replica.partition, replica.log.log_end_offset, 0, 0)
             self.other.receive(ReplicaFetchRequest(0, 1, (asked,)))
         elif what == "trim":  # as retention may, while the follower is not in sync
-            replica.log.advance_log_start(chance.choice([replica.high_watermark] * 3 + [replica.log.log_end_offset]))
+            replica.log.advance_log_start(rng.choice([replica.high_watermark] * 3 + [replica.log.log_end_offset]))
         elif what == "throttle":
-            replica.leader.throttles = chance.random() < 0.5
+            replica.leader.throttles = rng.random() < 0.5
             replica.leader.isr.committed = frozenset({A, C} if replica.leader.throttles else {A, B, C})
         else:
             self.broker.quorum.decide(FenceBroker(A, self.broker.quorum.epochs[A]))
             await self.broker.see()
 
-    def answer(self, budget: int) -> None:
+    def handle(self, budget: int) -> None:
         message = self.session.collect_last_batch(budget) if self.takes_short_path else None
         self.counts["short path" if message else "general"] += 1
         if message is None and (parts := self.session.collect_short(budget)) is not None:
@@ -72,7 +72,7 @@ class Leader:
             numbers = [result.partition for result in response.partitions]
             message = encode_frame(1, response, batches)
         else:
-            news, batches = decode_answer(message)
+            news, batches = decode_compact_response(message)
             numbers = [each[0] for each in news]
         traffic = self.replicas[0].traffic
         self.said.append((message, list(self.session.ready), traffic.reads, traffic.bytes_out))
@@ -89,9 +89,9 @@ async def test_the_short_path_answers_as_the_general_code(block: int) -> None:
         short, general = Leader(takes_short_path=True), Leader(takes_short_path=False)
         for leader in (short, general):
             await leader.start()
-            chance = random.Random(seed)
+            rng = random.Random(seed)
             for _ in range(120):
-                await leader.step(chance)
+                await leader.step(rng)
         assert short.said == general.said, seed
         counts += short.counts
     assert min(counts["short path"], counts["general"]) > 100, counts
@@ -101,7 +101,7 @@ async def test_a_deposed_leader_sends_no_batch() -> None:
     leader = Leader(takes_short_path=True)
     await leader.start()
     leader.session.receive(ReplicaFetchRequest(0, 1, (), ((TOPIC, 1),)))
-    leader.answer(1 << 20)
+    leader.handle(1 << 20)
     leader.replicas[0].append(memoryview(a_batch()), need_all=False)
     leader.replicas[0].leave()
     assert leader.session.collect_last_batch(1 << 20) is None

@@ -26,7 +26,7 @@ def epochs(*starts: tuple[int, int]) -> LeaderEpochCache:
     return cache
 
 
-def answer(cache: LeaderEpochCache, log_end: int, diverging: tuple[int, int]) -> Offset | None:
+def handle(cache: LeaderEpochCache, log_end: int, diverging: tuple[int, int]) -> Offset | None:
     def end_offset(epoch):
         return cache.end_offset_for(epoch, Offset(log_end))
 
@@ -51,16 +51,16 @@ def test_an_error_changes_nothing(error: ErrorCode):
 
 
 def test_a_longer_tail_of_the_common_epoch_is_cut_where_the_leader_ended_it():
-    assert answer(epochs((1, 0), (2, 10)), 20, (2, 15)) == 15
+    assert handle(epochs((1, 0), (2, 10)), 20, (2, 15)) == 15
 
 
 def test_an_epoch_we_do_not_have_cuts_to_our_largest_below_it():
     """As in KIP-279, the next fetch asks about that epoch, until one is common."""
-    assert answer(epochs((1, 0), (4, 10)), 20, (3, 12)) == 10
+    assert handle(epochs((1, 0), (4, 10)), 20, (3, 12)) == 10
 
 
 def test_nothing_in_common_cuts_everything():
-    assert answer(epochs((4, 0)), 20, (3, 12)) == 0
+    assert handle(epochs((4, 0)), 20, (3, 12)) == 0
 
 
 def test_the_question_carries_both_epochs():

@@ -15,9 +15,9 @@ from ottla.protocol.compact_fetch import (
     CompactPosition,
     CompactResponse,
     PartitionNumbers,
-    decode_answer,
+    decode_compact_response,
     decode_question,
-    encode_answer,
+    encode_compact_response,
     encode_question,
 )
 from ottla.protocol.error_codes import ErrorCode
@@ -36,7 +36,7 @@ class FakeLink:
         self.sent: asyncio.Queue[ReplicaFetchRequest] = asyncio.Queue()
         self.sent_short = 0
         self.closed = False
-        self.on_answer: Callable[[ResponseFrame | CompactResponse], None] | None = None
+        self.on_response: Callable[[ResponseFrame | CompactResponse], None] | None = None
         self.on_end: Callable[[str], None] | None = None
         self.numbers = PartitionNumbers()
         self.known: dict[TopicIdPartition, FetchPartition] = {}
@@ -59,8 +59,8 @@ class FakeLink:
             asked.append(msgspec.structs.replace(before, fetch_offset=offset))
         self.sent.put_nowait(ReplicaFetchRequest(0, 0, tuple(asked)))
 
-    def deliver(self, on_answer: Callable[..., None], on_end: Callable[[str], None]) -> None:
-        self.on_answer, self.on_end = on_answer, on_end
+    def deliver(self, on_response: Callable[..., None], on_end: Callable[[str], None]) -> None:
+        self.on_response, self.on_end = on_response, on_end
 
     def abort(self) -> None:
         self.on_end("aborted")
@@ -68,16 +68,16 @@ class FakeLink:
     async def close(self) -> None:
         self.closed = True
 
-    def answer(self, *results: FetchResult, body: bytes = b"") -> None:
+    def handle(self, *results: FetchResult, body: bytes = b"") -> None:
         if not self.short or any(each.error or each.diverging for each in results):
-            self.on_answer(ResponseFrame(1, FetchResponse(results), memoryview(body)))
+            self.on_response(ResponseFrame(1, FetchResponse(results), memoryview(body)))
             return
         news = []
         for each in results:
             number = self.numbers.name(TopicIdPartition(each.topic_id, each.partition))
             news.append((number, each.leader_epoch, each.size, each.high_watermark or 0, each.log_start_offset or 0))
         try:
-            self.on_answer(decode_answer(encode_answer(news) + body))
+            self.on_response(decode_compact_response(encode_compact_response(news) + body))
         except BadFrame as error:
             self.on_end(str(error))
 
@@ -144,10 +144,10 @@ async def test_one_stream_for_all_partitions_and_the_next_fetch_acknowledges(wor
     assert named(first) == {"T": 0, "U": 0}
     assert first.forgotten == ()
     batch = leaders_batch(0)
-    link.answer(result(size=len(batch), high_watermark=Offset(0)), body=batch)
+    link.handle(result(size=len(batch), high_watermark=Offset(0)), body=batch)
     assert named(await link.next()) == {"T": 1}, "only what moved"
     assert world.broker.replica().log.log_end_offset == 1
-    link.answer(result(high_watermark=Offset(1)))
+    link.handle(result(high_watermark=Offset(1)))
     assert named(await link.next()) == {}
     assert world.broker.replica().high_watermark == 1
     assert world.made == 1
@@ -156,7 +156,7 @@ async def test_one_stream_for_all_partitions_and_the_next_fetch_acknowledges(wor
 async def test_an_error_is_asked_about_again_later(world):
     link = await world.link()
     await link.next()
-    link.answer(result(error=ErrorCode.UNKNOWN_TOPIC_ID))
+    link.handle(result(error=ErrorCode.UNKNOWN_TOPIC_ID))
     seen = [named(await link.next()), named(await link.next())]
     assert {"T": 0} in seen, "the retry hurries past the long poll that is out"
 
@@ -168,10 +168,10 @@ async def test_a_partition_that_the_leader_dropped_is_named_in_full(world, bad):
     await link.next()
     for offset in range(2):  # the first one begins an epoch, which the leader must learn
         batch = leaders_batch(offset)
-        link.answer(result(size=len(batch), high_watermark=Offset(0)), body=batch)
+        link.handle(result(size=len(batch), high_watermark=Offset(0)), body=batch)
         await link.next()
     assert link.sent_short == world.short
-    link.answer(result(**bad))
+    link.handle(result(**bad))
     while "T" not in named(asked := await link.next()):
         pass
     assert asked.max_bytes > 0, "the long form"
@@ -181,9 +181,9 @@ async def test_divergence_truncates_and_asks_again(world):
     link = await world.link()
     await link.next()
     data = leaders_batch(0) + leaders_batch(1)
-    link.answer(result(size=len(data), high_watermark=Offset(0)), body=data)
+    link.handle(result(size=len(data), high_watermark=Offset(0)), body=data)
     await link.next()
-    link.answer(result(diverging=DivergingEpoch(LeaderEpoch(0), Offset(1))))
+    link.handle(result(diverging=DivergingEpoch(LeaderEpoch(0), Offset(1))))
     assert named(await link.next()) == {"T": 1}
     assert world.broker.replica().log.log_end_offset == 1
 
@@ -192,7 +192,7 @@ async def test_an_answer_of_another_epoch_is_dropped(world):
     link = await world.link()
     await link.next()
     batch = leaders_batch(0)
-    link.answer(result(size=len(batch), epoch=4, high_watermark=Offset(1)), body=batch)
+    link.handle(result(size=len(batch), epoch=4, high_watermark=Offset(1)), body=batch)
     await link.next()
     assert world.broker.replica().log.log_end_offset == 0
     assert world.broker.replica().high_watermark == 0
@@ -205,7 +205,7 @@ async def test_an_answer_that_overlaps_a_change_of_role_is_dropped(world):
     quorum.decide(FenceBroker(B, quorum.epochs[B]))  # A leads T and U now
     await world.broker.see()
     batch = leaders_batch(0)
-    link.answer(result(size=len(batch), high_watermark=Offset(1)), body=batch)
+    link.handle(result(size=len(batch), high_watermark=Offset(1)), body=batch)
     for _ in range(5):
         await asyncio.sleep(0)
     assert world.broker.replica().log.log_end_offset == 0
@@ -223,11 +223,11 @@ async def test_damaged_batches_come_again_on_another_stream_and_then_the_leader_
     monkeypatch.setattr(replica_fetcher, "DAMAGED_RETRY_S", 0.001)
     first = await world.link()
     await first.next()
-    first.answer(result(size=len(bad), high_watermark=Offset(8)), body=bad)
+    first.handle(result(size=len(bad), high_watermark=Offset(8)), body=bad)
     second = await world.link()
     assert first.closed, "what is wrong may be the stream"
     assert damaged(await second.next()) == {"T": True, "U": False}
-    second.answer(result(size=len(bad), high_watermark=Offset(8)), body=bad)
+    second.handle(result(size=len(bad), high_watermark=Offset(8)), body=bad)
     while "T" not in (told := damaged(await second.next())):
         pass
     assert told == {"T": True}
@@ -235,7 +235,7 @@ async def test_damaged_batches_come_again_on_another_stream_and_then_the_leader_
     replica = world.broker.replica()
     assert (replica.log.log_end_offset, replica.high_watermark) == (0, 0)
     good = leaders_batch(0)
-    second.answer(result(size=len(good), high_watermark=Offset(0)), body=good)
+    second.handle(result(size=len(good), high_watermark=Offset(0)), body=good)
     while "T" not in (told := damaged(await second.next())):
         pass
     assert told == {"T": False}, "it was appended"
@@ -250,21 +250,21 @@ async def test_a_lost_stream_is_a_new_session_where_everything_is_named(world, h
     link = await world.link()
     await link.next()
     batch = leaders_batch(0)
-    link.answer(result(size=len(batch), high_watermark=Offset(0)), body=batch)
+    link.handle(result(size=len(batch), high_watermark=Offset(0)), body=batch)
     await link.next()
     if how == "lost":
         link.on_end("broke")
     elif how == "torn body":
-        link.answer(result(size=500), body=b"short")
+        link.handle(result(size=500), body=b"short")
     else:
-        link.on_answer(ResponseFrame(1, object(), memoryview(b"")))
+        link.on_response(ResponseFrame(1, object(), memoryview(b"")))
     again = await world.link()
     assert link.closed
     assert named(await again.next()) == {"T": 1, "U": 0}
 
 
 async def test_a_leader_that_says_nothing_is_given_up(world, monkeypatch):
-    monkeypatch.setattr(replica_fetcher, "ANSWER_SLACK_S", -59.999)
+    monkeypatch.setattr(replica_fetcher, "RESPONSE_SLACK_S", -59.999)
     first = await world.link()
     first.abort()  # the next stream waits for a shorter time
     link = await world.link()
@@ -296,14 +296,14 @@ async def test_a_copy_that_is_only_being_made_asks_for_more_when_the_throttle_le
     fetcher._taking = bucket = TokenBucket(lambda: 10, clock)
     world.broker.replica().is_throttled = True
     batch = leaders_batch(0)
-    link.answer(
+    link.handle(
         result(size=len(batch), high_watermark=Offset(0)),
         result(OTHER, size=len(batch), high_watermark=Offset(0)),
         body=batch + batch,
     )
     assert named(await link.next()) == {"U": 1}
     assert bucket.allowance() == 0
-    link.answer()
+    link.handle()
     assert named(await link.next()) == {}, "held back, however often it is looked at"
     clock.seconds += 1000
     assert named(await link.next()) == {"T": 1}
@@ -314,15 +314,15 @@ async def test_a_deletion_is_reported_once_it_is_on_disk(world):
     link = await world.link()
     await link.next()
     batches = b"".join(leaders_batch(offset) for offset in range(3))
-    link.answer(result(size=len(batches), high_watermark=Offset(3)), body=batches)
+    link.handle(result(size=len(batches), high_watermark=Offset(3)), body=batches)
     await link.next()
     world.broker.executor.free.clear()  # the disk is slow
-    link.answer(result(high_watermark=Offset(3), log_start_offset=Offset(2)))
+    link.handle(result(high_watermark=Offset(3), log_start_offset=Offset(2)))
     assert named(await link.next()) == {}
     log = world.broker.replica().log
     assert (log.log_start_offset, log.lasting_log_start) == (2, 0)
     batch = leaders_batch(3)
-    link.answer(result(size=len(batch), high_watermark=Offset(3), log_start_offset=Offset(2)), body=batch)
+    link.handle(result(size=len(batch), high_watermark=Offset(3), log_start_offset=Offset(2)), body=batch)
     (asked,) = (await link.next()).changed
     assert (asked.fetch_offset, asked.log_start_offset) == (4, 0), "a fetch for other reasons reports nothing early"
     world.broker.executor.free.set()
@@ -338,20 +338,20 @@ async def test_batches_that_come_twice_are_appended_once(world):
     link = await world.link()
     await link.next()
     batch = leaders_batch(0)
-    link.answer(result(size=len(batch), high_watermark=Offset(1)), body=batch)
+    link.handle(result(size=len(batch), high_watermark=Offset(1)), body=batch)
     assert named(await link.next()) == {"T": 1}
-    link.answer(result(high_watermark=Offset(1), log_start_offset=Offset(1)))
+    link.handle(result(high_watermark=Offset(1), log_start_offset=Offset(1)))
     assert named(await link.next()) == {}
     (asked,) = (await link.next()).changed
     assert (asked.fetch_offset, asked.log_start_offset) == (1, 1)
     for known in (1, 2):
         batch = leaders_batch(1)
-        link.answer(result(size=len(batch), high_watermark=Offset(known), log_start_offset=Offset(1)), body=batch)
+        link.handle(result(size=len(batch), high_watermark=Offset(known), log_start_offset=Offset(1)), body=batch)
     assert named(await link.next()) == {"T": 2}
     replica = world.broker.replica()
     assert (replica.log.log_end_offset, replica.high_watermark) == (2, 2), "the second answer has news, too"
     batch = leaders_batch(2)
-    link.answer(result(size=len(batch), high_watermark=Offset(2), log_start_offset=Offset(1)), body=batch)
+    link.handle(result(size=len(batch), high_watermark=Offset(2), log_start_offset=Offset(1)), body=batch)
     assert named(await link.next()) == {"T": 3}
     assert not link.closed
 
@@ -361,7 +361,7 @@ async def test_a_deletion_that_cannot_be_written_is_tried_again(world, monkeypat
     link = await world.link()
     await link.next()
     batch = leaders_batch(0)
-    link.answer(result(size=len(batch), high_watermark=Offset(1)), body=batch)
+    link.handle(result(size=len(batch), high_watermark=Offset(1)), body=batch)
     await link.next()
     write, failures = world.broker.logs.checkpoint_log_starts, [OSError("full"), OSError("full")]
 
@@ -371,7 +371,7 @@ async def test_a_deletion_that_cannot_be_written_is_tried_again(world, monkeypat
         write()
 
     monkeypatch.setattr(world.broker.logs, "checkpoint_log_starts", fail_twice)
-    link.answer(result(high_watermark=Offset(1), log_start_offset=Offset(1)))
+    link.handle(result(high_watermark=Offset(1), log_start_offset=Offset(1)))
     assert named(await link.next()) == {}
     (asked,) = (await link.next()).changed
     assert (asked.log_start_offset, failures) == (1, [])
@@ -382,11 +382,11 @@ async def test_a_log_that_retention_has_shortened_is_reported_too(world):
     link = await world.link()
     await link.next()
     batches = b"".join(leaders_batch(offset) for offset in range(3))
-    link.answer(result(size=len(batches), high_watermark=Offset(3)), body=batches)
+    link.handle(result(size=len(batches), high_watermark=Offset(3)), body=batches)
     await link.next()
     world.broker.replica().log.advance_log_start(Offset(2))
     world.broker.logs.checkpoint_log_starts()
-    link.answer(result(high_watermark=Offset(3), log_start_offset=Offset(1)))
+    link.handle(result(high_watermark=Offset(3), log_start_offset=Offset(1)))
     (asked,) = (await link.next()).changed
     assert asked.log_start_offset == 2
 
@@ -413,7 +413,7 @@ async def test_a_request_that_cannot_be_made_ends_the_stream(world, monkeypatch,
         if step == "_question":
             fetcher.follow(world.broker.replica())
         else:
-            link.answer(result(error=ErrorCode.UNKNOWN_TOPIC_ID))  # asked about again later
+            link.handle(result(error=ErrorCode.UNKNOWN_TOPIC_ID))  # asked about again later
         while not link.closed:
             await asyncio.sleep(0)
     assert named(await (await world.link()).next()) == {"T": 0, "U": 0}

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.records import batches_in
 from ottla.log.model import LeaderEpoch, Offset
-from ottla.protocol.compact_fetch import decode_answer
+from ottla.protocol.compact_fetch import decode_compact_response
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.raft.metadata.commands import DeleteTopic, FenceBroker, UnfenceBroker
@@ -39,9 +39,9 @@ class Asker:
             session.receive(request)
             known.update({asked.partition: replace(asked) for asked in request.changed})
 
-    def answer(self, session: ReplicaSession, budget: int) -> tuple[FetchResponse, list[bytes]]:
-        usual = session.collect_last_batch(budget) if self.short else None
-        parts = [usual] if usual else session.collect_short(budget) if self.short else None
+    def handle(self, session: ReplicaSession, budget: int) -> tuple[FetchResponse, list[bytes]]:
+        fast = session.collect_last_batch(budget) if self.short else None
+        parts = [fast] if fast else session.collect_short(budget) if self.short else None
         if parts is None:
             response, parts = session.collect(budget)
             for result in response.partitions:
@@ -51,7 +51,7 @@ class Asker:
             return response, parts
         self.short_answers += 1
         numbers = list(self.known.get(session, {}))
-        found = decode_answer(b"".join(parts))
+        found = decode_compact_response(b"".join(parts))
         results = [
             FetchResult(
                 TOPIC, numbers[number], ErrorCode.NONE, high, start, size, leader=session_leader, leader_epoch=epoch
@@ -92,7 +92,7 @@ def name(partition=0, offset=0, epoch=0, **more) -> FetchPartition:
 
 def ask(session: ReplicaSession, *changed: FetchPartition, forgotten=(), budget=BUDGET):
     asker.question(session, ReplicaFetchRequest(0, budget, changed, forgotten))
-    return asker.answer(session, budget)
+    return asker.handle(session, budget)
 
 
 def append(broker: OneBroker, partition=0, value=b"v", count=1) -> None:

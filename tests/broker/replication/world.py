@@ -22,7 +22,7 @@ from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import batches_in
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
-from ottla.protocol.compact_fetch import decode_answer, decode_question, encode_question
+from ottla.protocol.compact_fetch import decode_compact_response, decode_question, encode_question
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
 from ottla.raft.metadata.commands import (
@@ -87,7 +87,7 @@ class Stream:
     leader: "Node"
     session: ReplicaSession
     named: bool = False
-    answer: tuple[FetchResult, bytes] | None = None
+    response: tuple[FetchResult, bytes] | None = None
     known: tuple[PartitionFollower, LeaderEpoch | None] | None = None  # the fields that a short request may leave out
 
 
@@ -278,25 +278,25 @@ class World:
             node.stream = Stream(leader, session)
             leader.serving.append(node.stream)
         stream = node.stream
-        if stream.answer is not None:
+        if stream.response is not None:
             return
         self.ask(stream, replica)
-        usual = stream.session.collect_last_batch(1 << 20) if self.short else None
-        self.counts["last batch"] += usual is not None
-        parts = [usual] if usual else stream.session.collect_short(1 << 20) if self.short else None
+        fast = stream.session.collect_last_batch(1 << 20) if self.short else None
+        self.counts["last batch"] += fast is not None
+        parts = [fast] if fast else stream.session.collect_short(1 << 20) if self.short else None
         if parts is not None:
-            news, batches = decode_answer(b"".join(parts))
+            news, batches = decode_compact_response(b"".join(parts))
             self.counts["short answer"] += len(news)
             if news:
                 [(_, epoch, size, high_watermark, log_start)], [data] = news, batches
                 result = FetchResult(
                     TOPIC_ID, 0, ErrorCode.NONE, Offset(high_watermark), Offset(log_start), size, leader_epoch=epoch
                 )
-                stream.answer = result, bytes(data)
+                stream.response = result, bytes(data)
             return
         response, parts = stream.session.collect(1 << 20)
         if response.partitions:
-            stream.answer = response.partitions[0], b"".join(parts)
+            stream.response = response.partitions[0], b"".join(parts)
 
     def ask(self, stream: Stream, replica: Replica) -> None:
         follower, log = replica.follower, replica.log
@@ -314,12 +314,12 @@ class World:
 
     def deliver(self, node: Node) -> None:
         stream, replica = node.stream, node.replica
-        if stream is None or stream.answer is None or replica is None or replica.follower is None:
+        if stream is None or stream.response is None or replica is None or replica.follower is None:
             return
         if not self.linked(node, stream.leader):
             self.hang_up(node)
             return
-        (result, data), stream.answer = stream.answer, None
+        (result, data), stream.response = stream.response, None
         if result.error is not ErrorCode.NONE or result.diverging is not None:
             stream.known = None
         if result.error is ErrorCode.NONE and result.leader_epoch != replica.follower.leader_epoch:

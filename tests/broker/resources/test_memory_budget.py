@@ -111,19 +111,19 @@ async def test_unsent_responses_far_above_their_share_lose_the_oldest_at_once() 
 
 @pytest.mark.parametrize("seed", range(20))
 async def test_every_request_ends_and_nothing_stays_counted(seed: int) -> None:
-    chance, budget, peak = random.Random(seed), MemoryBudget(64 * MB), 0
+    rng, budget, peak = random.Random(seed), MemoryBudget(64 * MB), 0
 
     async def request() -> None:
         nonlocal peak
         with budget.reservation("incomplete_requests") as body, budget.reservation("handlers") as work:
             for reservation in (body, work):
-                await reservation.acquire(chance.choice((20_000, MB, 3 * MB, 5 * MB)))
+                await reservation.acquire(rng.choice((20_000, MB, 3 * MB, 5 * MB)))
                 peak = max(peak, budget.used)
-                for _ in range(chance.randrange(5)):
+                for _ in range(rng.randrange(5)):
                     await asyncio.sleep(0)
 
     tasks = [asyncio.create_task(request()) for _ in range(300)]
-    for task in chance.sample(tasks, 50):
+    for task in rng.sample(tasks, 50):
         await asyncio.sleep(0)
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

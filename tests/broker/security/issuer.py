@@ -73,12 +73,14 @@ class Issuer:
                 """Give a client its token, as its id and secret in the Authorization header say (RFC 6749, 4.4)."""
                 self.rfile.read(int(self.headers["Content-Length"]))
                 user = base64.b64decode(self.headers["Authorization"].removeprefix("Basic ")).decode().partition(":")[0]
-                answer = json.dumps({"access_token": issuer.token(sub=user), "token_type": "Bearer", "expires_in": 600})
+                response = json.dumps(
+                    {"access_token": issuer.token(sub=user), "token_type": "Bearer", "expires_in": 600}
+                )
                 self.send_response(200)
                 self.send_header("Content-Type", "application/json")
-                self.send_header("Content-Length", str(len(answer)))
+                self.send_header("Content-Length", str(len(response)))
                 self.end_headers()
-                self.wfile.write(answer.encode())
+                self.wfile.write(response.encode())
 
             def log_message(self, *_: Any) -> None:
                 pass
@@ -100,8 +102,8 @@ class Issuer:
 
     def claims(self, **changed: Any) -> dict[str, Any]:
         """Return the claims of a valid token, with some changed. A claim of None is left out."""
-        usual = {"iss": self.url, "aud": ["account", AUDIENCE], "sub": "alice", "exp": int(time.time()) + 600}
-        return {name: value for name, value in {**usual, **changed}.items() if value is not None}
+        fast = {"iss": self.url, "aud": ["account", AUDIENCE], "sub": "alice", "exp": int(time.time()) + 600}
+        return {name: value for name, value in {**fast, **changed}.items() if value is not None}
 
     def token(
         self, key: str = "one", algorithm: str = "ES256", header: Mapping[str, Any] | None = None, **claims: Any

@@ -30,7 +30,7 @@ from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.protocol.frames import decode_response
 from ottla.protocol.requests import ErrorResponse
-from ottla.raft.membership.bootstrap import FORMING_PATH
+from ottla.raft.membership.bootstrap import BOOTSTRAP_PATH
 from ottla.raft.membership.joining import JoinHandler
 from ottla.raft.membership.unsafe_recovery import RecoveryHandler
 from ottla.raft.metadata.security.state import NO_SECURITY, Security
@@ -55,8 +55,8 @@ class Secured(NamedTuple):
         url = f"http://{self.servers.servers[0]}{path}"
         request = urllib.request.Request(url, data, headers, method=method)
         try:
-            with urllib.request.urlopen(request, timeout=30) as answer:
-                return answer.status, answer.read()
+            with urllib.request.urlopen(request, timeout=30) as response:
+                return response.status, response.read()
         except urllib.error.HTTPError as refused:
             return refused.code, refused.read()
 
@@ -135,9 +135,9 @@ async def test_the_first_release_gets_the_code_that_it_knows(secured: Secured) -
     async with aiohttp.ClientSession() as session:
         url = f"http://{secured.servers.servers[0]}/v1/stream"
         stream = await open_stream(session, url, SystemRandomSource(), message_bytes_max=1 << 20)
-        answer = decode_response(await stream.receive_bytes()).message
-        assert isinstance(answer, ErrorResponse)
-        assert answer.error == 31
+        response = decode_response(await stream.receive_bytes()).message
+        assert isinstance(response, ErrorResponse)
+        assert response.error == 31
         stream.abort()
 
 
@@ -174,7 +174,9 @@ def test_a_node_that_starts_lets_nobody_in_before_it_knows_the_users(tmp_path: P
 
 def test_every_path_has_a_row() -> None:
     async def routes() -> set[tuple[str, str]]:
-        desk: Any = SimpleNamespace(add_routes=lambda app: app.router.add_post(FORMING_PATH, JoinHandler(None).handle))
+        desk: Any = SimpleNamespace(
+            add_routes=lambda app: app.router.add_post(BOOTSTRAP_PATH, JoinHandler(None).handle)
+        )
         logins = HttpLogins(lambda: NO_SECURITY, None, SystemClock(), SystemRandomSource())
         door = HttpServer(
             SimpleNamespace(),
@@ -233,23 +235,23 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
     there = path.format(**names) + QUERIES.get((method, path), "")
     assert secured.http(there, "", method, body)[0] == 401
     assert secured.http(there, "no-token", method, body)[0] == 401
-    status, answer = 503, b""
+    status, response = 503, b""
     while status == 503:  # a coordinator is still loading
-        status, answer = secured.http(there, "nobody", method, body)
+        status, response = secured.http(there, "nobody", method, body)
     if (method, path) == ("POST", "/v1/session"):
         assert status == 401, "it takes only a password"
     elif path == "/v1/session":
-        assert json.loads(answer) == {"user": "nobody", "roles": [], "mode": "on", "tls_required": True}
+        assert json.loads(response) == {"user": "nobody", "roles": [], "mode": "on", "tls_required": True}
     elif path == "/openapi.json":
         assert status == 200
     elif method == "GET" and path in LISTS:
-        assert (status, next(iter(json.loads(answer).values()))) == (200, [])
+        assert (status, next(iter(json.loads(response).values()))) == (200, [])
     elif path == "/associations{rest}" and method in ("GET", "POST"):
         assert status == (200 if method == "GET" else 404), "serializers ask here first, and there is nothing"
     elif path == "/v1/transactions/{id}":
         assert status == 404, "it looks like one that never was"
     else:
-        assert status == 403, answer
+        assert status == 403, response
 
 
 def test_http_acts_with_the_rights_of_the_caller(secured: Secured) -> None:

@@ -29,9 +29,9 @@ def answer_to(servers: LocalCluster, length: int, body: bytes) -> bytes:
     host, _, port = servers.servers[0].rpartition(":")
     with socket.create_connection((host, int(port)), timeout=30) as connection:
         connection.sendall(f"POST /v1/login HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n".encode() + body)
-        answer = HTTPResponse(connection)
-        answer.begin()
-        return answer.read()  # not until the node closes the connection, for which it waits ten seconds
+        response = HTTPResponse(connection)
+        response.begin()
+        return response.read()  # not until the node closes the connection, for which it waits ten seconds
 
 
 def test_the_body_of_a_login_is_small_and_comes_in_time(servers: LocalCluster) -> None:

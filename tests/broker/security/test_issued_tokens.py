@@ -46,8 +46,8 @@ class Node:
     async def login(self, token: str) -> Authentication:
         return await self.tokens.login(token.encode())
 
-    async def refuses(self, token: str, why: str = ".") -> None:
-        with pytest.raises(LoginFailed, match=why):
+    async def refuses(self, token: str, reason: str = ".") -> None:
+        with pytest.raises(LoginFailed, match=reason):
             await self.login(token)
 
 

@@ -31,8 +31,8 @@ class Company(NamedTuple):
         url = f"http://{self.servers.servers[0]}{path}"
         try:
             asked = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
-            with urllib.request.urlopen(asked, timeout=30) as answer:
-                return answer.status, answer.read()
+            with urllib.request.urlopen(asked, timeout=30) as response:
+                return response.status, response.read()
         except urllib.error.HTTPError as refused:
             return refused.code, refused.read()
 
@@ -142,8 +142,8 @@ def test_a_request_that_follows_a_topic_ends_with_the_token(company: Company) ->
     url = f"http://{company.servers.servers[0]}/v1/topics/orders/records?from=end"
     headers = {"Authorization": f"Bearer {expiring(company.issuer)}", "Accept": "text/event-stream"}
     asked = urllib.request.Request(url, headers=headers)
-    with urllib.request.urlopen(asked, timeout=30) as answer, pytest.raises((ConnectionError, IncompleteRead)):
-        answer.read()
+    with urllib.request.urlopen(asked, timeout=30) as response, pytest.raises((ConnectionError, IncompleteRead)):
+        response.read()
 
 
 def test_commands(company: Company, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -157,8 +157,8 @@ def log_in(raw: Raw, token: str) -> tuple[int, bytes, float]:
     """Log in with OAUTHBEARER. Returns the error, the answer, and the allowed length of the session."""
     assert raw.ask(request_class(ApiKey.SASL_HANDSHAKE, 1)(mechanism="OAUTHBEARER")).error_code == 0
     message = b"n,,\x01auth=Bearer " + token.encode() + b"\x01\x01"
-    answer = raw.ask(request_class(ApiKey.SASL_AUTHENTICATE, 1)(auth_bytes=message))
-    return answer.error_code, answer.auth_bytes, answer.session_lifetime.total_seconds()
+    response = raw.ask(request_class(ApiKey.SASL_AUTHENTICATE, 1)(auth_bytes=message))
+    return response.error_code, response.auth_bytes, response.session_lifetime.total_seconds()
 
 
 def test_kafka_clients(company: Company) -> None:

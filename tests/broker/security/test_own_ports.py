@@ -55,8 +55,8 @@ async def code(url: str, token: str) -> str:
 
 async def status(url: str, user: str = "", method: str = "GET") -> int:
     headers = {"authorization": user} if user else {}
-    async with aiohttp.ClientSession() as session, session.request(method, url, headers=headers) as answer:
-        return answer.status
+    async with aiohttp.ClientSession() as session, session.request(method, url, headers=headers) as response:
+        return response.status
 
 
 @asynccontextmanager
@@ -64,10 +64,10 @@ async def worker(visitors: HttpAuthenticator, secret: str | None) -> Any:
     """Open a worker's port without the worker."""
     site = web.Application(middlewares=[problems, guard(secret, visitors)])
 
-    async def answer(request: web.Request) -> web.Response:
+    async def handle(request: web.Request) -> web.Response:
         return web.Response()
 
-    site.add_routes([web.get("/connectors", answer), web.put("/connectors", answer), web.get("/health", answer)])
+    site.add_routes([web.get("/connectors", handle), web.put("/connectors", handle), web.get("/health", handle)])
     async with TestServer(site) as server:
         yield str(server.make_url("/connectors"))
 

@@ -64,9 +64,9 @@ class Behind:
         return SimpleNamespace(), []
 
     def ask(self, request: Any) -> Any:
-        return asyncio.run(self.answer(request))
+        return asyncio.run(self.handle(request))
 
-    async def answer(self, request: Any) -> Any:
+    async def handle(self, request: Any) -> Any:
         return (await self.checks.begin(request, memoryview(b"")))[0]
 
 
@@ -118,15 +118,15 @@ def test_without_an_entry_a_user_gets_nothing(request_type: type) -> None:
         permitted = behind.checks.permitted(request, [memoryview(b"")])
         assert (permitted.request.partitions, permitted.batches) == ((), [])
         return
-    answer = behind.ask(request)
+    response = behind.ask(request)
     if request_type in (FetchRequest, MetadataRequest):
-        named = answer.topics if request_type is MetadataRequest else answer.partitions
+        named = response.topics if request_type is MetadataRequest else response.partitions
         assert [each.error for each in named] == [ErrorCode.TOPIC_AUTHORIZATION_FAILED]
         assert all(
             not (asked.topics if request_type is MetadataRequest else asked.partitions) for asked in behind.asked
         )
         return
-    assert answer.error in DENIED
+    assert response.error in DENIED
     assert behind.asked == []
 
 
@@ -160,13 +160,13 @@ def test_a_request_is_served_in_part() -> None:
 
 def test_a_hidden_topic_looks_like_one_that_never_was() -> None:
     behind = Behind(entry("topic:orders", "read"))
-    answer = behind.ask(MetadataRequest(("orders", "secret", "never"), True))
-    assert [(each.name, each.error, each.topic_id) for each in answer.topics] == [
+    response = behind.ask(MetadataRequest(("orders", "secret", "never"), True))
+    assert [(each.name, each.error, each.topic_id) for each in response.topics] == [
         ("orders", 0, "id-orders"),
         ("secret", 29, None),
         ("never", 29, None),
     ]
-    assert answer.topics[1].message.replace("secret", "never") == answer.topics[2].message
+    assert response.topics[1].message.replace("secret", "never") == response.topics[2].message
     assert [topic.name for topic in behind.ask(MetadataRequest(None)).topics] == ["orders"]
 
 

@@ -106,7 +106,7 @@ def with_token(user_name: str = "a") -> Cluster:
 @pytest.mark.parametrize("more", [b"", b"host=h\x01port=1\x01"])
 async def test_a_token_logs_its_user_in_until_it_expires(header: bytes, more: bytes) -> None:
     step = await bearer(with_token()).respond(header + b"\x01" + more + b"auth=Bearer " + TOKEN + b"\x01\x01")
-    assert step.answer == b""
+    assert step.response == b""
     assert step.login is not None
     assert (step.login.principal, step.login.expires_at_ms) == ("User:a", 1_000)
 

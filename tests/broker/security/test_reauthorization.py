@@ -119,8 +119,11 @@ class Scene:
     async def http(self, method: str, path: str, **more: Any) -> str:
         headers = {"authorization": f"Bearer {self.token}", **more.pop("headers", {})}
         url = path if path.startswith("http") else f"http://{self.servers.servers[0]}{path}"
-        async with aiohttp.ClientSession() as session, session.request(method, url, headers=headers, **more) as answer:
-            return (await answer.text()).replace("-", "_")
+        async with (
+            aiohttp.ClientSession() as session,
+            session.request(method, url, headers=headers, **more) as response,
+        ):
+            return (await response.text()).replace("-", "_")
 
     async def write(self) -> None:
         async with self.admin.producer() as producer:
@@ -147,7 +150,7 @@ class Scene:
     async def second_member(self) -> Any:
         """Let ``a`` join. Its assignment does not come."""
         leader = await self.first_member()
-        self.waits_in(GroupsApi, "answer", JoinGroupRequest)
+        self.waits_in(GroupsApi, "handle", JoinGroupRequest)
         joining = asyncio.create_task(self.sdk(self.join()))
         await asyncio.to_thread(self.waits.wait, 30)
         await self.sdk(self.join(leader), self.admin)
@@ -212,18 +215,18 @@ async def sdk_jobs(scene: Scene) -> Start:
 
 async def sdk_join(scene: Scene) -> Start:
     await scene.first_member()
-    scene.waits_in(GroupsApi, "answer", JoinGroupRequest)
+    scene.waits_in(GroupsApi, "handle", JoinGroupRequest)
     return sdk_error(scene, scene.join())
 
 
 async def sdk_sync(scene: Scene) -> Start:
     joined = await scene.second_member()
-    scene.waits_in(GroupsApi, "answer", SyncGroupRequest)
+    scene.waits_in(GroupsApi, "handle", SyncGroupRequest)
     return sdk_error(scene, SyncGroupRequest(scene.name, joined.generation_id, joined.member_id))
 
 
 async def sdk_committed_offsets(scene: Scene) -> Start:
-    scene.hold(GroupsApi, "answer")
+    scene.hold(GroupsApi, "handle")
     return sdk_error(scene, OffsetFetchRequest(scene.name, None))
 
 
@@ -243,7 +246,7 @@ async def sdk_transactional_produce(scene: Scene) -> Start:
 
 def backup(request: Callable[[Scene], Any]) -> Callable[[Scene], Awaitable[Start]]:
     async def prepare(scene: Scene) -> Start:
-        scene.hold(BackupApi, "answer")
+        scene.hold(BackupApi, "handle")
         return sdk_error(scene, request(scene))
 
     return prepare
@@ -319,7 +322,7 @@ async def kafka_share_session(scene: Scene) -> Start:
 
 async def kafka_join(scene: Scene) -> Start:
     await scene.first_member()
-    scene.waits_in(GroupsApi, "answer", JoinGroupRequest)
+    scene.waits_in(GroupsApi, "handle", JoinGroupRequest)
     schema = request_class(ApiKey.JOIN_GROUP, 3)
     protocols = (inner(schema, "protocols")(name="p", metadata=b""),)
     times = {"session_timeout": MINUTE, "rebalance_timeout": MINUTE}
@@ -328,14 +331,14 @@ async def kafka_join(scene: Scene) -> Start:
 
 async def kafka_sync(scene: Scene) -> Start:
     joined = await scene.second_member()
-    scene.waits_in(GroupsApi, "answer", SyncGroupRequest)
+    scene.waits_in(GroupsApi, "handle", SyncGroupRequest)
     member = {"generation_id": joined.generation_id, "member_id": joined.member_id}
     return kafka(scene, request_class(ApiKey.SYNC_GROUP, 3)(group_id=scene.name, assignments=(), **member))
 
 
 async def kafka_committed_offsets(scene: Scene) -> Start:
     await scene.first_member()
-    scene.hold(GroupsApi, "answer")
+    scene.hold(GroupsApi, "handle")
     return kafka(scene, request_class(ApiKey.OFFSET_FETCH, 5)(group_id=scene.name, topics=None))
 
 

@@ -72,8 +72,8 @@ def test_a_waiting_fetch_of_a_kafka_client_ends(
         revoke(admin)
         response = raw.receive()
         assert response is not None
-        answer = read_response(ApiKey.FETCH, 11, split_header(ApiKey.FETCH, 11, response)[1])
-        assert answer.responses[0].partitions[0].error_code == 29
+        reply = read_response(ApiKey.FETCH, 11, split_header(ApiKey.FETCH, 11, response)[1])
+        assert reply.responses[0].partitions[0].error_code == 29
     admin.admin.grant("a", "read", "topic:orders")
     with waiting_fetch(servers, polled) as raw:
         remove(admin)

@@ -38,9 +38,9 @@ def test_the_examples_of_the_standards(
     stored = hashlib.new(name, hmac.digest(salted, b"Client Key", name)).digest()
     credential = Credential(mechanism, b64decode(salt), 4096, stored, hmac.digest(salted, b"Server Key", name))
     exchange = ScramExchange(mechanism, Cluster(user=User(7, False, (credential,))).accounts, more)
-    assert exchange.respond(f"n,,n=user,r={nonce}".encode()).answer == f"r={nonce}{more},s={salt},i=4096".encode()
+    assert exchange.respond(f"n,,n=user,r={nonce}".encode()).response == f"r={nonce}{more},s={salt},i=4096".encode()
     step = exchange.respond(f"c=biws,r={nonce}{more},p={proof}".encode())
-    assert step.answer == f"v={signature}".encode()
+    assert step.response == f"v={signature}".encode()
     assert step.login is not None
     assert (step.login.user, step.login.version) == ("user", 7)
 
@@ -49,8 +49,8 @@ def log_in(cluster: Cluster, client: ScramClient, mechanism: Any = "SCRAM-SHA-25
     exchange = ScramExchange(mechanism, cluster.accounts, more)
     challenge = exchange.respond(client.first)
     assert challenge.login is None
-    step = exchange.respond(client.respond(challenge.answer))
-    assert step.answer == client.expected
+    step = exchange.respond(client.respond(challenge.response))
+    assert step.response == client.expected
     assert step.login is not None
     return step.login.principal
 
@@ -83,8 +83,8 @@ def test_an_unknown_user_fails_as_late_as_a_wrong_password(name: str) -> None:
     cluster = Cluster(a=user("secret"))
     first, second = (ScramExchange("SCRAM-SHA-256", cluster.accounts, "xyz") for _ in range(2))
     client = ScramClient(name, "wrong")
-    challenge = first.respond(client.first).answer
-    assert second.respond(client.first).answer == challenge, "the salt stays the same"
+    challenge = first.respond(client.first).response
+    assert second.respond(client.first).response == challenge, "the salt stays the same"
     with pytest.raises(LoginFailed, match="wrong user or password") as failed:
         first.respond(client.respond(challenge))
     assert failed.value.user == name
@@ -111,7 +111,7 @@ def test_a_first_message_that_is_not_valid_or_names_another_user_is_refused(mess
 
 def test_the_own_name_is_no_other_user() -> None:
     exchange = ScramExchange("SCRAM-SHA-256", Cluster(a=user("secret")).accounts, "xyz")
-    assert exchange.respond(b"n,a=a,n=a,r=b").answer.startswith(b"r=bxyz,")
+    assert exchange.respond(b"n,a=a,n=a,r=b").response.startswith(b"r=bxyz,")
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_a_last_message_that_was_changed_is_refused(old: bytes, new: bytes) -> N
         ScramExchange("SCRAM-SHA-256", Cluster(a=user("secret")).accounts, "xyz"),
         ScramClient("a", "secret"),
     )
-    message = client.respond(exchange.respond(client.first).answer)
+    message = client.respond(exchange.respond(client.first).response)
     assert old in message
     with pytest.raises(LoginFailed):
         exchange.respond(message.replace(old, new))

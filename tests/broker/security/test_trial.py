@@ -134,8 +134,8 @@ def test_another_program_of_the_machine_stays_in_the_list(
 def test_requests_over_http_are_served_and_noted(servers: LocalCluster, admin: sync.Client) -> None:
     url = f"http://{servers.servers[0]}/v1/topics/orders/records"
     request = urllib.request.Request(url, b'{"value": {"data": 1}}', {"content-type": "application/json"})
-    with urllib.request.urlopen(request, timeout=30) as answer:
-        assert answer.status == 200
+    with urllib.request.urlopen(request, timeout=30) as response:
+        assert response.status == 200
     assert ("ANONYMOUS", "write", "orders") in lacks(admin.admin.list_refusals().refusals)
     with urllib.request.urlopen(f"http://{servers.servers[0]}/metrics", timeout=30):
         assert ("ANONYMOUS", "describe", "kafka-cluster") in lacks(admin.admin.list_refusals().refusals)

@@ -32,7 +32,7 @@ from ottla.connect.workers.start import run_worker
 from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.streams import App
 from ottla.streams.queries.service import OtherWorkers
-from ottla.streams.registry.reader import read_roster
+from ottla.streams.registry.reader import read_registry
 from tests.streams.test_queries import until_roster, working
 
 SECRET = b"0123456789abcdef0123456789abcdef"
@@ -141,7 +141,7 @@ async def test_workers_of_an_application_ask_each_other_over_tls(
             await producer.send("words", 1, key=entry["key"])
         async with working(app, secured.servers, tmp_path) as first, working(app, secured.servers, tmp_path):
             await until_roster(client, app, 2, 2)
-            assert all(entry.has_tls for entry in await read_roster(client, "counts"))
+            assert all(entry.has_tls for entry in await read_registry(client, "counts"))
             url, login = first.replace("http", "https"), {"authorization": f"Bearer {secured.tokens['worker']}"}
             async with asyncio.timeout(40):
                 while (
@@ -271,14 +271,14 @@ async def test_refused_requests_for_a_certificate(secured: Secured, wanted: dict
 
 
 async def test_the_names_of_other_nodes_count_also_while_they_are_down() -> None:
-    answer: Any = Mock(spec=DescribeNodeResponse)
-    answer.tls = SimpleNamespace(names=("10.0.0.2", "FD00:0:0:0:0:0:0:2"))
+    response: Any = Mock(spec=DescribeNodeResponse)
+    response.tls = SimpleNamespace(names=("10.0.0.2", "FD00:0:0:0:0:0:0:2"))
     broker = SimpleNamespace(broker_id=2, host="n2.test", fenced=False, listeners=[SimpleNamespace(host="out.test")])
     image: Any = SimpleNamespace(brokers={2: broker})
-    answers, issuer = iter([None, answer, None]), WorkerCertificates()
+    responses, issuer = iter([None, response, None]), WorkerCertificates()
 
     async def ask(*arguments: Any) -> Any:
-        return next(answers)
+        return next(responses)
 
     async def refused(name: str, source: str, nodes: NodeNames) -> bool:
         return await why_refused(canonical(name), source, nodes, is_admin=True) is not None

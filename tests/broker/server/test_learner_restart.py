@@ -19,8 +19,8 @@ def test_a_learner_that_nobody_teaches_any_more_starts_again() -> None:
 
     async def learn(node: Node) -> bool:
         """Make an observer a learner, as a controller does that then finds a better one."""
-        assert node.parts is not None
-        seat = node.parts.quorum
+        assert node.components is not None
+        seat = node.components.quorum
         if seat.takes_part:
             return False
         seat.wanted(takes_part=True)
@@ -35,8 +35,8 @@ def test_a_learner_that_nobody_teaches_any_more_starts_again() -> None:
         while learner is None:  # until one of the four has lost its vote
             for node, loop in list(started):
                 if asyncio.run_coroutine_threadsafe(learn(node), loop).result(30):
-                    assert node.parts is not None
-                    learner = node.parts.node_id
+                    assert node.components is not None
+                    learner = node.components.node_id
                     running.kill(learner)
                     break
             else:

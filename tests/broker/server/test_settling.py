@@ -60,8 +60,8 @@ def test_replicas_that_the_node_has_no_more_are_not_waited_for(now: dict[str, To
 
 def get(server: str, path: str) -> tuple[int, dict[str, object]]:
     try:
-        with urllib.request.urlopen(f"http://{server}{path}", timeout=10) as answer:
-            return answer.status, json.loads(answer.read())
+        with urllib.request.urlopen(f"http://{server}{path}", timeout=10) as response:
+            return response.status, json.loads(response.read())
     except urllib.error.HTTPError as refusal:
         return refusal.code, json.loads(refusal.read())
 

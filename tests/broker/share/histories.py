@@ -33,12 +33,12 @@ class Leader:
 
 class History:
     def __init__(self, seed, *, records=12, attempts=4, dead_letters=True, failing=0.3):
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.now_s = 0.0
         self.limits = ShareLimits(
             lock_s=LOCK_S, attempts_max=attempts, locks_max=5, dead_letter_topic="dlq.jobs" if dead_letters else ""
         )
-        self.records = [offset for offset in range(records) if self.chance.random() > 0.15]
+        self.records = [offset for offset in range(records) if self.rng.random() > 0.15]
         self.end = records
         self.failing = failing
         self.keeper, self.log = ShareCoordinatorShard(), []
@@ -49,7 +49,7 @@ class History:
         self.attempts: dict[int, int] = {}
         self.takings: dict[int, int] = {}
         self.locked: dict[int, tuple[float, int]] = {}  # the end of the lock, as its worker knows it
-        self.in_hand: list[tuple[Leader, AcquiredRange]] = []
+        self.acquired_records: list[tuple[Leader, AcquiredRange]] = []
         self.write_to_keeper(InitializeState(KEY, 1, 0))
         self.leaders = [self.new_leader(0)]
 
@@ -68,7 +68,7 @@ class History:
 
     def restore_keeper(self):
         """Replace the keeper by one that reads the log, from which all unnecessary records have been deleted."""
-        if self.chance.random() < 0.5:
+        if self.rng.random() < 0.5:
             self.store(self.keeper.old_snapshots(1 << 60))
         first = self.keeper.needed_from
         self.keeper = ShareCoordinatorShard()
@@ -81,7 +81,7 @@ class History:
     def new_leader(self, epoch):
         stored = self.write_to_keeper(ReadState(KEY, epoch))
         assert stored.error is ErrorCode.NONE
-        jobs = InFlightRecords(stored.start, lambda: self.limits, self.chance.random)
+        jobs = InFlightRecords(stored.start, lambda: self.limits, self.rng.random)
         jobs.restore(stored, None, self.now_s, int(self.now_s * 1000))
         return Leader(epoch, jobs)
 
@@ -103,10 +103,10 @@ class History:
 
     def take(self, leader):
         self.look(leader)
-        batch_end = self.chance.choice([None, lambda offset: offset // 4 * 4 + 4])
-        taken = leader.jobs.take("member", self.chance.randrange(1, 4), batch_end=batch_end)
-        kept = self.chance.randrange(len(taken) + 1) if self.chance.random() < 0.2 else len(taken)
-        leader.jobs.untake(taken[kept:])
+        batch_end = self.rng.choice([None, lambda offset: offset // 4 * 4 + 4])
+        taken = leader.jobs.take("member", self.rng.randrange(1, 4), batch_end=batch_end)
+        kept = self.rng.randrange(len(taken) + 1) if self.rng.random() < 0.2 else len(taken)
+        leader.jobs.unacquire(taken[kept:])
         for each in taken[:kept]:
             self.decide(leader, lambda each=each: self.deliver(leader, each))
 
@@ -121,20 +121,22 @@ class History:
         assert offset not in self.done, f"job {offset} comes again after its acknowledgement was confirmed"
         assert offset not in self.dead, f"job {offset} comes again after its death"
         assert self.locked.get(offset, (0.0, 0))[0] <= self.now_s, f"job {offset} has two holders"
-        assert taken.taking > self.takings.get(offset, 0), f"taking {taken.taking} of job {offset} was used before"
+        assert taken.acquisition > self.takings.get(offset, 0), (
+            f"taking {taken.acquisition} of job {offset} was used before"
+        )
         assert taken.attempt <= self.limits.attempts_max
-        self.takings[offset], self.attempts[offset] = taken.taking, taken.attempt
-        self.locked[offset] = self.now_s + LOCK_S, taken.taking
-        self.in_hand.append((leader, taken))
+        self.takings[offset], self.attempts[offset] = taken.acquisition, taken.attempt
+        self.locked[offset] = self.now_s + LOCK_S, taken.acquisition
+        self.acquired_records.append((leader, taken))
 
     def acknowledge(self, leader, taken):
         """Acknowledge a job with those that follow it in the hands of workers, or one by one if that is refused."""
         jobs = [taken]
-        following = {(leader, each.first, each.taking): each for leader, each in self.in_hand}
-        while (following_one := following.get((leader, jobs[-1].last + 1, taken.taking))) is not None:
+        following = {(leader, each.first, each.acquisition): each for leader, each in self.acquired_records}
+        while (following_one := following.get((leader, jobs[-1].last + 1, taken.acquisition))) is not None:
             jobs.append(following_one)
-            self.in_hand.remove((leader, following_one))
-        together = leader.jobs.acknowledge(taken.first, jobs[-1].last, taking=taken.taking, member=None)
+            self.acquired_records.remove((leader, following_one))
+        together = leader.jobs.acknowledge(taken.first, jobs[-1].last, acquisition=taken.acquisition, member=None)
         for each in jobs:
             if together:
                 self.settled(leader, each, AcknowledgeType.ACK, True)
@@ -143,12 +145,12 @@ class History:
 
     def settle(self, leader, taken, how):
         offset = taken.first
-        ok = leader.jobs.settle(offset, how, self.now_s, int(self.now_s * 1000), taking=taken.taking)
+        ok = leader.jobs.settle(offset, how, self.now_s, int(self.now_s * 1000), acquisition=taken.acquisition)
         self.settled(leader, taken, how, ok)
 
     def settled(self, leader, taken, how, ok):
         offset = taken.first
-        if ok and how is not AcknowledgeType.RENEW and self.locked.get(offset, (0, 0))[1] == taken.taking:
+        if ok and how is not AcknowledgeType.RENEW and self.locked.get(offset, (0, 0))[1] == taken.acquisition:
             self.locked.pop(offset)
 
         if ok and how is AcknowledgeType.ACK:
@@ -160,16 +162,16 @@ class History:
 
         self.decide(leader, answered)
 
-    def bury(self, leader):
+    def dead_letter(self, leader):
         """Write the dead letters of dying jobs, once it is committed that they are dying."""
         for offset in list(leader.jobs.dying):
-            self.decide(leader, lambda offset=offset: leader.fenced or self.buried(leader, offset))
+            self.decide(leader, lambda offset=offset: leader.fenced or self.dead_lettered(leader, offset))
 
-    def buried(self, leader, offset):
+    def dead_lettered(self, leader, offset):
         if offset in leader.jobs.dying:
             self.dead[offset] = self.dead.get(offset, 0) + 1
             assert offset not in self.done
-            leader.jobs.buried(offset)
+            leader.jobs.dead_lettered(offset)
 
     def send(self, leader):
         if leader.on_its_way is None and leader.jobs.is_changed and not leader.fenced:
@@ -194,24 +196,24 @@ class History:
     # --- the story ----------------------------------------------------------------------------------------------------
 
     def step(self):
-        chance = self.chance
-        leader = chance.choice(self.leaders[-2:])
-        match chance.randrange(12):
+        rng = self.rng
+        leader = rng.choice(self.leaders[-2:])
+        match rng.randrange(12):
             case 0 | 1:
                 self.take(leader)
             case 2 | 3:
                 self.send(leader)
             case 4 | 5 if self.network:
-                at = chance.randrange(len(self.network))
-                sender, write = self.network[at] if chance.random() < 0.2 else self.network.pop(at)
-                self.receive(sender, write, lose_answer=chance.random() < 0.2)
-            case 6 | 7 | 8 if self.in_hand:
-                _, taken = self.in_hand.pop(chance.randrange(len(self.in_hand)))
-                if chance.random() < 0.5 - self.failing / 2:
+                at = rng.randrange(len(self.network))
+                sender, write = self.network[at] if rng.random() < 0.2 else self.network.pop(at)
+                self.receive(sender, write, lose_answer=rng.random() < 0.2)
+            case 6 | 7 | 8 if self.acquired_records:
+                _, taken = self.acquired_records.pop(rng.randrange(len(self.acquired_records)))
+                if rng.random() < 0.5 - self.failing / 2:
                     self.acknowledge(leader, taken)
                     return
-                if chance.random() < self.failing:
-                    how = chance.choice(
+                if rng.random() < self.failing:
+                    how = rng.choice(
                         [
                             AcknowledgeType.RETRY,
                             AcknowledgeType.REJECT,
@@ -225,16 +227,16 @@ class History:
                 if how is not None:
                     self.settle(leader, taken, how)
             case 9:
-                self.now_s += chance.choice([0.1, 1.0, LOCK_S / 2, LOCK_S + 2])
+                self.now_s += rng.choice([0.1, 1.0, LOCK_S / 2, LOCK_S + 2])
                 for each in self.leaders[-2:]:
                     each.jobs.expire(self.now_s, int(self.now_s * 1000))
             case 10:
-                if chance.random() < 0.2:
+                if rng.random() < 0.2:
                     self.leaders.append(self.new_leader(len(self.leaders)))
-                elif chance.random() < 0.2:
+                elif rng.random() < 0.2:
                     self.restore_keeper()
             case 11:
-                self.bury(leader)
+                self.dead_letter(leader)
 
     def finish(self):
         """Heal everything. Each job must end: acknowledged, or with a dead letter."""
@@ -242,13 +244,13 @@ class History:
         leader, self.failing = self.leaders[-1], 0.0
         for _ in range(400):
             self.take(leader)
-            self.bury(leader)
+            self.dead_letter(leader)
             self.send(leader)
             while self.network:
                 self.receive(*self.network.pop(0))
-            for _, taken in self.in_hand:
+            for _, taken in self.acquired_records:
                 self.settle(leader, taken, AcknowledgeType.ACK)
-            self.in_hand = []
+            self.acquired_records = []
             self.now_s += LOCK_S / 3
             leader.jobs.expire(self.now_s, int(self.now_s * 1000))
         lost = set(self.records) - self.said_done - set(self.dead)
@@ -259,6 +261,6 @@ class History:
 
 def run(seed, **options):
     history = History(seed, **options)
-    for _ in range(history.chance.randrange(50, 400)):
+    for _ in range(history.rng.randrange(50, 400)):
         history.step()
     history.finish()

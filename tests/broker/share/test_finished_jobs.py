@@ -8,18 +8,18 @@ from ottla.broker.share.record_states import FinishedRanges
 
 def test_finished_jobs_are_like_a_dictionary():
     for seed in range(300):
-        chance, finished, model, start = random.Random(seed), FinishedRanges(), {}, 0
+        rng, finished, model, start = random.Random(seed), FinishedRanges(), {}, 0
         for _ in range(80):
-            offset = start + chance.randrange(40)
-            match chance.randrange(5):
+            offset = start + rng.randrange(40)
+            match rng.randrange(5):
                 case 0 | 1 if offset not in model:
-                    dead = chance.random() < 0.2
+                    dead = rng.random() < 0.2
                     finished.add(offset, offset, is_dead=dead)
                     model[offset] = StoredState.DEAD if dead else StoredState.DONE
                 case 2:
                     last, keep = (
-                        offset + chance.randrange(6),
-                        {offset + chance.randrange(6) for _ in range(2)} - set(model),
+                        offset + rng.randrange(6),
+                        {offset + rng.randrange(6) for _ in range(2)} - set(model),
                     )
                     finished.fill(offset, last, keep=keep)
                     model.update(
@@ -28,8 +28,8 @@ def test_finished_jobs_are_like_a_dictionary():
                 case 3 if offset in model:
                     finished.remove(offset)
                     del model[offset]
-                case 4 if chance.random() < 0.3:
-                    start += chance.randrange(10)
+                case 4 if rng.random() < 0.3:
+                    start += rng.randrange(10)
                     finished.drop_below(start)
                     model = {o: state for o, state in model.items() if o >= start}
             assert len(finished) == len(model)

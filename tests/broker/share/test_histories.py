@@ -54,7 +54,7 @@ def late_write_counts(patch):
 def any_taking_acks(patch):
     real = in_flight_state.InFlightRecords.settle
     patch.setattr(
-        in_flight_state.InFlightRecords, "settle", lambda *args, taking, **rest: real(*args, taking=None, **rest)
+        in_flight_state.InFlightRecords, "settle", lambda *args, acquisition, **rest: real(*args, taking=None, **rest)
     )
 
 
@@ -110,7 +110,7 @@ def taking_used_twice(patch):
         job = self._job(offset)
         ok = real(self, offset, how, *rest, **named)
         if ok and how is AcknowledgeType.GIVE_BACK:
-            job.taking, job.uncounted = job.taking - 1, job.uncounted - 1
+            job.acquisition, job.uncounted = job.acquisition - 1, job.uncounted - 1
         return ok
 
     patch.setattr(in_flight_state.InFlightRecords, "settle", settle)

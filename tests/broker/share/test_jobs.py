@@ -30,17 +30,17 @@ def test_a_repeated_word_is_ok_and_another_one_is_not(said: AcknowledgeType, ref
     jobs = jobs_with(3)
     first, second, _ = offsets_of(jobs.take("worker", 3))
     for job in (second, first):  # behind an unfinished job, and at the beginning
-        assert [jobs.settle(job, how, 0.0, 0, taking=1) for how in (said, said)] == [True, True]
-    assert not jobs.settle(second, refused, 0.0, 0, taking=2) or jobs.start > second
+        assert [jobs.settle(job, how, 0.0, 0, acquisition=1) for how in (said, said)] == [True, True]
+    assert not jobs.settle(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
 
 
 def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> None:
     jobs = jobs_with(8, ShareLimits(attempts_max=4))
-    for taking in (1, 2, 3):
+    for acquisition in (1, 2, 3):
         taken = offsets_of(jobs.take("worker", 8, careful=True))
-        assert [jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, taking=taking) for job in taken] == [True] * 8
+        assert [jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, acquisition=acquisition) for job in taken] == [True] * 8
     (poisoned,) = offsets_of(jobs.take("worker", 8, careful=True))
-    assert jobs.settle(poisoned, AcknowledgeType.RETRY, 0.0, 0, taking=4)
+    assert jobs.settle(poisoned, AcknowledgeType.RETRY, 0.0, 0, acquisition=4)
     assert (jobs.counts["dead"], jobs.count_waiting(Offset(8))) == (1, 7)
 
 
@@ -58,7 +58,7 @@ def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone()
 def test_jobs_that_fail_in_a_living_worker_still_come_together() -> None:
     jobs = jobs_with(8)
     for job in offsets_of(jobs.take("worker", 8)):
-        jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, taking=1)
+        jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, acquisition=1)
     assert [each.together for each in jobs.take("worker", 8)] == [0] * 8
 
 
@@ -99,10 +99,10 @@ def test_jobs_taken_together_can_be_settled_in_any_parts() -> None:
     jobs = jobs_with(10, ShareLimits(lock_s=10.0))
     (taken,) = jobs.take("worker", 10)
     jobs.begin_locks([taken], 0.0)
-    assert jobs.acknowledge(Offset(4), Offset(5), taking=1, member="worker")
-    assert not jobs.acknowledge(Offset(3), Offset(6), taking=1, member="worker"), "some are done already"
-    assert not jobs.acknowledge(Offset(0), Offset(1), taking=1, member="another")
-    assert jobs.settle(Offset(7), AcknowledgeType.RETRY, 0.0, 0, taking=1, delay_ms=0)
+    assert jobs.acknowledge(Offset(4), Offset(5), acquisition=1, member="worker")
+    assert not jobs.acknowledge(Offset(3), Offset(6), acquisition=1, member="worker"), "some are done already"
+    assert not jobs.acknowledge(Offset(0), Offset(1), acquisition=1, member="another")
+    assert jobs.settle(Offset(7), AcknowledgeType.RETRY, 0.0, 0, acquisition=1, delay_ms=0)
     jobs.expire(20.0, 20_000)
     again = jobs.take("another", 10)
     assert offsets_of(again) == [0, 1, 2, 3, 6, 7, 8, 9]

@@ -16,24 +16,24 @@ def as_jobs(ranges):
 
 def test_ranges_are_like_a_dictionary_of_jobs():
     for seed in range(300):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         ranges, jobs, start = StateBatches(), {}, 0
         for _ in range(60):
-            first = start + chance.randrange(30)
+            first = start + rng.randrange(30)
             new = StateBatch(
                 first,
-                first + chance.randrange(8),
-                chance.choice([StoredState.AVAILABLE, StoredState.DONE]),
-                chance.randrange(3),
-                chance.random() < 0.2,
+                first + rng.randrange(8),
+                rng.choice([StoredState.AVAILABLE, StoredState.DONE]),
+                rng.randrange(3),
+                rng.random() < 0.2,
             )
             if new.held and not new.taking:
                 continue
             ranges.put(new)
             jobs.update(as_jobs([new]))
             jobs = {offset: job for offset, job in jobs.items() if job != (StoredState.AVAILABLE, 0, False, 0, 0)}
-            if chance.random() < 0.1:
-                start += chance.randrange(5)
+            if rng.random() < 0.1:
+                start += rng.randrange(5)
                 ranges.drop_below(start)
                 jobs = {offset: job for offset, job in jobs.items() if offset >= start}
             found = list(ranges)

@@ -13,7 +13,7 @@ from ottla.raft.metadata.commands import (
     DeleteTopic,
     Reassignment,
 )
-from tests.simulation.crashing_storage import SeededChance
+from tests.simulation.crashing_storage import SeededRandomSource
 
 from ..small_quorum import OTHER, TOPIC, A, B, OneBroker, SmallQuorum, a_batch
 
@@ -77,7 +77,7 @@ async def test_strays_of_an_earlier_run_go_too_unless_their_topic_is_unknown_or_
     for name in (f"old-3.{OTHER}-stray", f"old-3.{OTHER}.2-stray", "x-0.unknown-stray", f"t-0.{TOPIC}-stray"):
         broker.storage.mkdir(DATA / name)
         broker.storage.open(DATA / name / "a.log", create=True).close()
-    broker.logs = broker.manager.logs = LogManager(broker.storage, DATA, broker.clock, SeededChance(1))
+    broker.logs = broker.manager.logs = LogManager(broker.storage, DATA, broker.clock, SeededRandomSource(1))
     await broker.start()
     await passes(broker, removed_by(broker), 61)
     assert broker.directories() == ["t-0", f"t-0.{TOPIC}-stray", "x-0.unknown-stray"]
@@ -87,7 +87,7 @@ async def test_a_partition_that_moved_away_goes_though_its_topic_has_others_here
     quorum.create("t", TOPIC, A, partitions=2)
     broker = OneBroker(quorum)
     broker.storage.mkdir(DATA / f"t-2.{TOPIC}-stray")
-    broker.logs = broker.manager.logs = LogManager(broker.storage, DATA, broker.clock, SeededChance(1))
+    broker.logs = broker.manager.logs = LogManager(broker.storage, DATA, broker.clock, SeededRandomSource(1))
     await broker.start()
     await passes(broker, removed_by(broker), 61)
     assert broker.directories() == ["t-0", "t-1"]

@@ -10,7 +10,7 @@ from ottla.broker.replication.scrubber import SUSPECT_PAUSE_S, Scrubber
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
-from tests.simulation.crashing_storage import SeededChance
+from tests.simulation.crashing_storage import SeededRandomSource
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch
 
@@ -27,7 +27,7 @@ class World:
             fail=self.broker.manager.fail,
             storage=self.broker.storage,
             clock=self.broker.clock,
-            chance=SeededChance(),
+            rng=SeededRandomSource(),
             run_blocking=run_inline,
             interval_s=0.001,
         )

@@ -56,7 +56,7 @@ def test_bad_files_are_refused_and_the_reason_is_named(tmp_path: Path) -> None:
     old = node_certificate(authority, "node 1", ["localhost"], URI, now - timedelta(days=91))
     stranger = node_certificate(authority_of(SECRET * 2), "node 1", ["localhost"], URI, now)
     client = client_certificate(authority, "alice", now, timedelta(days=1))
-    for content, why in [
+    for content, reason in [
         (old, "expired"),
         (stranger, "issuer"),
         (client, "purpose"),
@@ -64,7 +64,7 @@ def test_bad_files_are_refused_and_the_reason_is_named(tmp_path: Path) -> None:
         (b"", "cannot be read"),
         (other.split(b"-----END PRIVATE KEY-----\n")[0] + b"-----END PRIVATE KEY-----\n" + certificate, "not belong"),
     ]:
-        with pytest.raises(BadCertificate, match=why):
+        with pytest.raises(BadCertificate, match=reason):
             load(files(tmp_path, content))
     with pytest.raises(BadCertificate, match="No such file"):
         load(CertificateFiles(tmp_path / "missing", None, None))

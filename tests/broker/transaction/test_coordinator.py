@@ -68,7 +68,7 @@ class Coordinating:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the quorum does not answer")
 
     async def ask(self, request: TransactionRequest) -> TransactionResponse:
-        while (response := await self.coordinator.answer(request)).error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
+        while (response := await self.coordinator.handle(request)).error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
             await asyncio.sleep(0)
         return response
 
@@ -124,7 +124,7 @@ async def test_the_next_transaction_begins_in_the_record_that_ends_the_last(here
     here.reaches_leaders.set()
     assert [(await each).error for each in adding] == [ErrorCode.NONE] * 3
     assert log.log_end_offset == end + 1
-    assert {each.partition for each in here.coordinator.hosted("id").state.transactions["id"].partitions} == {0, 1, 2}
+    assert {each.partition for each in here.coordinator.context("id").state.transactions["id"].partitions} == {0, 1, 2}
 
 
 async def test_a_successor_gets_its_turn_although_the_next_transaction_has_begun(here: Coordinating) -> None:
@@ -148,7 +148,7 @@ async def test_no_request_waits_for_ever(here: Coordinating, monkeypatch: pytest
 
 async def test_the_next_coordinator_knows_the_new_id_of_a_producer_without_epochs(here: Coordinating) -> None:
     await here.ask(InitTransactionsRequest("id", 60_000))
-    shard = here.coordinator.hosted("id")
+    shard = here.coordinator.context("id")
     used_up = shard.state.transactions["id"]._replace(epoch=EPOCH_MAX)
     shard.carry_out(TransactionResult([TransactionRecord("id", used_up)]))
     await here.ask(AddToTransactionRequest("id", used_up.producer_id, EPOCH_MAX, PARTITIONS, version=2))
@@ -177,7 +177,7 @@ async def test_a_refusal_waits_until_what_it_rests_on_is_committed() -> None:
 
     quorum.alter_isr(TOPIC, A, B)
     await here.broker.see()
-    shard = here.coordinator.hosted("id")
+    shard = here.coordinator.context("id")
     shard.carry_out(shard.state.expire("id", 0.0, 0))
     [committing] = await until_held(here, EndTransactionRequest("id", ProducerId(5), 0, True, 2))
     quorum.alter_isr(TOPIC, A)
@@ -205,19 +205,19 @@ async def test_commits_wait_until_the_backup_lets_them_go_on(here: Coordinating)
     backups = backups_of(here)
     await here.ask(InitTransactionsRequest("id", 60_000))
     await here.ask(AddToTransactionRequest("id", ProducerId(5), 0, PARTITIONS, version=2))
-    assert await backups.answer(HoldForBackupRequest(9_000, 5_000)) == (HeldForBackup(False, False, True), [])
+    assert await backups.handle(HoldForBackupRequest(9_000, 5_000)) == (HeldForBackup(False, False, True), [])
     [committing] = await until_held(here, EndTransactionRequest("id", ProducerId(5), 0, True, 2))
-    assert await backups.answer(HoldForBackupRequest(9_000)) == (HeldForBackup(True, True, True), [])
+    assert await backups.handle(HoldForBackupRequest(9_000)) == (HeldForBackup(True, True, True), [])
     assert (await committing).error is ErrorCode.NONE
-    assert await backups.answer(HoldForBackupRequest(9_000)) == (HeldForBackup(True, False, True), [])
+    assert await backups.handle(HoldForBackupRequest(9_000)) == (HeldForBackup(True, False, True), [])
     here.broker.clock.seconds += 9
-    assert await backups.answer(HoldForBackupRequest(0)) == (HeldForBackup(False, False, True), [])
+    assert await backups.handle(HoldForBackupRequest(0)) == (HeldForBackup(False, False, True), [])
 
 
 async def test_a_backup_waits_for_the_markers_of_committed_transactions(here: Coordinating) -> None:
     await ending(here)
     backups = backups_of(here)
-    holding = asyncio.create_task(backups.answer(HoldForBackupRequest(9_000, 5_000)))
+    holding = asyncio.create_task(backups.handle(HoldForBackupRequest(9_000, 5_000)))
     await asyncio.sleep(0.02)
     assert not holding.done()
     here.reaches_leaders.set()
@@ -227,7 +227,7 @@ async def test_a_backup_waits_for_the_markers_of_committed_transactions(here: Co
 async def test_a_backup_learns_of_transactions_that_cannot_end(here: Coordinating) -> None:
     """A leader may be missing for long, and others wait for their commits."""
     await ending(here)
-    holding = asyncio.create_task(backups_of(here).answer(HoldForBackupRequest(9_000, 5_000)))
+    holding = asyncio.create_task(backups_of(here).handle(HoldForBackupRequest(9_000, 5_000)))
     await asyncio.sleep(0)
     here.broker.clock.seconds += 2.5
     assert (await holding)[0] == HeldForBackup(False, False, True, (ProducerId(5),))

@@ -122,8 +122,8 @@ def test_kafkas_request_only_aborts_what_hangs(one: OneNode, client: sync.Client
         given = {"producer_id": 900, "producer_epoch": 0, "coordinator_epoch": 0, "transaction_result": False, **fields}
         more = {"transaction_version": 0} if version >= 2 else {}
         with Raw(one.servers.kafka_servers[0]) as connection:
-            answer = connection.ask(schema(markers=(inner(schema, "markers")(topics=(topic,), **given, **more),)))
-        [marker] = answer.markers
+            response = connection.ask(schema(markers=(inner(schema, "markers")(topics=(topic,), **given, **more),)))
+        [marker] = response.markers
         [[partition]] = [topic.partitions for topic in marker.topics]
         assert (marker.producer_id, partition.partition_index) == (given["producer_id"], 0)
         return ErrorCode(partition.error_code)

@@ -31,16 +31,16 @@ async def replica() -> Replica:
 class Coordinator:
     """Agrees, or gives another answer. ``meanwhile`` happens while it gives its first one."""
 
-    def __init__(self, meanwhile: Callable[[], object] = lambda: None, **answer: object) -> None:
+    def __init__(self, meanwhile: Callable[[], object] = lambda: None, **response: object) -> None:
         self.asked: list[AddToTransactionRequest] = []
         self._meanwhile = meanwhile
-        self._answer = TransactionResponse(**{"error": ErrorCode.NONE, **answer})
+        self._response = TransactionResponse(**{"error": ErrorCode.NONE, **response})
 
     async def __call__(self, request: AddToTransactionRequest) -> TransactionResponse:
         self.asked.append(request)
         if len(self.asked) == 1:
             self._meanwhile()
-        return self._answer
+        return self._response
 
 
 async def join(replica: Replica, coordinator: Coordinator, *, begins: bool = True) -> None:

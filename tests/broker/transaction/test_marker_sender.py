@@ -29,7 +29,7 @@ def sender(image: Callable[[], MetadataImage], count: Callable[[str], int | None
     """A sender on the only broker, and the partitions that have got markers. ``count`` answers for the quorum."""
     written: list[int] = []
 
-    async def answer(question: CoordinatorRequest) -> CoordinatorResponse:
+    async def handle(question: CoordinatorRequest) -> CoordinatorResponse:
         assert isinstance(question, WriteMarkersRequest)
         written.extend(marker.partition for marker in question.markers)
         return WriteMarkersResponse((ErrorCode.NONE,) * len(question.markers))
@@ -40,7 +40,7 @@ def sender(image: Callable[[], MetadataImage], count: Callable[[str], int | None
     async def dial(broker: object) -> None:
         raise AssertionError(broker)
 
-    return MarkerSender(image, CoordinatorClient(A, dial, answer), ask_quorum), written  # type: ignore[arg-type]
+    return MarkerSender(image, CoordinatorClient(A, dial, handle), ask_quorum), written  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("exists", [True, False])
@@ -62,9 +62,9 @@ async def test_a_topic_that_this_node_does_not_know_may_be_new(exists: bool) -> 
 async def test_a_topic_may_have_been_made_again_with_fewer_partitions() -> None:
     quorum = SmallQuorum(A)
     quorum.create("t", TOPIC, A)
-    answers = iter([None, 1])
-    markers, written = sender(lambda: quorum.image, lambda topic: next(answers))
+    responses = iter([None, 1])
+    markers, written = sender(lambda: quorum.image, lambda topic: next(responses))
     both = frozenset({PARTITION, TopicPartition("t", 1)})
     assert await markers.end("id", DECIDED._replace(partitions=both), 1, lambda: True)
     assert written == [0]
-    assert next(answers, "none left") == "none left", "without an answer, the partition may exist"
+    assert next(responses, "none left") == "none left", "without an answer, the partition may exist"

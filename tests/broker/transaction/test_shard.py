@@ -33,7 +33,7 @@ class Driven:
     def ask(self, request: TransactionRequest) -> TransactionResponse:
         if self.shard.spare_id is None:
             self.shard.spare_id, self.next_id = ProducerId(self.next_id), self.next_id + 1
-        outcome = self.shard.answer(request, "waiter", self.now_s, self.now_ms)
+        outcome = self.shard.handle(request, "waiter", self.now_s, self.now_ms)
         self.carry_out(outcome)
         [(_, response)] = outcome.replies
         return response
@@ -110,8 +110,8 @@ def test_all_requests_that_wait_for_an_end_share_its_record() -> None:
     driven = committing()
     written = len(driven.log)
     late = add(0, 7)  # of the transaction that has ended
-    answers = driven.complete(add(1, 0), late, add(1, 1))
-    assert [answer.error for answer in answers] == [ErrorCode.NONE, ErrorCode.PRODUCER_FENCED, ErrorCode.NONE]
+    responses = driven.complete(add(1, 0), late, add(1, 1))
+    assert [response.error for response in responses] == [ErrorCode.NONE, ErrorCode.PRODUCER_FENCED, ErrorCode.NONE]
     [(_, begun)] = driven.log[written:]
     assert (begun.state, begun.epoch) == (TransactionState.ONGOING, 1)
     assert begun.partitions == {TopicPartition("t", 0), TopicPartition("t", 1)}

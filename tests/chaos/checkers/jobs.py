@@ -117,11 +117,11 @@ def _check_end(
     findings: Findings,
 ) -> None:
     dead: defaultdict[str, set[int]] = defaultdict(set)
-    for letter in rest:
-        dead[letter["group"]].add(letter["value"])
-        rejected = any(word.begin.value["how"] == "reject" for word in words.get(_place(letter), []))
-        if letter["attempts"] < ATTEMPTS and not rejected:
-            findings.fault("early-death", job=_place(letter), attempts=letter["attempts"])
+    for dead_letter in rest:
+        dead[dead_letter["group"]].add(dead_letter["value"])
+        rejected = any(word.begin.value["how"] == "reject" for word in words.get(_place(dead_letter), []))
+        if dead_letter["attempts"] < ATTEMPTS and not rejected:
+            findings.fault("early-death", job=_place(dead_letter), attempts=dead_letter["attempts"])
     groups = sorted({group for group, _, _ in takes} | set(dead))
     finished: defaultdict[str, set[int]] = defaultdict(set)
     for place, pairs in takes.items():

@@ -32,7 +32,7 @@ async def power(nemesis: Nemesis) -> bool:
 async def power_all(nemesis: Nemesis) -> bool:
     """Cut the power of all nodes at once. They return in some order, some of them only to lose it again."""
     done = False
-    for _ in range(nemesis.chance.choice((1, 1, 2))):
+    for _ in range(nemesis.rng.choice((1, 1, 2))):
         for host in nemesis.some_order():
             done |= await nemesis.lose_power(nemesis.aim(host))
         await nemesis.wait(0, 2)

@@ -5,7 +5,7 @@ from .nemesis import Nemesis
 
 async def slow_disk(nemesis: Nemesis) -> bool:
     """Slow one disk down."""
-    await nemesis.arena.slow_disk(nemesis.aim(await nemesis.anybody()), nemesis.chance.choice((0.1, 0.5, 2.0)))
+    await nemesis.arena.slow_disk(nemesis.aim(await nemesis.anybody()), nemesis.rng.choice((0.1, 0.5, 2.0)))
     await nemesis.wait(0.5, 6)
     await nemesis.arena.heal()
     return True
@@ -34,9 +34,9 @@ async def disk_full(nemesis: Nemesis) -> bool:
 async def clock(nemesis: Nemesis) -> bool:
     """Let one clock jump, or jump back and forth."""
     host = nemesis.aim(await nemesis.anybody())
-    await nemesis.arena.skew(host, nemesis.chance.uniform(-300, 300))
-    if nemesis.chance.random() < 0.3:  # strobe
+    await nemesis.arena.skew(host, nemesis.rng.uniform(-300, 300))
+    if nemesis.rng.random() < 0.3:  # strobe
         for _ in range(10):
             await nemesis.wait(0, 0.3)
-            await nemesis.arena.skew(host, nemesis.chance.uniform(-300, 300))
+            await nemesis.arena.skew(host, nemesis.rng.uniform(-300, 300))
     return True

@@ -9,12 +9,12 @@ async def failpoint(nemesis: Nemesis) -> bool:
     """Let a node die in the middle of one of the product's own steps."""
     host = nemesis.aim(await nemesis.anybody())
     # Mostly a place that this run has passed. Others may never be passed, or will be for once.
-    known = sorted(nemesis.arena.passed) if nemesis.chance.random() < 0.8 else []
-    place = nemesis.chance.choice(known or nemesis.failpoints)
-    power = nemesis.chance.random() < 0.3 and (nemesis.durable or nemesis.wounded in (None, host))
+    known = sorted(nemesis.arena.passed) if nemesis.rng.random() < 0.8 else []
+    place = nemesis.rng.choice(known or nemesis.failpoints)
+    power = nemesis.rng.random() < 0.3 and (nemesis.durable or nemesis.wounded in (None, host))
     if power and not nemesis.durable:
         nemesis.wounded = host
-    within_s = nemesis.chance.uniform(1, 6)
+    within_s = nemesis.rng.uniform(1, 6)
     done = nemesis.arena.is_up(host) and await nemesis.arena.kill_at(host, place, power=power, within_s=within_s)
     await nemesis.wait(0, 2)
     await nemesis.start(host)
@@ -24,9 +24,9 @@ async def failpoint(nemesis: Nemesis) -> bool:
 async def die_at(nemesis: Nemesis, place: str) -> bool:
     """Let a node that probably passes the place die there: as it serves, starts, stops, or returns to the others."""
     likely = [await nemesis.arena.quorum_leader(), await nemesis.anybody()]
-    some = await nemesis.arena.some_place(nemesis.chance)
+    some = await nemesis.arena.some_place(nemesis.rng)
     likely.append(some.leader if some is not None else None)
-    host = nemesis.aim(nemesis.chance.choice([name for name in likely if name is not None]))
+    host = nemesis.aim(nemesis.rng.choice([name for name in likely if name is not None]))
     if place.startswith("log.quarantine") and not await nemesis.wound(host):
         return False
     waiting = asyncio.ensure_future(nemesis.arena.kill_at(host, place, power=False, within_s=8))
@@ -40,10 +40,10 @@ async def die_at(nemesis: Nemesis, place: str) -> bool:
 
 
 async def _bring_to(nemesis: Nemesis, place: str, host: str) -> None:
-    dice = nemesis.chance.random()
+    dice = nemesis.rng.random()
     if place.startswith("log.quarantine"):
         await nemesis.arena.stop(host)
-        await nemesis.arena.spoil(host, nemesis.chance, tear=True, tails=True, only_logs=True)
+        await nemesis.arena.spoil(host, nemesis.rng, tear=True, tails=True, only_logs=True)
     elif dice < 0.25:
         await nemesis.arena.kill(host)
     elif dice < 0.5:
@@ -53,7 +53,7 @@ async def _bring_to(nemesis: Nemesis, place: str, host: str) -> None:
         await nemesis.wait(1, 5)  # long enough for another one to lead meanwhile, or not
         await nemesis.arena.heal()
     else:  # another node leaves and returns, and leaders react to it
-        another = nemesis.chance.choice([other for other in nemesis.arena.hosts if other != host])
+        another = nemesis.rng.choice([other for other in nemesis.arena.hosts if other != host])
         await nemesis.arena.kill(nemesis.aim(another))
         await nemesis.wait(0.2, 0.5)
         await nemesis.start(another)

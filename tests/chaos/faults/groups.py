@@ -9,12 +9,12 @@ async def coordinator(nemesis: Nemesis) -> bool:
     This often happens twice.
     """
     done = False
-    for _ in range(nemesis.chance.choice((1, 2, 2))):
+    for _ in range(nemesis.rng.choice((1, 2, 2))):
         host = await nemesis.arena.coordinator()
         if host is None:
             return done
         nemesis.aim(host)
-        match nemesis.chance.choice(("kill", "kill", "pause", "cut", "cut", "stop")):
+        match nemesis.rng.choice(("kill", "kill", "pause", "cut", "cut", "stop")):
             case "kill":
                 done |= await nemesis.arena.kill(host)
                 await nemesis.wait(0, 4)

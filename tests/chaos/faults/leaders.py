@@ -6,7 +6,7 @@ from .network import partition
 
 async def lagging_leader(nemesis: Nemesis) -> bool:
     """Let a partition's leader lose a follower's fetches first and the quorum next, and then return."""
-    place = await nemesis.arena.some_place(nemesis.chance)
+    place = await nemesis.arena.some_place(nemesis.rng)
     if place is None or place.leader is None:
         return await partition(nemesis)
     leader = nemesis.aim(place.leader)
@@ -16,7 +16,7 @@ async def lagging_leader(nemesis: Nemesis) -> bool:
     await nemesis.cut(between([leader], followers))
     await nemesis.wait(0.1, 7)
     done = False
-    if nemesis.chance.random() < 0.5:
+    if nemesis.rng.random() < 0.5:
         done = await nemesis.arena.kill(nemesis.aim(followers[0]))
         await nemesis.wait(0, 1)
     return await nemesis.arena.heal() > 0 or done
@@ -27,7 +27,7 @@ async def comeback(nemesis: Nemesis) -> bool:
 
     Meanwhile the clients of these writes still wait.
     """
-    place = await nemesis.arena.some_place(nemesis.chance)
+    place = await nemesis.arena.some_place(nemesis.rng)
     if place is None or place.leader is None or len(place.replicas) < 2:
         return await partition(nemesis)
     leader = nemesis.aim(place.leader)
@@ -46,11 +46,11 @@ async def comeback(nemesis: Nemesis) -> bool:
 
 async def frozen_view(nemesis: Nemesis) -> bool:
     """Depose a partition's leader while it is stopped, and let it wake with its old view."""
-    place = await nemesis.arena.some_place(nemesis.chance)
+    place = await nemesis.arena.some_place(nemesis.rng)
     host = nemesis.aim(place.leader if place is not None and place.leader is not None else await nemesis.anybody())
     done = await nemesis.arena.pause(host)
     await nemesis.wait(3.2, 7)
-    if nemesis.chance.random() < 0.5:
+    if nemesis.rng.random() < 0.5:
         await nemesis.isolate(host)
     await nemesis.arena.resume(host)
     await nemesis.wait(0.5, 5)

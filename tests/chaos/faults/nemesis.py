@@ -17,7 +17,7 @@ WHOLE_LOOKS_MAX = 30
 class Nemesis:
     """Causes faults on the hosts of an arena. Each kind of fault is a function of it.
 
-    ``chance`` belongs to the present act, and ``targets`` are its hosts. ``cuts`` is true if it cut something.
+    ``rng`` belongs to the present act, and ``targets`` are its hosts. ``cuts`` is true if it cut something.
     ``wounded`` is the host whose disk has lost data and may not have it back yet. ``drained`` is true if some node may
     be drained.
     """
@@ -27,15 +27,15 @@ class Nemesis:
         self.arena = arena
         self.failpoints = sorted(failpoints)
         self.durable = durable
-        self.chance = Random(0)
+        self.rng = Random(0)
         self.targets: tuple[str, ...] = ()
         self.cuts = False
         self.wounded: str | None = None
         self.drained = False
 
-    def begin(self, chance: Random) -> None:
+    def begin(self, rng: Random) -> None:
         """Begin the next act."""
-        self.chance, self.targets, self.cuts = chance, (), False
+        self.rng, self.targets, self.cuts = rng, (), False
 
     async def mend(self) -> None:
         """Undo every fault: heal, let stopped processes continue, and start those that are down."""
@@ -53,25 +53,25 @@ class Nemesis:
 
     async def anybody(self) -> str:
         """Choose one of all hosts, or the controller, or a leader."""
-        dice = self.chance.random()
+        dice = self.rng.random()
         if dice < 0.25:
             leader = await self.arena.quorum_leader()
             if leader is not None:
                 return leader
         elif dice < 0.5:
-            place = await self.arena.some_place(self.chance)
+            place = await self.arena.some_place(self.rng)
             if place is not None and place.leader is not None:
                 return place.leader
-        return self.chance.choice(self.arena.hosts)
+        return self.rng.choice(self.arena.hosts)
 
     def two(self) -> tuple[str, str]:
         """Choose two different hosts."""
-        first, second = self.chance.sample(self.arena.hosts, 2)
+        first, second = self.rng.sample(self.arena.hosts, 2)
         return first, second
 
     def some_order(self) -> list[str]:
         """Return all hosts in random order."""
-        return self.chance.sample(self.arena.hosts, len(self.arena.hosts))
+        return self.rng.sample(self.arena.hosts, len(self.arena.hosts))
 
     def aim(self, host: str) -> str:
         """Note the host as a target, and return it."""
@@ -98,11 +98,11 @@ class Nemesis:
 
     async def wait(self, least_s: float, most_s: float) -> None:
         """Wait for a random time between the two."""
-        await asyncio.sleep(self.chance.uniform(least_s, most_s))
+        await asyncio.sleep(self.rng.uniform(least_s, most_s))
 
     async def end(self, host: str) -> bool:
         """End it by a power cut or a kill."""
-        if self.chance.random() < 0.5:
+        if self.rng.random() < 0.5:
             return await self.lose_power(host)
         return await self.arena.kill(host)
 

@@ -8,7 +8,7 @@ async def partition(nemesis: Nemesis) -> bool:
     hosts = nemesis.some_order()
     first = await nemesis.anybody()
     hosts.remove(first)
-    side = {first, *hosts[: nemesis.chance.randrange(0, (len(hosts) + 1) // 2)]}
+    side = {first, *hosts[: nemesis.rng.randrange(0, (len(hosts) + 1) // 2)]}
     await nemesis.cut(between(side, [host for host in nemesis.arena.hosts if host not in side]))
     await nemesis.wait(0.5, 5)
     return False
@@ -18,8 +18,8 @@ async def one_way(nemesis: Nemesis) -> bool:
     """Let one host be unable to send to others, or to receive from them."""
     first = await nemesis.anybody()
     others = [host for host in nemesis.some_order() if host != first]
-    others = others[: nemesis.chance.choice((1, len(others)))]
-    outward = nemesis.chance.random() < 0.5
+    others = others[: nemesis.rng.choice((1, len(others)))]
+    outward = nemesis.rng.random() < 0.5
     await nemesis.cut({(first, other) if outward else (other, first) for other in others})
     await nemesis.wait(0.5, 5)
     return False
@@ -54,8 +54,8 @@ async def bridge(nemesis: Nemesis) -> bool:
 async def storm(nemesis: Nemesis) -> bool:
     """Cut random directions everywhere, and mend them."""
     stopped = 0
-    for _ in range(nemesis.chance.randrange(3, 8)):
-        await nemesis.cut({nemesis.two() for _ in range(nemesis.chance.randrange(1, 4))})
+    for _ in range(nemesis.rng.randrange(3, 8)):
+        await nemesis.cut({nemesis.two() for _ in range(nemesis.rng.randrange(1, 4))})
         await nemesis.wait(0.1, 3)
         stopped += await nemesis.arena.heal()
         await nemesis.wait(0, 0.3)
@@ -65,7 +65,7 @@ async def storm(nemesis: Nemesis) -> bool:
 async def reset(nemesis: Nemesis) -> bool:
     """Break connections."""
     done = False
-    for _ in range(nemesis.chance.randrange(1, 4)):
+    for _ in range(nemesis.rng.randrange(1, 4)):
         done |= await nemesis.arena.reset(*nemesis.two())
         await nemesis.wait(0, 0.5)
     return done
@@ -74,7 +74,7 @@ async def reset(nemesis: Nemesis) -> bool:
 async def delay(nemesis: Nemesis) -> bool:
     """Delay the messages from one host to another."""
     first, second = nemesis.two()
-    await nemesis.arena.slow_link(first, second, nemesis.chance.choice((0.05, 0.5, 2.0)))
+    await nemesis.arena.slow_link(first, second, nemesis.rng.choice((0.05, 0.5, 2.0)))
     await nemesis.wait(0.5, 5)
     await nemesis.arena.heal()
     return True
@@ -93,7 +93,7 @@ async def reconnect_reorder(nemesis: Nemesis) -> bool:
 
 async def loss(nemesis: Nemesis) -> bool:
     """Lose some of all packets."""
-    await nemesis.arena.lose_packets(nemesis.chance.choice((0.02, 0.1, 0.3)))
+    await nemesis.arena.lose_packets(nemesis.rng.choice((0.02, 0.1, 0.3)))
     await nemesis.wait(1, 6)
     await nemesis.arena.heal()
     return True

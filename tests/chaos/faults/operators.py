@@ -6,7 +6,7 @@ from .nemesis import Nemesis
 async def rolling(nemesis: Nemesis) -> bool:
     """Stop and start every node in turn."""
     done = False
-    for host in nemesis.some_order()[: nemesis.chance.choice((1, len(nemesis.arena.hosts)))]:
+    for host in nemesis.some_order()[: nemesis.rng.choice((1, len(nemesis.arena.hosts)))]:
         nemesis.aim(host)
         done |= await nemesis.arena.stop(host)
         await nemesis.start(host)
@@ -27,10 +27,10 @@ async def transfer(nemesis: Nemesis) -> bool:
 async def member(nemesis: Nemesis) -> bool:
     """Move partitions, elect leaders, drain and decommission as an operator, with faults of nodes in between."""
     done, nemesis.drained = False, True
-    for _ in range(nemesis.chance.randrange(1, 5)):
-        done |= await nemesis.arena.administer(nemesis.chance)
+    for _ in range(nemesis.rng.randrange(1, 5)):
+        done |= await nemesis.arena.administer(nemesis.rng)
         await nemesis.wait(0, 1.5)
-        if nemesis.chance.random() < 0.2:
+        if nemesis.rng.random() < 0.2:
             await nemesis.end(nemesis.aim(await nemesis.anybody()))
             await nemesis.wait(0, 2)
     return done

@@ -28,18 +28,18 @@ class Act(msgspec.Struct, frozen=True):
 
 def plan(seed: int, seconds: float, kinds: Collection[str]) -> list[Act]:
     """Return the schedule of a seed: acts in order, none after ``seconds``."""
-    chance, names = Random(f"plan {seed}"), sorted(kinds)
+    rng, names = Random(f"plan {seed}"), sorted(kinds)
     acts: list[Act] = []
-    at_s, period_ends_s, chosen = chance.uniform(0, 2), 0.0, []
+    at_s, period_ends_s, chosen = rng.uniform(0, 2), 0.0, []
     while at_s < seconds and names:
         if at_s >= period_ends_s:
             period_ends_s = at_s + PERIOD_S
-            quiet = chance.random() < QUIET_CHANCE and bool(acts)
-            chosen = [] if quiet else chance.sample(names, min(len(names), chance.choice((1, 2, 3, 5))))
+            quiet = rng.random() < QUIET_CHANCE and bool(acts)
+            chosen = [] if quiet else rng.sample(names, min(len(names), rng.choice((1, 2, 3, 5))))
         if not chosen:
             at_s = period_ends_s
             continue
-        kind, detail, mend = chance.choice(chosen), chance.randrange(1 << 30), chance.random() < MEND_CHANCE
+        kind, detail, mend = rng.choice(chosen), rng.randrange(1 << 30), rng.random() < MEND_CHANCE
         acts.append(Act(round(at_s, 3), kind, detail, mend))
-        at_s += chance.uniform(*PAUSE_S)
+        at_s += rng.uniform(*PAUSE_S)
     return acts

@@ -9,4 +9,4 @@ MESSAGES = ("keep", "kept", "take_jobs", "settle_jobs")
 
 async def held_job(nemesis: Nemesis) -> bool:
     """Delay a message about jobs until others have followed."""
-    return await hold(nemesis, nemesis.chance.choice(MESSAGES))
+    return await hold(nemesis, nemesis.rng.choice(MESSAGES))

@@ -11,7 +11,7 @@ Step = Callable[[Nemesis, list[str]], Awaitable[None]]
 async def depose(nemesis: Nemesis) -> bool:
     """Cut the quorum's leader off from all but its clients, again and again. For a moment two nodes believe to lead."""
     stopped = 0
-    for _ in range(nemesis.chance.randrange(2, 5)):
+    for _ in range(nemesis.rng.randrange(2, 5)):
         leader = nemesis.aim((await nemesis.arena.quorum_leader()) or await nemesis.anybody())
         await nemesis.isolate(leader)
         await nemesis.wait(0.8, 2)
@@ -27,11 +27,11 @@ async def slow_election(nemesis: Nemesis) -> bool:
     """
     leader = nemesis.aim((await nemesis.arena.quorum_leader()) or await nemesis.anybody())
     others = [host for host in nemesis.some_order() if host != leader]
-    seconds = nemesis.chance.choice((0.2, 0.5, 1.0))
+    seconds = nemesis.rng.choice((0.2, 0.5, 1.0))
     for first, second in itertools.permutations(others, 2):
         await nemesis.arena.slow_link(first, second, seconds)
     done = await nemesis.arena.kill(leader)
-    for host in others[: nemesis.chance.randrange(0, 4)]:
+    for host in others[: nemesis.rng.randrange(0, 4)]:
         await nemesis.wait(0.2, 1)
         await nemesis.arena.kill(nemesis.aim(host))
         await nemesis.start(host)
@@ -44,11 +44,11 @@ async def slow_election(nemesis: Nemesis) -> bool:
 async def swap(nemesis: Nemesis) -> bool:
     """Let one majority decide and another one continue. The only host in both loses its power between."""
     leader = await nemesis.arena.quorum_leader()
-    common = nemesis.aim(leader if leader is not None and nemesis.chance.random() < 0.5 else await nemesis.anybody())
+    common = nemesis.aim(leader if leader is not None and nemesis.rng.random() < 0.5 else await nemesis.anybody())
     others = [host for host in nemesis.some_order() if host != common]
     first, second = others[: len(others) // 2], others[len(others) // 2 :]
-    if nemesis.chance.random() < 0.6:
-        await nemesis.arena.slow_disk(common, nemesis.chance.choice((0.5, 2.0)))
+    if nemesis.rng.random() < 0.6:
+        await nemesis.arena.slow_disk(common, nemesis.rng.choice((0.5, 2.0)))
     await nemesis.cut(between(second, (common, *first)))
     await nemesis.wait(0.1, 4)
     done = await nemesis.lose_power(common)

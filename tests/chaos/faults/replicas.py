@@ -8,12 +8,12 @@ from .network import partition
 
 async def kill_while_cut(nemesis: Nemesis) -> bool:
     """Cut a follower off until it leaves the ISR, and kill the leader when it returns."""
-    place = await nemesis.arena.some_place(nemesis.chance)
+    place = await nemesis.arena.some_place(nemesis.rng)
     if place is None or place.leader is None:
         return await kill(nemesis)
     leader = nemesis.aim(place.leader)
     followers = [host for host in place.replicas if host != leader] or [await nemesis.anybody()]
-    await nemesis.cut(both(nemesis.aim(nemesis.chance.choice(followers)), leader))
+    await nemesis.cut(both(nemesis.aim(nemesis.rng.choice(followers)), leader))
     await nemesis.wait(0.1, 7)
     await nemesis.arena.heal()
     await nemesis.wait(0, 1)
@@ -24,7 +24,7 @@ async def kill_while_cut(nemesis: Nemesis) -> bool:
 
 async def last_one(nemesis: Nemesis) -> bool:
     """Cut followers off one by one, cut the leader's power, and heal all: the last replica standing (KIP-966)."""
-    place = await nemesis.arena.some_place(nemesis.chance)
+    place = await nemesis.arena.some_place(nemesis.rng)
     if place is None or place.leader is None:
         return await partition(nemesis)
     leader = nemesis.aim(place.leader)
@@ -45,18 +45,18 @@ async def fall(nemesis: Nemesis) -> bool:
 
     They return in some order, so that the wrong one may be the first.
     """
-    place = await nemesis.arena.some_place(nemesis.chance)
+    place = await nemesis.arena.some_place(nemesis.rng)
     if place is None or place.leader is None:
         return await kill(nemesis)
     followers = [host for host in nemesis.some_order() if host in place.replicas and host != place.leader]
-    if nemesis.chance.random() < 0.5:
+    if nemesis.rng.random() < 0.5:
         await nemesis.arena.slow_disk(place.leader, 2.0)
     for host in followers:
         await nemesis.arena.kill(nemesis.aim(host))
         await nemesis.wait(0.15, 0.9)
     done = await nemesis.lose_power(nemesis.aim(place.leader))
     await nemesis.wait(0, 0.5)
-    for host in (place.leader, *followers) if nemesis.chance.random() < 0.5 else followers:
+    for host in (place.leader, *followers) if nemesis.rng.random() < 0.5 else followers:
         await nemesis.start(host)
         await nemesis.wait(0.5, 3)
     await nemesis.start(place.leader)
@@ -78,7 +78,7 @@ async def stale_join(nemesis: Nemesis) -> bool:
     await nemesis.cut(both(follower, leader))
     await nemesis.wait(5.5, 7)
     await nemesis.arena.heal()
-    asks = nemesis.chance.random() < 0.5
+    asks = nemesis.rng.random() < 0.5
     await nemesis.arena.slow_link(*((leader, controller) if asks else (controller, leader)), 3.0)
     await nemesis.wait(0.1, 1)
     if asks:
@@ -95,7 +95,7 @@ async def stale_join(nemesis: Nemesis) -> bool:
 async def _led_elsewhere(nemesis: Nemesis, controller: str | None) -> Place | None:
     """Return a partition with a leader that is not the controller, if there is one."""
     for _ in range(8):
-        place = await nemesis.arena.some_place(nemesis.chance)
+        place = await nemesis.arena.some_place(nemesis.rng)
         if place is not None and place.leader not in (None, controller) and len(place.replicas) > 1:
             return place
     return None

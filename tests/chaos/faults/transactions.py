@@ -14,12 +14,12 @@ CATCH_S = 3.0
 
 async def held_request(nemesis: Nemesis) -> bool:
     """Delay a message. Its sender loses the connection and continues, and the message arrives later."""
-    return await hold(nemesis, nemesis.chance.choice(MESSAGES))
+    return await hold(nemesis, nemesis.rng.choice(MESSAGES))
 
 
 async def hold(nemesis: Nemesis, message: str) -> bool:
     """Delay a message of this kind."""
-    late_s = nemesis.chance.choice(LATE_S) * nemesis.chance.uniform(0.5, 1)
+    late_s = nemesis.rng.choice(LATE_S) * nemesis.rng.uniform(0.5, 1)
     done = await nemesis.arena.hold_request(message, late_s, within_s=CATCH_S)
     await nemesis.wait(0, 2)
     return done
@@ -27,6 +27,6 @@ async def hold(nemesis: Nemesis, message: str) -> bool:
 
 async def last_epochs(nemesis: Nemesis) -> bool:
     """Use up nearly all epochs of some producer ids, as if producers had taken over their transactional ids often."""
-    done = await nemesis.arena.use_up_epochs(nemesis.chance)
+    done = await nemesis.arena.use_up_epochs(nemesis.rng)
     await nemesis.wait(0.5, 4)
     return done

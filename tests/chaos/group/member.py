@@ -48,7 +48,7 @@ ASK_S = 5.0
 Tell = Callable[[Told], None]
 
 
-async def live(order: Order, tell: Tell, stopping: asyncio.Event) -> None:
+async def live(order: Order, on_done: Tell, stopping: asyncio.Event) -> None:
     """Be a member until the end is requested, and then commit and leave."""
     if order.is_streams:
         await calculate(order, stopping)
@@ -56,7 +56,7 @@ async def live(order: Order, tell: Tell, stopping: asyncio.Event) -> None:
     if order.transactional_id is not None:
         await copy(order, stopping)
         return
-    member = _Member(order, tell)
+    member = _Member(order, on_done)
     while not stopping.is_set():
         with contextlib.suppress(sdk.OttlaError):
             async with sdk.connect(order.servers) as client:
@@ -66,9 +66,9 @@ async def live(order: Order, tell: Tell, stopping: asyncio.Event) -> None:
 
 
 class _Member:
-    def __init__(self, order: Order, tell: Tell) -> None:
+    def __init__(self, order: Order, on_done: Tell) -> None:
         self._order = order
-        self._tell = tell
+        self._on_done = on_done
         self._dice = Random(f"member {order.seed}")
         self._past: list[MemberIdentity] = []
         self._proven = -1  # the newest epoch in which something was acknowledged to this process
@@ -140,11 +140,11 @@ class _Member:
         )
         self._note(HANDLER, "invoke", "old-commit", value)
         try:
-            answer = await self._ask(request, OffsetCommitResponse, timeout_s=ASK_S)
+            response = await self._ask(request, OffsetCommitResponse, timeout_s=ASK_S)
         except sdk.OttlaError as error:
             self._note(HANDLER, "info", "old-commit", value, str(error)[:100])
         else:
-            refused = answer.error or answer.partitions[0].error
+            refused = response.error or response.partitions[0].error
             self._note(HANDLER, "fail" if refused else "ok", "old-commit", value, refused.name if refused else None)
 
     # --- changes of its partitions -----------------------------------------------------------------------------------
@@ -224,21 +224,21 @@ class _Member:
         coordinator = consumer._commits._coordinator
         ask = self._ask = coordinator.ask
 
-        async def heard(request: Any, answer_type: Any, *, timeout_s: float) -> Any:
+        async def heard(request: Any, response_type: Any, *, timeout_s: float) -> Any:
             told = self._told_of(request)
             if told is None:
-                return await ask(request, answer_type, timeout_s=timeout_s)
+                return await ask(request, response_type, timeout_s=timeout_s)
             lane, f, value = told
             self._note(lane, "invoke", f, value)
             try:
-                answer = await ask(request, answer_type, timeout_s=timeout_s)
+                response = await ask(request, response_type, timeout_s=timeout_s)
             except BaseException as error:
                 self._note(
                     lane, "info" if f == "commit" else "fail", f, value, f"{type(error).__name__}: {error}"[:100]
                 )
                 raise
-            self._answered(lane, f, value, answer)
-            return answer
+            self._answered(lane, f, value, response)
+            return response
 
         coordinator.ask = heard  # type: ignore[method-assign]
 
@@ -261,21 +261,21 @@ class _Member:
             return BEATS, "beat", {"epoch": request.generation_id}
         return None
 
-    def _answered(self, lane: int, f: str, value: dict[str, Any], answer: Any) -> None:
-        if answer.error is not ErrorCode.NONE:
-            self._note(lane, "fail", f, value, answer.error.name)
+    def _answered(self, lane: int, f: str, value: dict[str, Any], response: Any) -> None:
+        if response.error is not ErrorCode.NONE:
+            self._note(lane, "fail", f, value, response.error.name)
             return
         if f == "commit":
-            stored = {each.partition for each in answer.partitions if each.error is ErrorCode.NONE}
+            stored = {each.partition for each in response.partitions if each.error is ErrorCode.NONE}
             value = {**value, "offsets": [each for each in value["offsets"] if each[0] in stored]}
             if value["epoch"] is not None and stored:
                 self._proven = max(self._proven, value["epoch"])
         elif f == "fetch":
-            value = {"offsets": [[each.partition, each.offset] for each in answer.partitions]}
+            value = {"offsets": [[each.partition, each.offset] for each in response.partitions]}
         self._note(lane, "ok", f, value)
 
     def _note(self, lane: int, type: Any, f: str, value: Any, error: str | None = None) -> None:
-        self._tell(Told(time.monotonic_ns(), lane, type, f, value, error))
+        self._on_done(Told(time.monotonic_ns(), lane, type, f, value, error))
 
 
 def _to_output(told: Told) -> None:

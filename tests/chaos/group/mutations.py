@@ -20,10 +20,10 @@ LATE_NS = 6_000_000_000
 Wanted = Callable[[Op], bool]
 
 
-def _some(ground: Ground, chance: Random, f: str, type: str = "ok", wanted: Wanted = lambda op: True) -> int | None:
+def _some(ground: Ground, rng: Random, f: str, type: str = "ok", wanted: Wanted = lambda op: True) -> int | None:
     """Return the place of the end of one suitable operation."""
     places = [n for n, op in enumerate(ground.ops) if op.f == f and op.type == type and wanted(op)]
-    return chance.choice(places) if places else None
+    return rng.choice(places) if places else None
 
 
 def _with(ground: Ground, end: int, change: Callable[[Any], None]) -> list[Op]:
@@ -65,31 +65,31 @@ def _acked(ground: Ground) -> set[int]:
     return {op.value["v"] for op in ground.ops if op.f == "put-one" and op.type == "ok"}
 
 
-def unhandled(ground: Ground, chance: Random) -> list[Op] | None:
+def unhandled(ground: Ground, rng: Random) -> list[Op] | None:
     acked = _acked(ground)
-    place = _some(ground, chance, "handle", wanted=lambda op: op.value["v"] in acked)
+    place = _some(ground, rng, "handle", wanted=lambda op: op.value["v"] in acked)
     if place is None:
         return None
     return _without(ground, _handlings(ground, ground.ops[place].value["p"], ground.ops[place].value["o"]))
 
 
-def phantom(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "handle")
+def phantom(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "handle")
     return None if place is None else _with(ground, place, lambda value: value.update(v=10_000_000))
 
 
-def handled_again(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "handle")
+def handled_again(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "handle")
     if place is None:
         return None
     op = ground.ops[place]
     return _insert(ground.ops, place, op.process, "handle", op.value)
 
 
-def skipped(ground: Ground, chance: Random) -> list[Op] | None:
+def skipped(ground: Ground, rng: Random) -> list[Op] | None:
     """Leave one record out, and let the member handle the next one in the same tenure."""
     acked = _acked(ground)
-    place = _some(ground, chance, "handle", wanted=lambda op: op.value["v"] in acked)
+    place = _some(ground, rng, "handle", wanted=lambda op: op.value["v"] in acked)
     if place is None:
         return None
     op = ground.ops[place]
@@ -105,13 +105,13 @@ def skipped(ground: Ground, chance: Random) -> list[Op] | None:
     return None
 
 
-def two_owners(ground: Ground, chance: Random) -> list[Op] | None:
+def two_owners(ground: Ground, rng: Random) -> list[Op] | None:
     """Let a member continue with a partition that another one has already."""
-    place = _some(ground, chance, "own")
+    place = _some(ground, rng, "own")
     if place is None:
         return None
     own = ground.ops[place]
-    partition, _ = chance.choice(own.value["starts"])
+    partition, _ = rng.choice(own.value["starts"])
     for before in range(place - 1, -1, -1):
         op = ground.ops[before]
         if op.f == "disown" and op.type == "ok" and partition in op.value["partitions"]:
@@ -130,11 +130,11 @@ def two_owners(ground: Ground, chance: Random) -> list[Op] | None:
     return None
 
 
-def two_in_an_epoch(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "own")
+def two_in_an_epoch(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "own")
     if place is None:
         return None
-    partition, _ = chance.choice(ground.ops[place].value["starts"])
+    partition, _ = rng.choice(ground.ops[place].value["starts"])
     for before in range(place - 1, -1, -1):
         op = ground.ops[before]
         if op.f == "own" and op.type == "ok" and any(each == partition for each, _ in op.value["starts"]):
@@ -158,16 +158,16 @@ def _strangers(ground: Ground, place: int, partitions: set[int]) -> list[int]:
     return sorted(member for member, mine in owned.items() if not mine & partitions)
 
 
-def unowned(ground: Ground, chance: Random) -> list[Op] | None:
+def unowned(ground: Ground, rng: Random) -> list[Op] | None:
     """Let another member handle a record that a member has just handled."""
-    place = _some(ground, chance, "handle")
+    place = _some(ground, rng, "handle")
     if place is None or not (others := _strangers(ground, place, {ground.ops[place].value["p"]})):
         return None
-    return _insert(ground.ops, place, chance.choice(others) * LANES + HANDLER, "handle", ground.ops[place].value)
+    return _insert(ground.ops, place, rng.choice(others) * LANES + HANDLER, "handle", ground.ops[place].value)
 
 
-def wrong_start(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "own", wanted=lambda op: any(start for _, start in op.value["starts"]))
+def wrong_start(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "own", wanted=lambda op: any(start for _, start in op.value["starts"]))
     if place is None:
         return None
 
@@ -178,21 +178,21 @@ def wrong_start(ground: Ground, chance: Random) -> list[Op] | None:
     return _with(ground, place, change)
 
 
-def lost_commit(ground: Ground, chance: Random) -> list[Op] | None:
+def lost_commit(ground: Ground, rng: Random) -> list[Op] | None:
     """Let a watcher get the commit before the last one."""
-    place = _some(ground, chance, "fetch", wanted=lambda op: op.process > OUTSIDE)
+    place = _some(ground, rng, "fetch", wanted=lambda op: op.process > OUTSIDE)
     if place is None:
         return None
     known = [each for each in ground.ops[place].value["offsets"] if each[1]]
     if not known:
         return None
-    partition, offset = chance.choice(known)
+    partition, offset = rng.choice(known)
     acknowledged = any(
         op.f == "commit" and op.type == "ok" and [partition, offset] in op.value["offsets"] for op in ground.ops[:place]
     )
     if not acknowledged:
         return None
-    earlier = chance.randrange(offset)
+    earlier = rng.randrange(offset)
     if any(op.f == "commit" and op.type == "info" and [partition, earlier] in op.value["offsets"] for op in ground.ops):
         return None  # it may have happened just now
     ops = list(ground.ops)
@@ -202,9 +202,9 @@ def lost_commit(ground: Ground, chance: Random) -> list[Op] | None:
     return ops
 
 
-def commit_regress(ground: Ground, chance: Random) -> list[Op] | None:
+def commit_regress(ground: Ground, rng: Random) -> list[Op] | None:
     """Let a member commit less than its first position, or than its last commit."""
-    place = _some(ground, chance, "commit")
+    place = _some(ground, rng, "commit")
     if place is None:
         return None
     op = ground.ops[place]
@@ -218,7 +218,7 @@ def commit_regress(ground: Ground, chance: Random) -> list[Op] | None:
     low = [partition for partition, _ in op.value["offsets"] if floor.get(partition, 0) > 0]
     if not low:
         return None
-    partition = chance.choice(low)
+    partition = rng.choice(low)
 
     def change(value: Any) -> None:
         next(each for each in value["offsets"] if each[0] == partition)[1] = floor[partition] - 1
@@ -226,33 +226,33 @@ def commit_regress(ground: Ground, chance: Random) -> list[Op] | None:
     return _with(ground, place, change)
 
 
-def past_handled(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "commit")
+def past_handled(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "commit")
     if place is None:
         return None
 
     def change(value: Any) -> None:
-        chance.choice(value["offsets"])[1] += chance.randint(1, 5)
+        rng.choice(value["offsets"])[1] += rng.randint(1, 5)
 
-    ops, state = _with(ground, place, lambda value: None), chance.getstate()
+    ops, state = _with(ground, place, lambda value: None), rng.getstate()
     for half in (ground.begins[place], place):
-        chance.setstate(state)
+        rng.setstate(state)
         change(ops[half].value)
     return ops
 
 
-def commit_unowned(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "commit")
+def commit_unowned(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "commit")
     if place is None:
         return None
     op = ground.ops[place]
     if not (others := _strangers(ground, place, {partition for partition, _ in op.value["offsets"]})):
         return None
-    return _insert(ground.ops, place, chance.choice(others) * LANES + COMMITS, "commit", op.value)
+    return _insert(ground.ops, place, rng.choice(others) * LANES + COMMITS, "commit", op.value)
 
 
-def old_commit(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "old-commit", "fail")
+def old_commit(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "old-commit", "fail")
     if place is None:
         return None
     ops = list(ground.ops)
@@ -260,8 +260,8 @@ def old_commit(ground: Ground, chance: Random) -> list[Op] | None:
     return ops
 
 
-def uncommitted(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "fetch", wanted=lambda op: bool(op.value.get("final")))
+def uncommitted(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "fetch", wanted=lambda op: bool(op.value.get("final")))
     if place is None:
         return None
     acked = _acked(ground)
@@ -269,7 +269,7 @@ def uncommitted(ground: Ground, chance: Random) -> list[Op] | None:
     for op in ground.ops:
         if op.f == "put-one" and op.type == "ok" and op.value["v"] in acked:
             last[op.value["p"]] = op.value["o"]
-    partition = chance.choice(sorted(last))
+    partition = rng.choice(sorted(last))
     ops = list(ground.ops)
     value = deepcopy(ops[place].value)
     next(each for each in value["offsets"] if each[0] == partition)[1] = last[partition]
@@ -277,8 +277,8 @@ def uncommitted(ground: Ground, chance: Random) -> list[Op] | None:
     return ops
 
 
-def slow_settle(ground: Ground, chance: Random) -> list[Op] | None:
-    place = _some(ground, chance, "settle")
+def slow_settle(ground: Ground, rng: Random) -> list[Op] | None:
+    place = _some(ground, rng, "settle")
     if place is None:
         return None
     ops = list(ground.ops)

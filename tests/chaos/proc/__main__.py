@@ -58,9 +58,9 @@ def main() -> int:
 
 def one_of_each(seed: int, kinds: Iterable[str]) -> list[Act]:
     """Return each kind once, in some order, each mended before the next."""
-    chance = Random(f"each {seed}")
+    rng = Random(f"each {seed}")
     names = sorted(kinds)
-    return [Act(0.0, kind, chance.randrange(1 << 30), True) for kind in chance.sample(names, len(names))]
+    return [Act(0.0, kind, rng.randrange(1 << 30), True) for kind in rng.sample(names, len(names))]
 
 
 def show(lived: Lived, directory: Path) -> None:

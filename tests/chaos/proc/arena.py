@@ -154,10 +154,10 @@ class ProcessArena:
 
     # --- network -----------------------------------------------------------------------------------------------------
 
-    async def administer(self, chance: Random) -> bool:
+    async def administer(self, rng: Random) -> bool:
         try:
             async with asyncio.timeout(ADMIN_S_MAX):
-                return self._count("admin", await administer(self.servers, chance))
+                return self._count("admin", await administer(self.servers, rng))
         except TimeoutError:
             return self._count("admin", False)
 
@@ -184,7 +184,7 @@ class ProcessArena:
     async def hold_request(self, message: str, late_s: float, *, within_s: float) -> bool:
         raise NotImplementedError("packet filters cannot hold one request: 'held-request' is not able")
 
-    async def use_up_epochs(self, chance: Random) -> bool:
+    async def use_up_epochs(self, rng: Random) -> bool:
         raise NotImplementedError("this changes a node's memory: 'last-epochs' is not able")
 
     async def lose_packets(self, share: float) -> None:
@@ -238,18 +238,18 @@ class ProcessArena:
         """Return the newest view of the running nodes."""
         return await self._view.newest(m.address for m in self._members.values() if m.up and not m.paused)
 
-    async def some_place(self, chance: Random) -> Place | None:
-        answer = await self.newest()
-        topics = [topic for topic in answer.topics if topic.partitions] if answer is not None else []
-        return _place(chance.choice(chance.choice(topics).partitions)) if topics else None
+    async def some_place(self, rng: Random) -> Place | None:
+        response = await self.newest()
+        topics = [topic for topic in response.topics if topic.partitions] if response is not None else []
+        return _place(rng.choice(rng.choice(topics).partitions)) if topics else None
 
     async def quorum_leader(self) -> str | None:
-        answer = await self.newest()
-        return None if answer is None else _host(answer.quorum_leader)
+        response = await self.newest()
+        return None if response is None else _host(response.quorum_leader)
 
     async def coordinator(self) -> str | None:
-        answer = await self.newest()
-        topics = {} if answer is None else {topic.name: topic.partitions for topic in answer.topics}
+        response = await self.newest()
+        topics = {} if response is None else {topic.name: topic.partitions for topic in response.topics}
         partition = coordinated(topics.get)
         return None if partition is None else _place(partition).leader
 

@@ -12,7 +12,7 @@ from . import room
 from .network import Network, address_of
 
 PORT = 7080
-PATIENCE_S = 0.3
+TIMEOUT_S = 0.3
 """The time for a datagram over loopback. The check waits as long for one that should be dropped."""
 
 
@@ -25,7 +25,7 @@ async def arrives(source: str, target: str) -> bool:
         receiver.setblocking(False)
         sender.sendto(b"?", (address_of(target), PORT))
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 return await loop.sock_recv(receiver, 1) == b"?"
         except TimeoutError:
             return False

@@ -78,10 +78,10 @@ def _lived(order: RunOrder, directory: Path, code: int) -> Lived:
     )
 
 
-def _failed(order: RunOrder, why: str) -> Verdict:
+def _failed(order: RunOrder, reason: str) -> Verdict:
     facts = _RunFacts(workload=order.config.workload, backend="proc", seed=order.seed)
     verdict = judge([], [], facts)
-    verdict.valid, verdict.bad_error_types = False, [why]
+    verdict.valid, verdict.bad_error_types = False, [reason]
     return verdict
 
 

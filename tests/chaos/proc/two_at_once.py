@@ -39,7 +39,7 @@ ROUND_LIMIT_S = 120.0
 
 async def rounds(times: int, seed: int, directory: Path, bug: str | None) -> bool:
     """Return whether all promises were kept."""
-    chance = Random(f"two at once {seed}")
+    rng = Random(f"two at once {seed}")
     async with ProcessArena(directory, 5, bug=bug) as arena, contextlib.AsyncExitStack() as stack:
         for host in arena.hosts:
             await arena.start(host)
@@ -53,7 +53,7 @@ async def rounds(times: int, seed: int, directory: Path, bug: str | None) -> boo
         for number in range(times):
             await asyncio.gather(*(load.until_acknowledged(LOAD_BETWEEN) for load in loads.values()))
             await arena.until_whole(WHOLE_S_MAX)
-            two = await _choose(arena, chance, controller_too=number % 3 == 0)
+            two = await _choose(arena, rng, controller_too=number % 3 == 0)
             led_s, stall_s = await _kill(arena, two, list(loads.values()))
             led.append(led_s)
             stalls.append(stall_s)
@@ -76,8 +76,8 @@ async def _make_topics(arena: ProcessArena) -> None:
             )
 
 
-async def _choose(arena: ProcessArena, chance: Random, *, controller_too: bool) -> list[str]:
-    two = chance.sample(arena.hosts, 2)
+async def _choose(arena: ProcessArena, rng: Random, *, controller_too: bool) -> list[str]:
+    two = rng.sample(arena.hosts, 2)
     controller = await arena.quorum_leader() if controller_too else None
     if controller is not None and controller not in two:
         two[0] = controller

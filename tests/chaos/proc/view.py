@@ -49,16 +49,16 @@ class View:
         with contextlib.suppress(OttlaError, TimeoutError):
             async with asyncio.timeout(ANSWER_S_MAX):
                 connection = await self._connected(address)
-                answer = await connection.request(MetadataRequest(None, current=current), timeout_s=ANSWER_S_MAX)
-            if isinstance(answer.message, MetadataResponse):
-                return answer.message
+                response = await connection.request(MetadataRequest(None, current=current), timeout_s=ANSWER_S_MAX)
+            if isinstance(response.message, MetadataResponse):
+                return response.message
         return None
 
     async def newest(self, addresses: Iterable[str]) -> MetadataResponse | None:
         """Return the newest of all answers that come in time."""
         told = await asyncio.gather(*(self.metadata(address) for address in addresses))
-        known = [answer for answer in told if answer is not None]
-        return max(known, key=lambda answer: (answer.quorum_term, answer.metadata_index), default=None)
+        known = [response for response in told if response is not None]
+        return max(known, key=lambda response: (response.quorum_term, response.metadata_index), default=None)
 
     async def _connected(self, address: str) -> Connection:
         connection = self._connections.get(address)
@@ -71,9 +71,9 @@ class View:
         return connection
 
 
-def trouble(answer: MetadataResponse) -> str | None:
+def trouble(response: MetadataResponse) -> str | None:
     """Return a partition without a leader, or with a replica out of sync, or None if there is no such."""
-    for topic in answer.topics:
+    for topic in response.topics:
         for partition in topic.partitions:
             where = f"{topic.name}-{partition.partition}"
             if partition.leader is None:

@@ -14,7 +14,7 @@ from ottla.client.errors import AuthenticationFailed, NotAuthorized, OttlaError,
 from ottla.client.producer import Producer
 from ottla.protocol.error_codes import ErrorCode
 
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 TOPIC, PARTITIONS = "guarded", 2
 ADMIN, PASSWORD = "admin", "correct horse"
@@ -81,7 +81,7 @@ class AccessWorkload:
 
     async def _operate(self, number: int) -> None:
         """Change one thing of the user at a time."""
-        dice = chance(self._stage, f"operator {number}")
+        dice = rng(self._stage, f"operator {number}")
         rights = {"user": True, "write": False, "read": False}
         async with contextlib.AsyncExitStack() as stack:
             client = await self._enter(stack, ADMIN)
@@ -131,7 +131,7 @@ class AccessWorkload:
 
     async def _work(self, process: int) -> None:
         user = f"u{process % USERS}"
-        dice = chance(self._stage, f"access {process}")
+        dice = rng(self._stage, f"access {process}")
         pause_s = self._stage.clients / self._stage.rate
         while not self._stopping:
             client = self._login(user)

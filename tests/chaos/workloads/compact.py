@@ -15,7 +15,7 @@ from ottla.client.errors import OttlaError, TopicExists
 from ottla.client.producer import Producer
 
 from ..history import Op
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 KEYS = 30
 COMPACTED, KEPT = "compact", "kept"
@@ -82,7 +82,7 @@ class CompactWorkload:
 
     async def _run(self) -> None:
         process = next(self._processes)
-        dice = chance(self._stage, f"compact {process}")
+        dice = rng(self._stage, f"compact {process}")
         pause_s = self._stage.clients / self._stage.rate
         while not self._stopping:
             client = connect(self._stage.servers)

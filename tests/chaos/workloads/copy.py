@@ -14,7 +14,7 @@ from ottla.client.errors import OttlaError, TopicExists
 from ..group.copier import COPY
 from ..group.hands import Hand
 from ..group.told import GROUP, Order
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 ORIGINAL, PARTITIONS = "original", 4
 COPIERS = 3
@@ -37,7 +37,7 @@ class CopyWorkload:
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
-        self._dice = chance(stage, "copy")
+        self._dice = rng(stage, "copy")
         self._protocol = "classic" if self._dice.random() < 0.3 else "consumer"
         self._numbers = itertools.count(1)
         self._values = itertools.count()
@@ -115,7 +115,7 @@ class CopyWorkload:
             await self._hire(name)
 
     async def _write(self, partition: int) -> None:
-        dice, process = chance(self._stage, f"original {partition}"), partition + 1
+        dice, process = rng(self._stage, f"original {partition}"), partition + 1
         while not self._stopping:
             with contextlib.suppress(OttlaError):
                 async with (

@@ -14,7 +14,7 @@ from ottla.client.errors import OttlaError, TopicExists
 from ottla.client.producer import Producer
 
 from ..checkers.deletion import LATE_S, RETENTION_S, SEGMENT_S
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 TOPIC = "shrinking"
 TRIMMED, PARTITIONS = 0, 2
@@ -70,7 +70,7 @@ class DeletionWorkload:
 
     async def _run(self) -> None:
         process = next(self._processes)
-        dice = chance(self._stage, f"deletion {process}")
+        dice = rng(self._stage, f"deletion {process}")
         pause_s = self._stage.clients / self._stage.rate
         while not self._stopping:
             client = connect(self._stage.servers)

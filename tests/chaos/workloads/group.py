@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 
 from ..group.hands import Hand
 from ..group.told import GROUP, Order, Told
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 from .group_load import OUTSIDE, PARTITIONS, PRODUCERS, TOPIC, WATCH_EVERY_S, GroupLoad
 
 SESSION_S = 6.0
@@ -54,7 +54,7 @@ class GroupWorkload:
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
         self._load = GroupLoad(stage)
-        dice = chance(stage, "group")
+        dice = rng(stage, "group")
         self._dice = dice
         self._protocol = "classic" if dice.random() < CLASSIC_SHARE else "consumer"
         self._assignors = dice.choice(ASSIGNORS)

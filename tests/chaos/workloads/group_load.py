@@ -11,7 +11,7 @@ from ottla.client.errors import OttlaError, TopicExists
 from ottla.protocol.committed_offsets import OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
 
 from ..group.told import GROUP
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 TOPIC, PARTITIONS = "group", 24
 PRODUCERS = 2
@@ -59,7 +59,7 @@ class GroupLoad:
                 return client
 
     async def produce(self, number: int) -> None:
-        dice = chance(self.stage, f"group producer {number}")
+        dice = rng(self.stage, f"group producer {number}")
         client = await self._connected(number)
         async with client, client.producer(delivery_timeout_s=SEND_TIMEOUT_S, linger_ms=1) as producer:
             sending: set[asyncio.Task[None]] = set()
@@ -90,7 +90,7 @@ class GroupLoad:
             self.waiting.add(value)
 
     async def watch(self, number: int) -> None:
-        dice = chance(self.stage, f"group watcher {number}")
+        dice = rng(self.stage, f"group watcher {number}")
         client = await self._connected(number)
         async with client:
             coordinator = GroupCoordinatorClient(client.cluster, GROUP)
@@ -114,10 +114,10 @@ class GroupLoad:
         wanted = tuple(OffsetPartition(TOPIC, number) for number in range(PARTITIONS))
         op = self.stage.history.invoke(process, "fetch", {"final": final})
         try:
-            answer = await coordinator.ask(OffsetFetchRequest(GROUP, wanted), OffsetFetchResponse, timeout_s=ASK_S)
+            response = await coordinator.ask(OffsetFetchRequest(GROUP, wanted), OffsetFetchResponse, timeout_s=ASK_S)
         except OttlaError as error:
             self.stage.history.complete(op, "fail", error=f"{error.code}: {error}"[:200])
             return False
-        offsets = [[found.partition, found.offset] for found in answer.partitions]
-        self.stage.history.complete(op, "fail" if answer.error else "ok", {"offsets": offsets, "final": final})
-        return not answer.error
+        offsets = [[found.partition, found.offset] for found in response.partitions]
+        self.stage.history.complete(op, "fail" if response.error else "ok", {"offsets": offsets, "final": final})
+        return not response.error

@@ -8,7 +8,7 @@ from unittest import mock
 from ottla.client.cluster.connection import Connection, ConnectionLost, ReceivedResponse
 from ottla.protocol.produce import ProduceRequest
 
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 from .queue import QueueWorkload
 
 LOST_SHARE = 0.2
@@ -23,7 +23,7 @@ class IdemWorkload(QueueWorkload):
     def __init__(self, stage: Stage) -> None:
         super().__init__(stage)
         self.lost = 0
-        self._dice = chance(stage, "lost acknowledgements")
+        self._dice = rng(stage, "lost acknowledgements")
         self._patch: Any = None
 
     async def start(self) -> None:
@@ -32,11 +32,11 @@ class IdemWorkload(QueueWorkload):
         async def losing(
             connection: Connection, message: Any, batches: Sequence[Any] = ()
         ) -> "asyncio.Future[ReceivedResponse]":
-            answer = await send(connection, message, batches)
+            response = await send(connection, message, batches)
             if not isinstance(message, ProduceRequest) or workload._dice.random() >= LOST_SHARE:
-                return answer
+                return response
             workload.lost += 1
-            return _lose(answer)
+            return _lose(response)
 
         self._patch = mock.patch.object(Connection, "send", losing)
         self._patch.start()
@@ -49,7 +49,7 @@ class IdemWorkload(QueueWorkload):
             self._patch.stop()
 
 
-def _lose(answer: "asyncio.Future[ReceivedResponse]") -> "asyncio.Future[ReceivedResponse]":
+def _lose(response: "asyncio.Future[ReceivedResponse]") -> "asyncio.Future[ReceivedResponse]":
     """Return a future that reports a lost stream when the answer comes."""
     instead: asyncio.Future[ReceivedResponse] = asyncio.get_running_loop().create_future()
 
@@ -59,6 +59,6 @@ def _lose(answer: "asyncio.Future[ReceivedResponse]") -> "asyncio.Future[Receive
         if not instead.done():
             instead.set_exception(ConnectionLost("the acknowledgement was lost."))
 
-    answer.add_done_callback(came)
+    response.add_done_callback(came)
     instead.add_done_callback(lambda lost: lost.cancelled() or lost.exception())  # nobody may wait for it any more
     return instead

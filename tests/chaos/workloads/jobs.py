@@ -16,7 +16,7 @@ from ottla.client.queue.job import Job
 from ottla.client.queue.queue import Queue
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY
 
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 TOPIC, PARTITIONS = "jobs", 3
 GROUPS = ("thumbnails", "invoices")
@@ -85,7 +85,7 @@ class JobsWorkload:
     # --- senders -----------------------------------------------------------------------------------------------------
 
     async def _send(self, partition: int) -> None:
-        dice, process, history = chance(self._stage, f"jobs {partition}"), next(self._processes), self._stage.history
+        dice, process, history = rng(self._stage, f"jobs {partition}"), next(self._processes), self._stage.history
         while not self._stopping:
             with contextlib.suppress(OttlaError):
                 async with (
@@ -107,7 +107,7 @@ class JobsWorkload:
     # --- workers -----------------------------------------------------------------------------------------------------
 
     async def _work(self, group: str, number: int) -> None:
-        dice = chance(self._stage, f"worker {group} {number}")
+        dice = rng(self._stage, f"worker {group} {number}")
         while True:
             with contextlib.suppress(OttlaError, TimeoutError):
                 async with connect(self._stage.servers) as client:
@@ -144,7 +144,7 @@ class JobsWorkload:
         await asyncio.sleep(dice.choice([0, 0, 0.05, LOCK_S / 2, LOCK_S * 0.9, LOCK_S * 2]))
         how = dice.choice([ACK, ACK, ACK, ACK, RETRY, REJECT, GIVE_BACK, RENEW, None])
         if how is None:
-            queue._in_hand.pop(job, None)  # the worker hangs, and its lock is not renewed any more
+            queue._in_progress.pop(job, None)  # the worker hangs, and its lock is not renewed any more
             return
         await self._settle(process, job, how, about)
         if how == RENEW:

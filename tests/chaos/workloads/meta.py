@@ -9,7 +9,7 @@ from ottla.client.errors import OttlaError, RequestFailed, TopicExists, TopicNot
 from ottla.protocol.error_codes import ErrorCode
 
 from ..history import Op
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 NAMES = 5
 PARTITIONS_MAX = 6
@@ -43,7 +43,7 @@ class MetaWorkload:
             await self._stage.spawn(client.close())
 
     async def _run(self, process: int) -> None:
-        dice = chance(self._stage, f"meta {process}")
+        dice = rng(self._stage, f"meta {process}")
         client = await self._connected(process)
         pause_s = self._stage.clients / self._stage.rate
         while not self._stopping:

@@ -15,7 +15,7 @@ from ottla.client.consumer import Consumer
 from ottla.client.errors import ConfigError, OttlaError, RecordTooLarge, TopicExists
 from ottla.client.producer import Producer
 
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 KEYS_ACTIVE = 4
 WRITES_PER_KEY = 128
@@ -132,7 +132,7 @@ class Worker:
     def __init__(self, workload: QueueWorkload, number: int) -> None:
         self._load = workload
         self._stage = workload.stage
-        self._chance = chance(self._stage, f"queue {number}")
+        self._rng = rng(self._stage, f"queue {number}")
         self._number = number
         self._process = workload.new_process()
         self._client: Client | None = None
@@ -141,20 +141,20 @@ class Worker:
 
     async def run(self) -> None:
         pause_s = self._stage.clients / self._stage.rate
-        crash_at = self._stage.now_s() + self._chance.expovariate(1 / CRASH_EVERY_S)
+        crash_at = self._stage.now_s() + self._rng.expovariate(1 / CRASH_EVERY_S)
         while not self._load.stopping:
             began_s = self._stage.now_s()
             if began_s >= crash_at:
-                crash_at = began_s + self._chance.expovariate(1 / CRASH_EVERY_S)
+                crash_at = began_s + self._rng.expovariate(1 / CRASH_EVERY_S)
                 await self._crash()
-            elif self._chance.random() < ASSIGN_CHANCE or not self._consumers:
+            elif self._rng.random() < ASSIGN_CHANCE or not self._consumers:
                 await self._assign(self._some_keys(), from_beginning=False)
-            elif self._chance.random() < 0.5:
+            elif self._rng.random() < 0.5:
                 await self._send()
             else:
                 await self._poll(POLL_S)
             spent_s = self._stage.now_s() - began_s
-            await asyncio.sleep(max(0.0, self._chance.uniform(0, 2 * pause_s) - spent_s))
+            await asyncio.sleep(max(0.0, self._rng.uniform(0, 2 * pause_s) - spent_s))
 
     async def read_all(self) -> None:
         """Read until all reported offsets have been reached, or FINAL_S_MAX have passed.
@@ -182,7 +182,7 @@ class Worker:
     # Operations
 
     async def _send(self) -> None:
-        key, value = self._load.keys.value_for(self._chance.randrange(1 << 20))
+        key, value = self._load.keys.value_for(self._rng.randrange(1 << 20))
         op = self._stage.history.invoke(self._process, "send", [["send", key, value]])
         topic, partition = place_of(key)
         offset: int | None = None
@@ -268,8 +268,8 @@ class Worker:
 
     def _some_keys(self) -> list[int]:
         active = self._load.keys.active
-        keys = self._chance.sample(active, self._chance.randint(1, len(active)))
-        if self._chance.random() < 1 / 3:
+        keys = self._rng.sample(active, self._rng.randint(1, len(active)))
+        if self._rng.random() < 1 / 3:
             keys += list(self._load.keys.next_value)[-8:]
         return sorted(set(keys))
 

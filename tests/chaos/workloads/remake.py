@@ -14,7 +14,7 @@ from ottla.client.errors import OttlaError
 from ottla.client.producer import Producer
 
 from ..history import Op
-from ..stage import Stage, chance
+from ..stage import Stage, rng
 
 RECORDS_MAX = 8
 VALUES_PER_LIFE = 1000
@@ -50,7 +50,7 @@ class RemakeWorkload:
         """Do nothing, because each life was read to its end before it ended."""
 
     async def _run(self, process: int) -> None:
-        dice, names = chance(self._stage, f"remake {process}"), 0
+        dice, names = rng(self._stage, f"remake {process}"), 0
         pause_s = self._stage.clients / self._stage.rate
         while not self._stopping:
             client = connect(self._stage.servers)

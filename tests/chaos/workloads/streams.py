@@ -12,7 +12,7 @@ from ottla.client.errors import OttlaError
 
 from ..group.streamer import COUNTS, LATE, NUMBERS, STORE, SUMS, WINDOWS
 from ..group.told import Order
-from ..stage import chance
+from ..stage import rng
 from .copy import PARTITIONS, RETRY_S, SEND_TIMEOUT_S, CopyWorkload
 
 KEYS = 3  # in each partition
@@ -28,7 +28,7 @@ class StreamsWorkload(CopyWorkload):
         return Order(**{**_fields(super().order(transactional_id)), "topic": NUMBERS, "is_streams": True})
 
     async def _write(self, partition: int) -> None:
-        dice, process = chance(self._stage, f"numbers {partition}"), partition + 1
+        dice, process = rng(self._stage, f"numbers {partition}"), partition + 1
         while not self._stopping:
             with contextlib.suppress(OttlaError):
                 async with (

@@ -24,8 +24,8 @@ class KafkaWorker(TransactionalWorker):
         self._producers: dict[int, KafkaTransactions] = {}  # by the owner of the transactional id
 
     async def _send(self) -> None:
-        if self._chance.random() < READ_CHANCE:
-            await self._read_offset(self._chance.randrange(self._stage.clients))
+        if self._rng.random() < READ_CHANCE:
+            await self._read_offset(self._rng.randrange(self._stage.clients))
         else:
             await super()._send()
 
@@ -46,7 +46,7 @@ class KafkaWorker(TransactionalWorker):
 
     async def _transact(self, asked: Transaction) -> tuple[str, str | None]:
         producer, commits = self._producer_of(asked.owner), False
-        producer.be_patient(self._chance.choice(PATIENCES_S))
+        producer.be_patient(self._rng.choice(PATIENCES_S))
         try:
             await self._prepare(asked)
             await producer.begin()

@@ -51,13 +51,12 @@ class TransactionalWorker(Worker):
 
     async def _send(self) -> None:
         sends = [
-            self._load.keys.value_for(self._chance.randrange(1 << 20))
-            for _ in range(self._chance.randint(1, SENDS_MAX))
+            self._load.keys.value_for(self._rng.randrange(1 << 20)) for _ in range(self._rng.randint(1, SENDS_MAX))
         ]
-        polls = self._chance.random() < POLL_CHANCE
-        aborts = self._chance.random() < ABORT_CHANCE
-        takes_over = self._chance.random() < TAKEOVER_CHANCE
-        owner = self._chance.randrange(self._stage.clients) if takes_over else self._number
+        polls = self._rng.random() < POLL_CHANCE
+        aborts = self._rng.random() < ABORT_CHANCE
+        takes_over = self._rng.random() < TAKEOVER_CHANCE
+        owner = self._rng.randrange(self._stage.clients) if takes_over else self._number
         number = next(self._numbers) if polls else None
         asked = [["send", key, value] for key, value in sends]
         committed = [["commit", owner, number]] if polls else []
@@ -88,7 +87,7 @@ class TransactionalWorker(Worker):
 
     async def _transact(self, asked: Transaction) -> tuple[str, str | None]:
         """Return the outcome and the error. It is ``fail`` if the commit was never requested, or was refused."""
-        commits, waits = False, self._chance.random() < 0.5
+        commits, waits = False, self._rng.random() < 0.5
         try:
             await self._prepare(asked)
             async with (await self._connected()).transaction(

@@ -57,8 +57,8 @@ def refusing(error: ErrorCode) -> Answer:
 class World:
     """Nodes 1 (the leader), 2 and 3 have the log."""
 
-    def __init__(self, *answers: Answer) -> None:
-        self.answers = dict(enumerate(answers, 1))
+    def __init__(self, *responses: Answer) -> None:
+        self.responses = dict(enumerate(responses, 1))
         self.asked: list[int] = []
         state = PartitionMetadata(0, 1, 0, 0, (1, 2, 3), (1, 2, 3))
         self.topics: dict[str, Any] = {"id": SimpleNamespace(name="t", partitions=(state,))}
@@ -66,7 +66,7 @@ class World:
 
     async def ask(self, node: int, request: ReadLogRequest, kind: type) -> tuple[LogRead, memoryview]:
         self.asked.append(node)
-        return self.answers[node](request)
+        return self.responses[node](request)
 
     async def refresh(self) -> None:
         pass
@@ -109,7 +109,7 @@ async def test_retention_may_delete_the_beginning_meanwhile(tmp_path: Path, caps
         world.start = 4
         raise RequestFailed(ErrorCode.OFFSET_OUT_OF_RANGE, "the log starts at 4")
 
-    world.answers = dict.fromkeys((1, 2, 3), shortened)
+    world.responses = dict.fromkeys((1, 2, 3), shortened)
     copy = await copier(world, tmp_path).copy(LOG, None)
     assert (copy.start, copy.end, [part.start for part in copy.parts]) == (4, END, [4])
     assert "the backup lacks offsets 0 to 3 of t-0" in capsys.readouterr().err

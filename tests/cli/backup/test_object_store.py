@@ -46,19 +46,19 @@ class BadNetwork:
                 self._target + request.raw_path,
                 headers=request.headers,
                 data=io.BytesIO(body) if body else body,
-            ) as answer,
+            ) as response,
         ):
-            content = await answer.read()
+            content = await response.read()
             if number % 20 == 0:
                 self.lost += 1
                 assert request.transport is not None
                 request.transport.abort()
             self.sizes.append(len(body))
             names = ("Transfer-Encoding", "Connection", "Content-Encoding")
-            headers = {name: value for name, value in answer.headers.items() if name not in names}
+            headers = {name: value for name, value in response.headers.items() if name not in names}
             if request.method != "HEAD":
                 headers.pop("Content-Length", None)
-            return web.Response(status=answer.status, headers=headers, body=content)
+            return web.Response(status=response.status, headers=headers, body=content)
 
 
 @contextmanager

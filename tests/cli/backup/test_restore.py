@@ -310,8 +310,8 @@ def test_old_nodes_and_clients_are_refused(backup: tuple[Path, LocalCluster], sh
         async def ask() -> ErrorCode:
             async with ottla.connect(new) as client:
                 nodes = Nodes(client)
-                answer, _ = await nodes.ask(nodes.all[0], DescribeLogsRequest(((former, 0),)), DescribeLogsResponse)
-                return answer.logs[0].error
+                response, _ = await nodes.ask(nodes.all[0], DescribeLogsRequest(((former, 0),)), DescribeLogsResponse)
+                return response.logs[0].error
 
         assert asyncio.run(ask()) is ErrorCode.UNKNOWN_TOPIC_ID
 

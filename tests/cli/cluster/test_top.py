@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from ottla.cli.cluster.top import GroupCounters, NodeCounters, TopicCounters, TopSample, compare, paint, read_figures
+from ottla.cli.cluster.top import GroupCounters, NodeCounters, TopicCounters, TopSample, compare, paint, read_metrics
 from ottla.cli.main import run
 from ottla.cli.problems import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE
 from ottla.client import sync
@@ -53,8 +53,8 @@ BEFORE = look(10.0, ends=100, lag=7, figures=NodeCounters(1.0, 1e6, 100.0, 0.0, 
 
 
 def test_a_page_of_metrics_is_read() -> None:
-    assert read_figures(PAGE) == NodeCounters(1.5, 6e7, 1000.0, 20.0, 30.0, 7.0)
-    assert read_figures("<html>no metrics") == NodeCounters()
+    assert read_metrics(PAGE) == NodeCounters(1.5, 6e7, 1000.0, 20.0, 30.0, 7.0)
+    assert read_metrics("<html>no metrics") == NodeCounters()
 
 
 def test_rates_are_what_happened_between_two_looks() -> None:

@@ -30,9 +30,9 @@ def cluster(*levels: tuple[int, int] | None, leader: int = 1, **details: Any) ->
     nodes = []
     for number, known in enumerate(levels, 1):
         told = DescribeNodeResponse(number, "ready", "1", leader, 7, 1, 1, voters, 0, 0, 0, 1 << 40, DAY_S)  # type: ignore[arg-type]
-        answer = None if known is None else replace(told, levels=known, **details)
+        response = None if known is None else replace(told, levels=known, **details)
         endpoint = BrokerEndpoint(number, "h", number)  # type: ignore[arg-type]
-        nodes.append(NodeDescription(endpoint, answer, "gone" if known is None else None))
+        nodes.append(NodeDescription(endpoint, response, "gone" if known is None else None))
     return ClusterDescription("id", 9, 1, leader, 7, tuple(nodes))  # type: ignore[arg-type]
 
 

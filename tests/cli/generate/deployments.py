@@ -154,8 +154,8 @@ class Running:
 
     def _is_usable(self) -> bool:
         try:
-            with urllib.request.urlopen(f"http://{self.address}{self.planned.check}", timeout=5) as answer:
-                return bool(answer.status == 200)
+            with urllib.request.urlopen(f"http://{self.address}{self.planned.check}", timeout=5) as response:
+                return bool(response.status == 200)
         except OSError:  # also for any other status
             return False
 

@@ -18,7 +18,7 @@ import typer
 from ottla.cli.app import make_app
 from ottla.cli.generate.grammar import CliCommand, read_command
 
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 START = {
     "bash": ("bash", "--norc", "--noprofile", "-i"),
     "zsh": ("zsh", "-f", "-i"),
@@ -68,7 +68,7 @@ class Terminal:
 
     def read_until(self, expected: str) -> None:
         """Read up to a regular expression."""
-        seen, deadline_s = "", time.monotonic() + PATIENCE_S
+        seen, deadline_s = "", time.monotonic() + TIMEOUT_S
         while not re.search(expected, seen):
             readable, _, _ = select.select([self._terminal], [], [], max(0.0, deadline_s - time.monotonic()))
             assert readable, f"no {expected!r} in {seen!r}"

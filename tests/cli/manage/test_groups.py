@@ -168,8 +168,8 @@ def test_a_member_behind_a_commit_outside_of_the_log_hears_what_to_do(shell: She
 
 
 def get(shell: Shell, path: str) -> Any:
-    with urllib.request.urlopen(f"http://{shell.servers.servers[0]}{path}", timeout=20) as answer:
-        return json.load(answer)
+    with urllib.request.urlopen(f"http://{shell.servers.servers[0]}{path}", timeout=20) as response:
+        return json.load(response)
 
 
 def test_http_has_the_names_of_the_command_line(shell: Shell) -> None:

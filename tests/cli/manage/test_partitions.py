@@ -49,8 +49,8 @@ def test_elected_leaders_are_counted_in_english(
     changed: int, said: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     state = PartitionMetadata(0, BrokerId(2), LeaderEpoch(0), PartitionEpoch(0), (BrokerId(1),), ())
-    answers = iter(([state], Changed(changed, ())))
-    monkeypatch.setattr("ottla.cli.manage.partitions.with_client", lambda servers, work: next(answers))
+    responses = iter(([state], Changed(changed, ())))
+    monkeypatch.setattr("ottla.cli.manage.partitions.with_client", lambda servers, work: next(responses))
     assert run(["partition", "elect", "t"]) == 0
     assert capsys.readouterr().err == said
 

@@ -38,13 +38,13 @@ def test_a_class_is_checked_as_a_file_is(models, capsys):
     (models / "old.avsc").write_text('{"type":"record","name":"Wider","fields":[{"name":"number","type":"long"}]}')
     assert run(["schema", "check", "old.avsc", "shop_models:Wider"]) == 1
     assert "Wider.price is new and has no default" in capsys.readouterr().out
-    for wrong, why in (
+    for wrong, reason in (
         ("shop_models:Nothing", "cannot be imported"),
         ("no_such_module:Order", "cannot be imported"),
         ("shop_models:Odd", "Odd.number is of the type complex"),
     ):
         assert run(["schema", "check", "old.avsc", wrong]) == 2
-        assert why in capsys.readouterr().err
+        assert reason in capsys.readouterr().err
 
 
 def test_versions_are_listed_and_compared(models, capsys):

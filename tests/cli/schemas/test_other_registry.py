@@ -23,7 +23,7 @@ ANSWERS = {
 async def test_a_registry_with_a_login_is_read() -> None:
     login = f"Basic {base64.b64encode(b'ada:secret').decode()}"
 
-    async def answer(request: web.Request) -> web.Response:
+    async def handle(request: web.Request) -> web.Response:
         if request.headers.get("Authorization") != login:
             return web.json_response({"error_code": 401, "message": "Unauthorized"}, status=401)
         found = ANSWERS.get(request.raw_path)
@@ -31,7 +31,7 @@ async def test_a_registry_with_a_login_is_read() -> None:
         return web.json_response(missing if found is None else found, status=404 if found is None else 200)
 
     app = web.Application()
-    app.router.add_get("/{path:.*}", answer)
+    app.router.add_get("/{path:.*}", handle)
     runner = web.AppRunner(app)
     await runner.setup()
     try:

@@ -73,10 +73,10 @@ def test_a_password_is_asked_for_only_at_a_terminal(
     assert "exclude each other" in ottla.refused(f"user add x --generate --password-file {file}", 2)
     assert "cannot be read" in ottla.refused(f"user add x --password-file {file}2", 3)
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
-    answers = iter(("long secret", "other", "long secret", "long secret"))
-    monkeypatch.setattr("getpass.getpass", lambda *_, **__: next(answers))
+    responses = iter(("long secret", "other", "long secret", "long secret"))
+    monkeypatch.setattr("getpass.getpass", lambda *_, **__: next(responses))
     ottla("user add asked")
-    assert next(answers, None) is None
+    assert next(responses, None) is None
     ottla("user rm asked -y")
 
 

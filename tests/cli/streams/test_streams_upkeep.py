@@ -82,10 +82,10 @@ async def test_dead_letters_go_through_the_corrected_step_again(
             return code, capsys.readouterr().out
 
         code, shown = await asyncio.to_thread(dead, "-o", "json")
-        letters = json.loads(shown)
+        dead_letters = json.loads(shown)
         assert code == 0
-        assert {letter["step"] for letter in letters} == {"map parse"}
-        assert {letter["attempts"] for letter in letters} == {1}
+        assert {dead_letter["step"] for dead_letter in dead_letters} == {"map parse"}
+        assert {dead_letter["attempts"] for dead_letter in dead_letters} == {1}
         assert await asyncio.to_thread(dead, "--step", "nope", "--retry") == (3, "")
         program.write_text(PROGRAM.format(twelve="12"))
         assert (await asyncio.to_thread(dead, "--retry", "--step", "map parse"))[0] == 1, "one failed again"
@@ -93,7 +93,7 @@ async def test_dead_letters_go_through_the_corrected_step_again(
         assert await read(client, "parities", 3) == ["1", "1", "2"], "also behind the store"
         assert len(await read(client, "copies", 4)) == 4, "other branches got nothing again"
         code, shown = await asyncio.to_thread(dead, "-o", "json")
-        assert [letter["error"][:10] for letter in json.loads(shown)] == ["ValueError"]
+        assert [dead_letter["error"][:10] for dead_letter in json.loads(shown)] == ["ValueError"]
         worker.cancel()
         await asyncio.wait([worker])
 

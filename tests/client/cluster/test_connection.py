@@ -25,7 +25,7 @@ class FakeStream:
     def send(self, *parts) -> None:
         self.sent.append(decode_request(b"".join(parts)))
 
-    def answer(self, index: int) -> None:
+    def handle(self, index: int) -> None:
         self.on_message(encode_frame(self.sent[index].correlation_id, ProduceResponse(())))
 
     @property
@@ -53,7 +53,7 @@ async def test_requests_beyond_the_limit_wait_and_keep_their_order(stream):
     tasks = {name: ask(connection, name) for name in "abcde"}
     await turns()
     assert stream.names == "ab"
-    stream.answer(0)
+    stream.handle(0)
     tasks["f"] = ask(connection, "f")  # it begins when there is room, before the waiting ones wake up
     await turns()
     assert stream.names == "abc"
@@ -61,11 +61,11 @@ async def test_requests_beyond_the_limit_wait_and_keep_their_order(stream):
     tasks["b"].cancel()  # a request that is given up makes room too
     await turns()
     assert stream.names == "abce"
-    stream.answer(2)
+    stream.handle(2)
     await turns()
     assert stream.names == "abcef"
-    stream.answer(3)
-    stream.answer(4)
+    stream.handle(3)
+    stream.handle(4)
     await asyncio.gather(*(tasks[name] for name in "acef"))
     assert connection.idle
 
@@ -83,6 +83,6 @@ async def test_waiting_requests_fail_with_the_connection(stream):
 @pytest.mark.parametrize("sizes", [(), (1,), (JOINED_BYTES_MAX,), (JOINED_BYTES_MAX + 1,), (5, 7)])
 async def test_batches_of_any_size_follow_their_request(stream, sizes):
     batches = [memoryview(bytes([number + 1]) * size) for number, size in enumerate(sizes)]
-    answer = await Connection(stream, "node").send(ProduceRequest(-1, 0, ()), batches)
+    response = await Connection(stream, "node").send(ProduceRequest(-1, 0, ()), batches)
     assert bytes(stream.sent[0].body) == b"".join(batches)
-    answer.cancel()
+    response.cancel()

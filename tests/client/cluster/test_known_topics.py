@@ -21,20 +21,20 @@ def missing(name: str) -> TopicMetadata:
     return TopicMetadata(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, name, None, message="there is none")
 
 
-def answer(index: int, *topics: TopicMetadata) -> MetadataResponse:
+def handle(index: int, *topics: TopicMetadata) -> MetadataResponse:
     broker = BrokerEndpoint(BrokerId(1), "h", 1000 + index)
     return MetadataResponse("c", index, BrokerId(1), None, 1, (broker,), topics)
 
 
 def test_an_answer_older_than_a_change_that_was_heard_of_still_tells_of_new_topics() -> None:
     cluster = Cluster(())
-    cluster._apply(answer(3, topic("a", 3)))
+    cluster._apply(handle(3, topic("a", 3)))
     cluster.saw_index(9)  # another topic was created meanwhile
-    cluster._apply(answer(5, topic("a", 5), topic("b", 5)))
+    cluster._apply(handle(5, topic("a", 5), topic("b", 5)))
     assert cluster.known_topic("a") == topic("a", 5)
     assert cluster.known_topic("b") == topic("b", 5)
     assert cluster.brokers[BrokerId(1)].port == 1005
-    cluster._apply(answer(4, topic("a", 4), topic("c", 4), missing("b")))
+    cluster._apply(handle(4, topic("a", 4), topic("c", 4), missing("b")))
     assert cluster.known_topic("a") == topic("a", 5)
     assert cluster.known_topic("b") == topic("b", 5)
     assert cluster.known_topic("c") == topic("c", 4)

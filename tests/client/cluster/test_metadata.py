@@ -106,12 +106,12 @@ async def test_a_request_that_old_nodes_do_not_know_goes_to_others() -> None:
             cluster.nodes[number].is_old = True
         for _ in range(5):
             async with connect(cluster.servers) as client:
-                answer, _ = await client.cluster.ask_any(DescribeNodeRequest())
-                assert isinstance(answer, DescribeNodeResponse)
+                response, _ = await client.cluster.ask_any(DescribeNodeRequest())
+                assert isinstance(response, DescribeNodeResponse)
         cluster.nodes[3].is_old = True
         async with connect(cluster.servers) as client:
-            answer, _ = await client.cluster.ask_any(DescribeNodeRequest())
-            assert isinstance(answer, ErrorResponse)
+            response, _ = await client.cluster.ask_any(DescribeNodeRequest())
+            assert isinstance(response, ErrorResponse)
 
 
 async def test_many_lookups_at_once_ask_for_each_topic_once() -> None:
@@ -160,7 +160,7 @@ async def test_dead_nodes_are_passed_by() -> None:
 
 async def test_a_node_that_says_nothing_is_not_waited_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node lost its power. Its stream is still open, and nothing reports the loss."""
-    monkeypatch.setattr(cluster_module, "ASK_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(cluster_module, "REQUEST_TIMEOUT_S", 0.05)
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         await client.admin.create_topic("before")
         for silent in cluster.nodes.values():

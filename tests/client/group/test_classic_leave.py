@@ -15,11 +15,11 @@ class Moved(GroupCoordinatorClient):
     """A coordinator that has moved to another node at the first attempts."""
 
     def __init__(self, refusals: list[OttlaError]) -> None:
-        super().__init__(SimpleNamespace(chance=SystemRandomSource()), "g")  # type: ignore[arg-type]
+        super().__init__(SimpleNamespace(rng=SystemRandomSource()), "g")  # type: ignore[arg-type]
         self.refusals = refusals
         self.heard: list[Any] = []
 
-    async def ask(self, request: Any, answer_type: Any, *, timeout_s: float) -> Any:
+    async def ask(self, request: Any, response_type: Any, *, timeout_s: float) -> Any:
         if self.refusals:
             raise self.refusals.pop()
         self.heard.append(request)

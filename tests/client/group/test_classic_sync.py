@@ -31,13 +31,13 @@ class Slow(GroupCoordinatorClient):
 
     def __init__(self, late_s: float, heartbeat: ErrorCode) -> None:
         self.clock = HandClock()
-        super().__init__(SimpleNamespace(chance=SystemRandomSource(), clock=self.clock), "g")  # type: ignore[arg-type]
+        super().__init__(SimpleNamespace(rng=SystemRandomSource(), clock=self.clock), "g")  # type: ignore[arg-type]
         self.late_s, self.heartbeat = late_s, heartbeat
         self.asked: list[str] = []
 
-    async def ask(self, request: Any, answer_type: Any, *, timeout_s: float) -> Any:
-        self.asked.append(answer_type.__name__)
-        if answer_type is JoinGroupResponse:
+    async def ask(self, request: Any, response_type: Any, *, timeout_s: float) -> Any:
+        self.asked.append(response_type.__name__)
+        if response_type is JoinGroupResponse:
             return SimpleNamespace(
                 error=ErrorCode.NONE,
                 message="",
@@ -48,10 +48,10 @@ class Slow(GroupCoordinatorClient):
                 protocol_type="consumer",
                 protocol_name="range",
             )
-        if answer_type is SyncGroupResponse:
+        if response_type is SyncGroupResponse:
             self.clock.now_s += self.late_s
             return SimpleNamespace(error=ErrorCode.NONE, message="", assignment=encode_assignment(MINE))
-        assert answer_type is HeartbeatResponse
+        assert response_type is HeartbeatResponse
         return SimpleNamespace(error=self.heartbeat, message="")
 
 

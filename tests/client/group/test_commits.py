@@ -20,7 +20,7 @@ class Coordinator:
     def __init__(self) -> None:
         self.asked: list[OffsetFetchRequest] = []
 
-    async def ask(self, request: OffsetFetchRequest, answer_type: Any, *, timeout_s: float) -> OffsetFetchResponse:
+    async def ask(self, request: OffsetFetchRequest, response_type: Any, *, timeout_s: float) -> OffsetFetchResponse:
         self.asked.append(request)
         return OffsetFetchResponse(
             ErrorCode.NONE, tuple(FetchedOffset(each.topic, each.partition) for each in request.partitions or ())

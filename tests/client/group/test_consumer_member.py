@@ -51,11 +51,11 @@ class Members(RuleBasedStateMachine):
             self.asked[name] = request
 
     @rule(name=names, lost=st.booleans())
-    def answer(self, name: str, lost: bool) -> None:
+    def handle(self, name: str, lost: bool) -> None:
         request = self.asked.pop(name, None)
         if request is None:
             return
-        response = self.groups.answer(1, request)
+        response = self.groups.handle(1, request)
         assert isinstance(response, ConsumerGroupHeartbeatResponse)
         if lost:
             self.members[name].unanswered(self.now_s, 0.1)
@@ -93,7 +93,7 @@ class Members(RuleBasedStateMachine):
         self.asked.pop(name, None)
         request = self.members[name].leave()
         if request is not None:
-            self.groups.answer(1, request)
+            self.groups.handle(1, request)
 
     @invariant()
     def one_owner(self) -> None:
@@ -115,7 +115,7 @@ class Members(RuleBasedStateMachine):
         alive = [name for name in self.members if name not in self.left]
         for _ in range(60):
             for name in alive:
-                self.answer(name, False)
+                self.handle(name, False)
                 self.done(name, True)
                 self.step(name)
                 self.done(name, True)
@@ -132,14 +132,14 @@ TestMembers.settings = settings(max_examples=100, stateful_step_count=40, deadli
 def joined(*numbers: int) -> MemberStateMachine:
     member = MemberStateMachine("m", Subscription("g", TOPICS, 1000), 0.0)
     member.heartbeat()
-    member.accept(_answer(1, *numbers), 0.0, 0.1)
+    member.accept(_handle(1, *numbers), 0.0, 0.1)
     step = member.next_step()
     assert isinstance(step, Assign)
     member.done(step, step.partitions, 0.0)
     return member
 
 
-def _answer(epoch: int, *numbers: int) -> ConsumerGroupHeartbeatResponse:
+def _handle(epoch: int, *numbers: int) -> ConsumerGroupHeartbeatResponse:
     given = (TopicPartitions(TopicId("id"), numbers),)
     return ConsumerGroupHeartbeatResponse(ErrorCode.NONE, "m", epoch, 1000, given)
 
@@ -151,7 +151,7 @@ def _owned(*numbers: int) -> frozenset[TopicIdPartition]:
 def test_a_revocation_is_said_before_anything_new_is_taken() -> None:
     member = joined(0, 1)
     member.heartbeat()
-    member.accept(_answer(1, 1, 2), 0.0, 0.1)
+    member.accept(_handle(1, 1, 2), 0.0, 0.1)
     step = member.next_step()
     assert step == Revoke(_owned(0))
     assert member.next_step() is None  # one at a time
@@ -195,7 +195,7 @@ def test_an_answer_from_before_the_loss_is_void() -> None:
     member = joined(0)
     member.heartbeat()
     member.fence()
-    member.accept(_answer(9, 0, 1), 1.0, 0.1)
+    member.accept(_handle(9, 0, 1), 1.0, 0.1)
     assert member.epoch is None
     assert isinstance(member.next_step(), Lose)
 
@@ -213,7 +213,7 @@ def test_a_static_member_that_leaves_will_be_back() -> None:
     assert member.leave() is None
     member = MemberStateMachine("m", Subscription("g", TOPICS, 1000, instance_id="i"), 0.0)
     member.heartbeat()
-    member.accept(_answer(1), 0.0, 0.1)
+    member.accept(_handle(1), 0.0, 0.1)
     leaving = member.leave()
     assert leaving is not None
     assert leaving.member_epoch == -2
@@ -222,7 +222,7 @@ def test_a_static_member_that_leaves_will_be_back() -> None:
 def test_what_is_being_begun_with_is_not_said_to_be_let_go() -> None:
     member = joined(0)
     member.heartbeat()
-    member.accept(_answer(1, 0, 1), 0.0, 0.1)
+    member.accept(_handle(1, 0, 1), 0.0, 0.1)
     step = member.next_step()
     assert step == Assign(_owned(1))
     member.hurry(0.0)

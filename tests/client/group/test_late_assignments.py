@@ -37,7 +37,7 @@ async def test_an_answer_that_comes_late_is_asked_for_again() -> None:
     told: list[frozenset[TopicPartition]] = []
     clock = HandClock()
     topic = SimpleNamespace(topic_id="T")
-    cluster = SimpleNamespace(clock=clock, chance=SystemRandomSource(), known_topic=lambda name: topic)
+    cluster = SimpleNamespace(clock=clock, rng=SystemRandomSource(), known_topic=lambda name: topic)
     membership = SimpleNamespace(identity=None, owned=MINE, hurry=None)
     parts = GroupPartitions(
         cluster,  # type: ignore[arg-type]

@@ -254,7 +254,7 @@ def test_every_record_is_stored_once_and_in_order_whatever_happens(
     A record that counts as stored is there once, and a record that was given up at most once. All are in the order in
     which they were sent.
     """
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     accumulator = identified(linger_s=linger_s, delivery_timeout_s=delivery_timeout_s)
     logs = {P0: Log(), P1: Log()}
     flying: dict[TopicIdPartition, list[tuple[PendingBatch[int], bytes]]] = {P0: [], P1: []}
@@ -267,16 +267,16 @@ def test_every_record_is_stored_once_and_in_order_whatever_happens(
 
     def deliver(target: TopicIdPartition, calm: bool) -> None:
         batch, data = flying[target].pop(0)  # a stream keeps order
-        outcome = 0 if calm else chance.randrange(6)
+        outcome = 0 if calm else rng.randrange(6)
         if outcome == 1:  # refused before the append
-            accumulator.retry(batch, maybe_stored=False, until_s=now_s + chance.random())
+            accumulator.retry(batch, maybe_stored=False, until_s=now_s + rng.random())
             return
         if outcome == 2:  # lost on the way there
-            accumulator.retry(batch, maybe_stored=True, until_s=now_s + chance.random())
+            accumulator.retry(batch, maybe_stored=True, until_s=now_s + rng.random())
             return
         refusal = logs[target].append(data)
         if outcome == 3:  # lost on the way back
-            accumulator.retry(batch, maybe_stored=True, until_s=now_s + chance.random())
+            accumulator.retry(batch, maybe_stored=True, until_s=now_s + rng.random())
         elif isinstance(refusal, OutOfOrderSequence | UnknownProducerId):
             if not accumulator.refused_for_gap(batch, until_s=now_s) and accumulator.give_up(batch):
                 failed_batch(batch)
@@ -287,20 +287,20 @@ def test_every_record_is_stored_once_and_in_order_whatever_happens(
 
     for step in range(400):
         calm = step >= 150
-        now_s += 0.2 * chance.random()
+        now_s += 0.2 * rng.random()
         if not calm:
-            for _ in range(chance.randrange(4)):
-                add(accumulator, chance.choice((P0, P1)), appended, now_s)
+            for _ in range(rng.randrange(4)):
+                add(accumulator, rng.choice((P0, P1)), appended, now_s)
                 appended += 1
         for batch in accumulator.expire(now_s):
             failed_batch(batch)
-        if accumulator.needs_identity and chance.random() < 0.7:
+        if accumulator.needs_identity and rng.random() < 0.7:
             accumulator.identity = ProducerIdAndEpoch(ProducerId(next_id), ProducerEpoch(0))
             next_id += 1
         for batch in drain(accumulator, now_s):
             flying[batch.target].append((batch, batch.encoded()))
         for target in (P0, P1):
-            while flying[target] and (calm or chance.random() < 0.5):
+            while flying[target] and (calm or rng.random() < 0.5):
                 deliver(target, calm)
 
     assert sorted(stored + failed) == list(range(appended))

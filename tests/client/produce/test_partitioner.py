@@ -31,8 +31,8 @@ def test_a_key_has_one_partition_and_it_exists(key: bytes, count: int) -> None:
 
 @pytest.mark.parametrize("size", range(14))
 def test_many_keys_have_the_same_partitions_as_single_ones(size: int) -> None:
-    chance = random.Random(size)
-    keys = [chance.randbytes(size) for _ in range(50)] + [b"\xff" * size, b"another length", b"\x00" * size]
+    rng = random.Random(size)
+    keys = [rng.randbytes(size) for _ in range(50)] + [b"\xff" * size, b"another length", b"\x00" * size]
     assert partitions_for_keys(keys, 1_000) == {key: partition_for_key(key, 1_000) for key in keys}
 
 

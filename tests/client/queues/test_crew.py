@@ -20,7 +20,7 @@ class FakeTaking:
         self.given_back = []
         self.answered = asyncio.Event()
         self.closed = False
-        self.settling = [SimpleNamespace(say=lambda lock, how: self.given_back.append((lock, how)))]
+        self.ack_sender = [SimpleNamespace(acknowledge=lambda lock, how: self.given_back.append((lock, how)))]
 
     async def all_answered(self):
         await self.answered.wait()
@@ -53,7 +53,7 @@ def jobs(count):
 
 @pytest.fixture
 def crews():
-    return SharedFetchers(SimpleNamespace(clock=SystemClock(), chance=SystemRandomSource()))
+    return SharedFetchers(SimpleNamespace(clock=SystemClock(), rng=SystemRandomSource()))
 
 
 def join(crews, *workers):

@@ -79,11 +79,11 @@ async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client,
     A second such job is not suspected at its first attempts, so it could kill a worker that has just got the last
     attempt of any other job.
     """
-    chance, topic, has_crashes = random.Random(seed), f"rolling-{seed}", seed % 2
-    good = [f"{chance.choice(GOOD)}-{number}" for number in range(40)] + ["blocking-0", "forking-0", "forking-1"]
+    rng, topic, has_crashes = random.Random(seed), f"rolling-{seed}", seed % 2
+    good = [f"{rng.choice(GOOD)}-{number}" for number in range(40)] + ["blocking-0", "forking-0", "forking-1"]
     fatal = f"{FATAL[seed // 2 % len(FATAL)]}-0"
     bad = [f"{kind}-0" for kind in FAILING] + [fatal] * has_crashes
-    jobs = chance.sample(good + bad, len(good + bad))
+    jobs = rng.sample(good + bad, len(good + bad))
     configs = {"share.delivery.count.limit": ATTEMPTS, "share.record.lock.duration.ms": 1_500}
     await put(client, topic, *(job.encode() for job in jobs), **configs)
     async with workers_of(servers, topic, tmp_path) as workers:
@@ -102,7 +102,7 @@ async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client,
                 finally:
                     progress.cancel()
 
-        supervisors = [asyncio.create_task(supervise(chance.sample(KINDS, 4) * 50)) for _ in range(2)]
+        supervisors = [asyncio.create_task(supervise(rng.sample(KINDS, 4) * 50)) for _ in range(2)]
         try:
             await workers.until("begun")
             while await left(client, topic):

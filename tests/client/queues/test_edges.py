@@ -93,8 +93,8 @@ async def test_a_poisoned_job_takes_no_other_to_the_dead_letters(client):
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
     assert done == Counter(set(range(50)) - {7})
-    async with client.consumer("dlq.poison") as letters:
-        assert [letter.value async for letter in ended(letters, 1)] == [b"7"]
+    async with client.consumer("dlq.poison") as dead_letters:
+        assert [dead_letter.value async for dead_letter in ended(dead_letters, 1)] == [b"7"]
 
 
 async def ended(consumer, count):

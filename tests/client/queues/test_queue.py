@@ -114,9 +114,9 @@ async def test_a_failing_job_is_retried_and_then_buried_with_its_reason(client, 
 
     await work(client, "fails", handler, until=over)
     assert attempts == [(1, 1, False), (2, 2, False), (3, 3, True)]
-    (letter,) = await dead_letters(client, "fails", 1)
-    headers = dict(letter.headers)
-    assert (letter.key, letter.value) == (b"bad", b"bad")
+    (dead_letter,) = await dead_letters(client, "fails", 1)
+    headers = dict(dead_letter.headers)
+    assert (dead_letter.key, dead_letter.value) == (b"bad", b"bad")
     assert headers["__dlq.errors.message"] == b"ValueError: cannot be done"
     assert headers["__dlq.errors.topic"] == headers["__dlq.errors.group"] == b"fails"
     assert headers["__dlq.errors.delivery.count"] == b"3"
@@ -143,8 +143,8 @@ async def test_a_worker_decides_by_hand(client):
     assert Counter(seen) == Counter(
         [(b"reject", 1), (b"later", 1), (b"later", 2), (b"block", 1), (b"block", 2), (b"block", 3)]
     )
-    (letter,) = await dead_letters(client, "hand", 1)
-    assert dict(letter.headers)["__dlq.errors.message"] == b"empty"
+    (dead_letter,) = await dead_letters(client, "hand", 1)
+    assert dict(dead_letter.headers)["__dlq.errors.message"] == b"empty"
 
 
 async def test_jobs_in_hand_come_back_uncounted_when_their_worker_is_cancelled(client):
@@ -213,10 +213,10 @@ async def test_what_does_not_decode_is_a_dead_letter(client):
 
     async with client.queue("types", group="types", value=dict) as queue:
         working = asyncio.create_task(queue.run(handler))
-        (letter,) = await dead_letters(client, "types", 1)
+        (dead_letter,) = await dead_letters(client, "types", 1)
         await over.wait()
         working.cancel()
-    assert letter.value == b"no JSON"
+    assert dead_letter.value == b"no JSON"
     assert sorted(seen) == [1, 2]
 
 

@@ -61,12 +61,12 @@ def serve(client: Any) -> None:
             call = getattr(client, method, None)
             if call is None:
                 raise Unsupported(f"{method} is not offered")
-            answer = {"ok": call(**asked)}
-        except Unsupported as why:
-            answer = {"unsupported": str(why)}
+            response = {"ok": call(**asked)}
+        except Unsupported as reason:
+            response = {"unsupported": str(reason)}
         except Failed as failed:
-            answer = {"error": failed.said}
+            response = {"error": failed.said}
         except Exception as error:
-            answer = {"error": {"code": None, "name": type(error).__name__, "message": str(error)}}
-        print(json.dumps(answer), flush=True)
+            response = {"error": {"code": None, "name": type(error).__name__, "message": str(error)}}
+        print(json.dumps(response), flush=True)
     os._exit(0)  # a client whose brokers are gone may wait for them for ever

@@ -123,14 +123,14 @@ async def postgres_source(url, settings):
     given = {"tables": list(TABLES), "topic": "shop.{schema}.{table}", "format": "debezium", "migrations": "warn"}
     source = configured(PostgresSource, {"url": url, "decimals": settings.decimals, **given})
     source.connector_name, source.errors_tolerance = "shop", "none"
-    ledger = MemoryOffsetStore()
-    running = asyncio.create_task(SourceTask(source, ledger, None, again_s=0.01, quiet_commit_s=0).run())
+    offset_store = MemoryOffsetStore()
+    running = asyncio.create_task(SourceTask(source, offset_store, None, again_s=0.01, quiet_commit_s=0).run())
 
     async def next_record():
-        while not ledger.records:
+        while not offset_store.records:
             if (await asyncio.wait([running], timeout=0.01))[0]:
                 running.result()
-        record = ledger.records.pop(0)
+        record = offset_store.records.pop(0)
         return replace(record, key=encoded(record.key), value=encoded(record.value))
 
     try:

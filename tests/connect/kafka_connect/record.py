@@ -88,8 +88,8 @@ def main() -> None:
         try:
             _wait(url, worker)
             told = [
-                {"request": step.name, **answer._asdict(), "body": without_most_settings(answer.body)}
-                for step, answer in tell(url, Path(files), _without_chance)
+                {"request": step.name, **response._asdict(), "body": without_most_settings(response.body)}
+                for step, response in tell(url, Path(files), _without_chance)
             ]
             topics = json.loads(json.dumps(records(servers.servers)).replace(files, "{directory}"))
         finally:

@@ -177,14 +177,14 @@ def tell(url: str, directory: Path, hide: Callable[[str], str] = str) -> Iterato
     """Send all requests to a worker, and yield the answers. ``directory`` gets the files."""
     (directory / "in.txt").write_text("one\ntwo\nthree\nfour\n")
     for step in STORY:
-        answer = _ask(url, step, directory)
+        response = _ask(url, step, directory)
         until_s = time.monotonic() + WAIT_S
-        while step.until and step.until not in json.dumps(answer.body, separators=(",", ":")):
-            assert time.monotonic() < until_s, (step, answer)
+        while step.until and step.until not in json.dumps(response.body, separators=(",", ":")):
+            assert time.monotonic() < until_s, (step, response)
             time.sleep(0.1)
-            answer = _ask(url, step, directory)
-        hidden = hide(json.dumps(answer.body).replace(str(directory), "{directory}"))
-        yield step, answer._replace(body=json.loads(hidden))
+            response = _ask(url, step, directory)
+        hidden = hide(json.dumps(response.body).replace(str(directory), "{directory}"))
+        yield step, response._replace(body=json.loads(hidden))
 
 
 def _ask(url: str, step: Step, directory: Path) -> Answer:
@@ -193,12 +193,12 @@ def _ask(url: str, step: Step, directory: Path) -> Answer:
     request = Request(url + step.path, body, {"content-type": step.content_type}, method=step.method)
     try:
         with urlopen(request, timeout=WAIT_S) as response:
-            return _answer(response)
+            return _handle(response)
     except HTTPError as error:
-        return _answer(error)
+        return _handle(error)
 
 
-def _answer(response: Any) -> Answer:
+def _handle(response: Any) -> Answer:
     text = response.read().decode()
     try:
         body = json.loads(text) if text else None

@@ -166,55 +166,55 @@ class History:
     """``setup`` runs before the connectors start. ``copies`` creates the tables of the copy, unless the sinks do."""
 
     def __init__(self, seed):
-        chance = self._chance = random.Random(seed)
+        rng = self._rng = random.Random(seed)
         self._numbers = iter(range(1, 10_000))
-        self.migrates = chance.random() < 0.6
-        self.refused = chance.choice(list(REFUSED)) if chance.random() < 0.04 else None
+        self.migrates = rng.random() < 0.6
+        self.refused = rng.choice(list(REFUSED)) if rng.random() < 0.04 else None
         self.source = {
-            "format": chance.choice(["rows", "rows", "debezium"]),
-            "unchanged_columns": chance.choice(["auto", "auto", "read", "omit"]),
-            "generated_columns": chance.random() < 0.3,
+            "format": rng.choice(["rows", "rows", "debezium"]),
+            "unchanged_columns": rng.choice(["auto", "auto", "read", "omit"]),
+            "generated_columns": rng.random() < 0.3,
         }
-        self.is_via_root = chance.random() < 0.5
-        self.has_publication = not self.refused and chance.random() < 0.25  # an administrator's
-        self.partitions = chance.choice([1, 3, 3])
+        self.is_via_root = rng.random() < 0.5
+        self.has_publication = not self.refused and rng.random() < 0.25  # an administrator's
+        self.partitions = rng.choice([1, 3, 3])
         self.setup = [PRELUDE]
-        self.tables = [self._table(*name) for name in chance.sample(TABLES, chance.choice([1, 1, 2]))]
-        self.copies = [] if self.migrates or chance.random() < 0.3 else [each.definition() for each in self.tables]
+        self.tables = [self._table(*name) for name in rng.sample(TABLES, rng.choice([1, 1, 2]))]
+        self.copies = [] if self.migrates or rng.random() < 0.3 else [each.definition() for each in self.tables]
         for table in self.tables:
-            self.setup += [self._created(table), *(self._insert(table) for _ in range(chance.randrange(5)))]
-        self.steps = [step for _ in range(chance.randrange(10, 45)) for step in self._step()]
+            self.setup += [self._created(table), *(self._insert(table) for _ in range(rng.randrange(5)))]
+        self.steps = [step for _ in range(rng.randrange(10, 45)) for step in self._step()]
         if self.refused:
             self.setup.append(f"CREATE TABLE odd {REFUSED[self.refused]}")
 
     # --- definitions --------------------------------------------------------------------------------------------------
 
     def _table(self, schema, name):
-        chance = self._chance
-        names = chance.sample(NAMES, 10)
-        key = [Column(names.pop(), chance.choice(["int", *KEYS])) for _ in range(chance.choice([1, 1, 2, 3]))]
-        values = [self._column(names.pop()) for _ in range(chance.randrange(5))]
-        more = [Column("body", "text", chance.choice(["", "NOT NULL"]), is_large=True)] if chance.random() < 0.5 else []
-        if chance.random() < 0.25:
+        rng = self._rng
+        names = rng.sample(NAMES, 10)
+        key = [Column(names.pop(), rng.choice(["int", *KEYS])) for _ in range(rng.choice([1, 1, 2, 3]))]
+        values = [self._column(names.pop()) for _ in range(rng.randrange(5))]
+        more = [Column("body", "text", rng.choice(["", "NOT NULL"]), is_large=True)] if rng.random() < 0.5 else []
+        if rng.random() < 0.25:
             more += [
                 Column("base", "int"),
                 Column("twice", "numeric", "GENERATED ALWAYS AS (base * 2.0) STORED", False, True),
             ]
-        is_partitioned = chance.random() < 0.35
+        is_partitioned = rng.random() < 0.35
         if is_partitioned:
             key.append(Column("part", "int"))
-        elif chance.random() < 0.25:
+        elif rng.random() < 0.25:
             more.append(Column("serial", "bigint", "GENERATED ALWAYS AS IDENTITY", is_computed=True))
         columns = [*key, *values, *more]
-        chance.shuffle(columns)
-        included = [values[0].name] if values and chance.random() < 0.2 else []
-        table = Table(schema, name, columns, [each.name for each in key], included, chance.random() < 0.25)
+        rng.shuffle(columns)
+        included = [values[0].name] if values and rng.random() < 0.2 else []
+        table = Table(schema, name, columns, [each.name for each in key], included, rng.random() < 0.25)
         if is_partitioned:
             table.partitions = dict.fromkeys(range(2), "")
         return table
 
     def _column(self, name):
-        return Column(name, self._chance.choice(list(VALUES)), self._chance.choice(["", "", "NOT NULL"]))
+        return Column(name, self._rng.choice(list(VALUES)), self._rng.choice(["", "", "NOT NULL"]))
 
     def _created(self, table):
         if not table.partitions:
@@ -228,9 +228,9 @@ class History:
     def _partition(self, table, number, *, has_rows=False):
         """Create a partition, or attach a table whose columns have another order."""
         name = table.partitions[number] = f"work.part_{next(self._numbers)}"
-        if not has_rows and self._chance.random() < 0.6:
+        if not has_rows and self._rng.random() < 0.6:
             return f"CREATE TABLE {name} PARTITION OF {table} FOR VALUES IN ({number})" + self._identity(table, name)
-        shuffled = replace(table, columns=self._chance.sample(table.columns, len(table.columns)))
+        shuffled = replace(table, columns=self._rng.sample(table.columns, len(table.columns)))
         filled = [self._insert(table, into=name, part=number)] if has_rows else []
         attached = f"ALTER TABLE {table} ATTACH PARTITION {name} FOR VALUES IN ({number})"
         return "; ".join([shuffled.definition(name) + self._identity(table, name), *filled, attached])
@@ -238,28 +238,26 @@ class History:
     # --- changes ------------------------------------------------------------------------------------------------------
 
     def _value(self, column):
-        chance = self._chance
-        if "NOT NULL" not in column.rest and chance.random() < 0.2:
+        rng = self._rng
+        if "NOT NULL" not in column.rest and rng.random() < 0.2:
             return f"NULL::{column.type}"
         if column.is_large:
-            return f"large({chance.randrange(99)})" if chance.random() < 0.8 else "'small'"
-        return f"{literal(chance.choice(VALUES[column.type]))}::{column.type}"
+            return f"large({rng.randrange(99)})" if rng.random() < 0.8 else "'small'"
+        return f"{literal(rng.choice(VALUES[column.type]))}::{column.type}"
 
     def _key(self, table, part=None):
         """Return the values of a random key, by column."""
         types = {each.name: each.type for each in table.columns}
         count = KEYS_MAX if len(table.key) == 1 else 4
-        key = {
-            name: f"({KEYS[types[name]].format(self._chance.randrange(count))})::{types[name]}" for name in table.key
-        }
+        key = {name: f"({KEYS[types[name]].format(self._rng.randrange(count))})::{types[name]}" for name in table.key}
         if table.partitions:
-            key["part"] = str(self._chance.choice(list(table.partitions)) if part is None else part)
+            key["part"] = str(self._rng.choice(list(table.partitions)) if part is None else part)
         return key
 
     def _insert(self, table, into=None, part=None):
         rows = [
             [*self._key(table, part).values(), *map(self._value, table.values)]
-            for _ in range(self._chance.choice([1, 3, 20]))
+            for _ in range(self._rng.choice([1, 3, 20]))
         ]
         names = ", ".join(map(quoted, [*table.key, *(each.name for each in table.values)]))
         listed = ", ".join(f"({', '.join(row)})" for row in rows)
@@ -267,57 +265,57 @@ class History:
 
     def _some(self, table):
         key = f"ROW({', '.join(map(quoted, table.key))})::text"
-        return f"abs(hashtext({key}) % {self._chance.choice([1, 3, 7])}) = 0"
+        return f"abs(hashtext({key}) % {self._rng.choice([1, 3, 7])}) = 0"
 
     def _change(self, table):
-        chance, kind = self._chance, self._chance.random()
+        rng, kind = self._rng, self._rng.random()
         if kind < 0.35:
             return self._insert(table)
         if kind < 0.5:
             return f"DELETE FROM {table} WHERE {self._some(table)} AND random() < 0.6"
         if kind < 0.75 and table.values:
-            columns = chance.sample(table.values, chance.randint(1, min(2, len(table.values))))
+            columns = rng.sample(table.values, rng.randint(1, min(2, len(table.values))))
             assigned = ", ".join(f"{quoted(each.name)} = {self._value(each)}" for each in columns)
             return f"UPDATE {table} SET {assigned} WHERE {self._some(table)}"
         if kind < 0.9 and (
             loose := [each for each in table.columns if each.name in table.key and each.type == "citext"]
         ):
             name = quoted(loose[0].name)  # an equal key with another text
-            return f"UPDATE {table} SET {name} = {chance.choice(['upper', 'lower'])}({name}) WHERE {self._some(table)}"
+            return f"UPDATE {table} SET {name} = {rng.choice(['upper', 'lower'])}({name}) WHERE {self._some(table)}"
         names, new = ", ".join(map(quoted, table.key)), ", ".join(self._key(table).values())
         one = f"SELECT {names} FROM {table} ORDER BY random() LIMIT 1"
         is_free = f"NOT EXISTS (SELECT FROM {table} WHERE ({names}) = ({new}))"
         return f"UPDATE {table} SET ({names}) = ROW({new}) WHERE ({names}) IN ({one}) AND {is_free}"
 
     def _step(self):
-        chance, kind, table = self._chance, self._chance.random(), self._chance.choice(self.tables)
+        rng, kind, table = self._rng, self._rng.random(), self._rng.choice(self.tables)
         if kind < 0.5:
-            parts = [self._change(chance.choice(self.tables)) for _ in range(chance.choice([1, 1, 4]))]
+            parts = [self._change(rng.choice(self.tables)) for _ in range(rng.choice([1, 1, 4]))]
             undone = f"SAVEPOINT s; {self._change(table)}; ROLLBACK TO s"
-            return [Step("sql", "; ".join(["BEGIN", *parts, *[undone] * (chance.random() < 0.1), "COMMIT"]))]
+            return [Step("sql", "; ".join(["BEGIN", *parts, *[undone] * (rng.random() < 0.1), "COMMIT"]))]
         if kind < 0.56:
-            emptied = chance.choice([table, *table.partitions.values()])
-            return [Step("sql", "; ".join([f"TRUNCATE {emptied}", *[self._insert(table)] * chance.randrange(2)]))]
+            emptied = rng.choice([table, *table.partitions.values()])
+            return [Step("sql", "; ".join([f"TRUNCATE {emptied}", *[self._insert(table)] * rng.randrange(2)]))]
         if kind < 0.72:
             migration = self._migration(table) if self.migrates else self._maintenance(table)
-            more = [self._change(table)] if chance.random() < 0.3 and "VACUUM" not in migration else []
+            more = [self._change(table)] if rng.random() < 0.3 and "VACUUM" not in migration else []
             return [Step("sql", "; ".join([migration, *more]))]
         if kind < 0.84:
-            return [Step(chance.choice(["pause", "pause", "settle"]))]
+            return [Step(rng.choice(["pause", "pause", "settle"]))]
         if kind < 0.985:
-            return [Step(chance.choice(["stop", "start", "start"]), chance.choice(["source", "postgres", "sqlite"]))]
-        return [Step(chance.choice(["restart", "crash"]))]
+            return [Step(rng.choice(["stop", "start", "start"]), rng.choice(["source", "postgres", "sqlite"]))]
+        return [Step(rng.choice(["restart", "crash"]))]
 
     # --- migrations ---------------------------------------------------------------------------------------------------
 
     def _maintenance(self, table):
         """Return a statement that leaves the columns alone."""
-        chance, kind = self._chance, self._chance.random()
+        rng, kind = self._rng, self._rng.random()
         if table.partitions and kind < 0.4:
-            return self._partition(table, max(table.partitions) + 1, has_rows=chance.random() < 0.5)
+            return self._partition(table, max(table.partitions) + 1, has_rows=rng.random() < 0.5)
         if len(table.partitions) > 1 and kind < 0.6:
-            name = table.partitions.pop(chance.choice(list(table.partitions)))
-            return chance.choice([f"DROP TABLE {name}", f"ALTER TABLE {table} DETACH PARTITION {name}"])
+            name = table.partitions.pop(rng.choice(list(table.partitions)))
+            return rng.choice([f"DROP TABLE {name}", f"ALTER TABLE {table} DETACH PARTITION {name}"])
         if kind < 0.8 and not table.partitions and not self.has_publication:
             fresh, names = (
                 f"work.t_{next(self._numbers)}",
@@ -334,35 +332,35 @@ class History:
         return f"VACUUM FULL {table}"
 
     def _migration(self, table):
-        chance, kind = self._chance, self._chance.random()
+        rng, kind = self._rng, self._rng.random()
         free = [name for name in NAMES if name not in {each.name for each in table.columns}]
         loose = [each for each in table.values if each.name not in ("base", *table.included)]
         if kind < 0.25:
-            column = self._column(chance.choice(free))
-            has_default = column.rest or chance.random() < 0.5
+            column = self._column(rng.choice(free))
+            has_default = column.rest or rng.random() < 0.5
             table.columns.append(column)
             default = f"DEFAULT {self._value(replace(column, rest='NOT NULL'))}" if has_default else ""
             return f"ALTER TABLE {table} ADD {column} {default}"
         if kind < 0.35 and loose:
-            table.columns.remove(column := chance.choice(loose))
+            table.columns.remove(column := rng.choice(loose))
             return f"ALTER TABLE {table} DROP {quoted(column.name)}"
         if kind < 0.5 and (
             named := [*loose, *(each for each in table.columns if each.name in set(table.key) - {"part"})]
         ):
-            column, name = chance.choice(named), chance.choice(free)
+            column, name = rng.choice(named), rng.choice(free)
             self._replace(table, column, name=name)
             table.key = [name if each == column.name else each for each in table.key]
             return f"ALTER TABLE {table} RENAME {quoted(column.name)} TO {quoted(name)}"
         if kind < 0.62 and (narrow := [each for each in loose if each.type in WIDER]):
-            column = chance.choice(narrow)
+            column = rng.choice(narrow)
             self._replace(table, column, type=WIDER[column.type])
             return f"ALTER TABLE {table} ALTER {quoted(column.name)} TYPE {WIDER[column.type]}"
         if kind < 0.7 and loose:
-            column = chance.choice(loose)
+            column = rng.choice(loose)
             using = self._value(replace(column, rest="NOT NULL"))
             return f"ALTER TABLE {table} ALTER {quoted(column.name)} TYPE {column.type} USING {using}"
         if kind < 0.78 and len(table.key) < 4:
-            column = Column(chance.choice(free), "int", "NOT NULL")
+            column = Column(rng.choice(free), "int", "NOT NULL")
             table.columns.append(column)
             table.key.append(column.name)
             constraint = (

@@ -21,7 +21,7 @@ from ottla.connect.tasks.offset_store import ClusterOffsetStore
 
 from .histories import PRELUDE, History, literal, quoted
 
-PATIENCE_S = 40
+TIMEOUT_S = 40
 OPTIONS = "-c timezone=UTC -c intervalstyle=iso_8601"
 
 
@@ -63,7 +63,7 @@ class Run:
 
     def __init__(self, seed, server, client, directory, name):
         self.history, self._server, self._client, self._name = History(seed), server, client, name
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         self._urls = {each: f"{server.url.rpartition('/')[0]}/{name}_{each}" for each in ("source", "copy")}
         self._file = Path(directory, f"{name}.db")
         self._connections, self._connectors = {}, {}
@@ -103,7 +103,7 @@ class Run:
         names = [str(table) for table in history.tables]
         source = {"use": "postgres-source", "url": self._urls["source"], "topic": f"{name}.{{table}}", **history.source}
         source["tables"] = (
-            ["public.*", '"Shop 2".*'] if self._chance.random() < 0.4 else [*names, *["odd"] * bool(history.refused)]
+            ["public.*", '"Shop 2".*'] if self._rng.random() < 0.4 else [*names, *["odd"] * bool(history.refused)]
         )
         if history.has_publication:
             is_18 = self._connections["source"].info.server_version >= 180_000
@@ -162,9 +162,9 @@ class Run:
     async def _take(self, step):
         if step.kind == "sql":
             await self._execute("source", step.text)
-            await asyncio.sleep(self._chance.choice([0, 0, 0.01]))
+            await asyncio.sleep(self._rng.choice([0, 0, 0.01]))
         elif step.kind == "pause":
-            await asyncio.sleep(self._chance.random() * 0.15)
+            await asyncio.sleep(self._rng.random() * 0.15)
         elif step.kind == "settle":
             await self._settle()
         elif step.kind in ("stop", "start"):
@@ -181,7 +181,7 @@ class Run:
         """Wait until all connectors are idle, and the copies equal."""
         for connector in self._connectors.values():
             connector.start()
-        until_s, difference, calm = time.monotonic() + PATIENCE_S, "a connector is not idle", 0
+        until_s, difference, calm = time.monotonic() + TIMEOUT_S, "a connector is not idle", 0
         while calm < 2:
             await asyncio.sleep(0.05)
             for name, connector in self._connectors.items():

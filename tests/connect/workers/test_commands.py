@@ -172,10 +172,10 @@ def test_wrong_settings_are_refused_before_anything_is_stored(
     assert ottla(servers, "apply", str(path), "--yes") != 0
     assert "password contains a secret. Write a reference to it" in capsys.readouterr().err
     config = {"connector.class": "files-sink", "topics": "t", "directory": "d", "access.token": "plain"}
-    answer = worker.ask("POST", "/connectors", {"name": "bad", "config": config})
-    assert (answer["error_code"], answer["message"]) == (400, "access.token contains a secret.")
-    answer = worker.ask("POST", "/connectors", {"name": "bad", "config": {"connector.class": "files-snik"}})
-    assert answer["message"] == "there is no connector files-snik."
+    response = worker.ask("POST", "/connectors", {"name": "bad", "config": config})
+    assert (response["error_code"], response["message"]) == (400, "access.token contains a secret.")
+    response = worker.ask("POST", "/connectors", {"name": "bad", "config": {"connector.class": "files-snik"}})
+    assert response["message"] == "there is no connector files-snik."
     assert "bad" not in worker.ask("GET", "/connectors")
 
 

@@ -30,7 +30,7 @@ def told(servers: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> lis
     """Send the requests of the story, and return our answers."""
     directory = tmp_path_factory.mktemp("story")
     with workers(servers, directory, 1) as (worker,):
-        return [answer for _, answer in tell(worker.url, directory)]
+        return [response for _, response in tell(worker.url, directory)]
 
 
 def shape(content: Any) -> Any:

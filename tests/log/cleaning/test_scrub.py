@@ -11,7 +11,7 @@ from ottla.log.errors import CorruptBatch, CorruptCheckpoint, CorruptLog
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, DIRECTORY, PARTITION, TOPIC_ID, HandClock, batch, open_log
-from tests.simulation.crashing_storage import CrashingStorage, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 
 EPOCHS = (0, 0, 1, 1, 4, 4)
 
@@ -82,13 +82,13 @@ def test_what_a_reader_was_given_is_checked(seed: int) -> None:
 
 def test_a_condemned_log_is_quarantined_at_the_next_start() -> None:
     storage = CrashingStorage()
-    manager = LogManager(storage, DATA, HandClock(), SeededChance(), reserve_bytes=0)
+    manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     manager.power_was_lost = False
     log = manager.get_or_create(PARTITION, TOPIC_ID)
     log.append_as_leader(batch(3), LeaderEpoch(0))
     log.condemn("a CRC is wrong")
     manager.write_clean_shutdown(BrokerEpoch(1))
-    manager = LogManager(storage.crash(), DATA, HandClock(), SeededChance(), reserve_bytes=0)
+    manager = LogManager(storage.crash(), DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     assert manager.read_clean_shutdown() == 1
     assert manager.get_or_create(PARTITION, TOPIC_ID).log_end_offset == 0
     (lost,) = manager.quarantined
@@ -105,14 +105,14 @@ def test_a_log_that_went_is_not_condemned() -> None:
 
 def test_every_bit_that_rots_in_a_checkpoint_is_found_or_says_the_same() -> None:
     storage = CrashingStorage()
-    manager = LogManager(storage, DATA, HandClock(), SeededChance(), reserve_bytes=0)
+    manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     manager.checkpoint_high_watermarks({PARTITION: Offset(1234)})
     path = DATA / "replication-offset-checkpoint"
     for position in range(len(storage.read_bytes(path))):
         for bit in range(8):
             storage.rot(path, position, 1 << bit)
             try:
-                found = LogManager(storage, DATA, HandClock(), SeededChance(), reserve_bytes=0)
+                found = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
             except CorruptCheckpoint:
                 pass
             else:
@@ -124,4 +124,4 @@ def test_a_checkpoint_as_kafka_writes_it_is_read() -> None:
     storage = CrashingStorage()
     storage.mkdir(DATA)
     storage.open(DATA / "replication-offset-checkpoint", create=True).append(b"0\n1\norders 0 7\n")
-    assert LogManager(storage, DATA, HandClock(), SeededChance(), reserve_bytes=0).high_watermark(PARTITION) == 7
+    assert LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0).high_watermark(PARTITION) == 7

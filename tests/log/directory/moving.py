@@ -20,7 +20,7 @@ from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, batch, whole
 from tests.log.partition.replayed import replayed
 from tests.log.upkeep import drive, inline
-from tests.simulation.crashing_storage import CrashingStorage, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 
 T = TypeVar("T")
 DATA, SOURCE, TARGET = Path("/data"), Path("/one"), Path("/two")
@@ -33,7 +33,7 @@ CHANGING = (*GROWING, *GROWING, "cut", "retain")
 
 def opened(storage: CrashingStorage, *paths: Path) -> LogDirectories:
     return LogDirectories.open(
-        storage, DATA, paths or (SOURCE, TARGET), DirectoryOwner("c", 1), HandClock(), SeededChance(1), 0
+        storage, DATA, paths or (SOURCE, TARGET), DirectoryOwner("c", 1), HandClock(), SeededRandomSource(1), 0
     )
 
 
@@ -86,7 +86,7 @@ class Moving:
             next(manager for manager in self.logs.managers if manager.path == target),
             storage=self.storage,
             clock=HandClock(),
-            chance=SeededChance(self._random.getrandbits(32)),
+            rng=SeededRandomSource(self._random.getrandbits(32)),
             run_blocking=self._run_blocking,
             is_wanted=lambda: self.is_wanted,
         )

@@ -13,7 +13,7 @@ from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.data_directory import DataDirectory
 
-from ...simulation.crashing_storage import CrashingStorage, SeededChance
+from ...simulation.crashing_storage import CrashingStorage, SeededRandomSource
 from ..builders import TOPIC_ID, HandClock, batch
 from ..upkeep import drive, housekeeper_of
 
@@ -32,7 +32,7 @@ def opened(storage: CrashingStorage, *paths: Path, owner: DirectoryOwner = OWNER
     storage.sync_directory(Path("/"))
     clock = HandClock()
     clock.seconds = next(TIMES)
-    return LogDirectories.open(storage, DATA, paths or (ONE, TWO), owner, clock, SeededChance(1))
+    return LogDirectories.open(storage, DATA, paths or (ONE, TWO), owner, clock, SeededRandomSource(1))
 
 
 async def in_place(call):  # type: ignore[no-untyped-def]
@@ -245,7 +245,7 @@ def test_new_partitions_avoid_a_directory_that_has_replaced_another_for_a_day() 
     storage.replace_disk(TWO)
     clock.seconds = next(TIMES)
     for number in (4, 5):  # a restart does not end the probation
-        directories = LogDirectories.open(storage, DATA, (ONE, TWO), OWNER, clock, SeededChance(1))
+        directories = LogDirectories.open(storage, DATA, (ONE, TWO), OWNER, clock, SeededRandomSource(1))
         for old in range(4):
             directories.get_or_create(name(old), TOPIC_ID)
         directories.damage_reported()

@@ -21,7 +21,7 @@ from ottla.log.errors import (
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.checkpoint import OffsetCheckpoint
 from tests.log.builders import DATA, OTHER_TOPIC_ID, PARTITION, TOPIC_ID, HandClock, batch, whole
-from tests.simulation.crashing_storage import CrashingStorage, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 from tests.simulation.loop import SimulatedLoop
 
 E0 = LeaderEpoch(0)
@@ -38,7 +38,7 @@ def storage() -> CrashingStorage:
 
 
 def manager_of(storage: CrashingStorage, clock: HandClock | None = None, **limits: int) -> LogManager:
-    return LogManager(storage, DATA, clock or HandClock(), SeededChance(), **{"reserve_bytes": 0, **limits})
+    return LogManager(storage, DATA, clock or HandClock(), SeededRandomSource(), **{"reserve_bytes": 0, **limits})
 
 
 def test_one_log_per_partition(storage: CrashingStorage) -> None:

@@ -12,7 +12,7 @@ from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset
 from tests.log.builders import PARTITION, TOPIC_ID, batch, whole
 from tests.log.upkeep import batches_of, drive
-from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
 from .moving import CHANGING, GROWING, SOURCE, TARGET, Moving, held, opened, started
 
@@ -112,7 +112,7 @@ def test_if_one_disk_is_gone_the_log_is_whole_or_reported_as_lost(seed: int, lef
             assert logs.unused == [], "the other files may have the only records that are left"
 
 
-class NothingLasts(SeededChance):
+class NothingLasts(SeededRandomSource):
     """Lets a power failure lose every change that was not synced."""
 
     def randbelow(self, bound: int) -> int:

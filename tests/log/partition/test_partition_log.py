@@ -552,11 +552,11 @@ def test_against_the_model(steps: list[tuple]) -> None:
     latest = log.latest_epoch
     for epoch in range(model.epoch + 2):
         known = [one for one in by_offset if one is not None and one <= epoch]
-        answer = log.end_offset_for_epoch(LeaderEpoch(epoch))
+        response = log.end_offset_for_epoch(LeaderEpoch(epoch))
         if latest is not None and epoch <= latest and known and (epoch < latest or by_offset[-1] == latest):
-            assert answer == (len(known), known[-1])
+            assert response == (len(known), known[-1])
         elif latest is None or epoch > latest:
-            assert answer is None
+            assert response is None
 
 
 def apply(

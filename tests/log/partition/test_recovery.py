@@ -13,7 +13,7 @@ from ottla.log.errors import CorruptLog, StorageFull
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.partition_log import LogConfig, PartitionLog
 from tests.log.builders import DATA, DIRECTORY, PARTITION, TOPIC_ID, HandClock, batch, end_of, open_log, whole
-from tests.simulation.crashing_storage import CrashingFile, CrashingStorage, PowerCut, SeededChance
+from tests.simulation.crashing_storage import CrashingFile, CrashingStorage, PowerCut, SeededRandomSource
 
 T = TypeVar("T")
 ONE_SEGMENT = LogConfig(segment_bytes=1 << 20, index_interval_bytes=200)
@@ -31,7 +31,7 @@ def drive(coroutine: Coroutine[Any, Any, None]) -> None:
 
 
 def manager_of(storage: CrashingStorage) -> LogManager:
-    return LogManager(storage, DATA, HandClock(), SeededChance(), reserve_bytes=0)
+    return LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
 
 
 class Workload:

@@ -79,8 +79,8 @@ def test_d3_stock_acknowledges_a_snapshot_that_it_could_not_load(tmp_path: Path)
         stock.transport.sent.clear()
         for piece in ((b"not a dump", True, False), (b"", False, True)):
             stock.hear(3, type="append_entries", term=2, commit_index=100, serialized=piece)
-        (answer,) = stock.heard("next_node_idx")
-        assert (answer["success"], answer["next_node_idx"]) == (True, 4)
+        (response,) = stock.heard("next_node_idx")
+        assert (response["success"], response["next_node_idx"]) == (True, 4)
         assert (tmp_path / "dump").read_bytes() == b"not a dump"  # in place of any earlier file
 
 

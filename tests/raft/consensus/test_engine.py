@@ -220,8 +220,8 @@ class Follower(Lonely):
 
 def test_of_the_heartbeats_of_an_idle_leader_every_second_one_is_answered() -> None:
     follower = Follower()
-    answers = [len(follower.beat(1.0, prev=2)) for _ in range(8)]
-    assert answers in ([1, 0] * 4, [0, 1] * 4)
+    responses = [len(follower.beat(1.0, prev=2)) for _ in range(8)]
+    assert responses in ([1, 0] * 4, [0, 1] * 4)
 
 
 def test_a_heartbeat_that_comes_late_is_answered() -> None:
@@ -235,21 +235,23 @@ def test_whatever_is_new_is_answered_at_once() -> None:
     assert follower.beat(2.0, prev=2), "a heartbeat"
     follower.beat(0.1, entries=((X, 3, 5),), prev=2)
     follower.sync()
-    assert [answer.next_index for answer in follower.heard(NextIndex)][-1:] == [4], "an entry"
+    assert [response.next_index for response in follower.heard(NextIndex)][-1:] == [4], "an entry"
     assert follower.beat(0.1, prev=3), "what waited for the disk was not told when it was said"
     assert not follower.beat(0.1, prev=3)
     assert follower.beat(0.1, entries=((X, 3, 5),), prev=2), "an entry that is here already"
     assert follower.beat(0.1, prev=2)[0].next_index == 3, "another place to have got to"
-    assert [answer.reset for answer in follower.beat(0.1, prev=9)] == [True], "a gap"
+    assert [response.reset for response in follower.beat(0.1, prev=9)] == [True], "a gap"
     assert follower.beat(0.1, prev=2), "after a refusal"
 
 
 def test_nothing_counts_as_told_before_it_is_durable_nor_when_its_connection_is_lost() -> None:
     follower = Follower()
     follower.beat(2.0, entries=((X, 3, 5),), prev=2)
-    assert [answer.success for answer in follower.beat(0.1, prev=3)] == [False], "a sign of life while the disk works"
+    assert [response.success for response in follower.beat(0.1, prev=3)] == [False], (
+        "a sign of life while the disk works"
+    )
     follower.sync()
-    assert [answer.next_index for answer in follower.heard(NextIndex)] == [4, 4]
+    assert [response.next_index for response in follower.heard(NextIndex)] == [4, 4]
     assert follower.beat(0.1, prev=3)
     assert not follower.beat(0.1, prev=3)
     follower.one.core.connected(2, False)

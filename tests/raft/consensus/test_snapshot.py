@@ -12,7 +12,7 @@ from ottla.raft.consensus.snapshot import SnapshotDamaged, SnapshotMeta, Snapsho
 from ottla.raft.consensus.wal import EntryId, WriteAheadLog
 from ottla.raft.consensus.wal_format import WalDamaged
 
-from ..cluster import CLUSTER, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, CrashingStorage, PowerCut, SeededChance
+from ..cluster import CLUSTER, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, CrashingStorage, PowerCut, SeededRandomSource
 
 
 def snapshot(index: int, state: bytes = b"state", term: int = 1, cluster: str = CLUSTER) -> bytes:
@@ -80,7 +80,7 @@ def test_the_power_may_go_at_every_change_of_a_save() -> None:
         with contextlib.suppress(PowerCut):
             store_on(storage).save(snapshot(20, b"new" * 400))
             finished = True
-        found = store_on(storage.crash(SeededChance(cut))).recover()
+        found = store_on(storage.crash(SeededRandomSource(cut))).recover()
         assert found.damaged == ()
         assert found.snapshot is not None
         assert found.snapshot.state in (b"old" * 400, b"new" * 400)

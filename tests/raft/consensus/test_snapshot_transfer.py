@@ -112,7 +112,7 @@ class Served:
         self.offsets: list[str] = []
         self.proofs: list[str] = []
         self.fail_after: int | None = None  # requests that are answered
-        self._desk = SnapshotHandler(self.store, secret, "c", self._run)
+        self._handler = SnapshotHandler(self.store, secret, "c", self._run)
 
     async def _run(self, function: Any) -> Any:
         return function()
@@ -122,7 +122,7 @@ class Served:
         when_proved(lambda: self.proofs.append(request.path))
         if self.fail_after is not None and len(self.offsets) > self.fail_after:
             raise web.HTTPServiceUnavailable
-        return await self._desk.handle(request)
+        return await self._handler.handle(request)
 
     async def __aenter__(self) -> str:
         app = web.Application()
@@ -183,15 +183,15 @@ async def test_an_answer_is_bound_to_the_question(monkeypatch: pytest.MonkeyPatc
     real = SnapshotHandler.handle
 
     async def replaying(self: SnapshotHandler, request: web.Request) -> web.Response:
-        answer = await real(self, request)
-        transcript = b"snapshot-piece" + b"an older nonce" + bytes(answer.body)  # type: ignore[arg-type]
-        answer.headers["X-Ottla-Proof"] = hmac.new(b"s", transcript, hashlib.sha256).hexdigest()
-        return answer
+        response = await real(self, request)
+        transcript = b"snapshot-piece" + b"an older nonce" + bytes(response.body)  # type: ignore[arg-type]
+        response.headers["X-Ottla-Proof"] = hmac.new(b"s", transcript, hashlib.sha256).hexdigest()
+        return response
 
     async def changing(self: SnapshotHandler, request: web.Request) -> web.Response:
-        answer = await real(self, request)
-        answer.body = b"\xff" + bytes(answer.body)[1:]  # type: ignore[arg-type]
-        return answer
+        response = await real(self, request)
+        response.body = b"\xff" + bytes(response.body)[1:]  # type: ignore[arg-type]
+        return response
 
     async with served as url, ClientSession() as session:
         for bad in (replaying, changing):
@@ -248,14 +248,14 @@ class Offered:
 
 async def test_a_leader_that_is_gone_without_a_word_is_not_waited_for_once_another_offers(tmp_path: Path) -> None:
     voters = {number: VoterEndpoint("127.0.0.1", number) for number in (1, 2, 3)}
-    keeper = SnapshotManager(
+    snapshot_manager = SnapshotManager(
         cluster_id="c",
         founders=VoterSet(voters),
         addresses=voters,
         directory=tmp_path,
         storage=SystemStorage(),
         clock=SystemClock(),
-        chance=SystemRandomSource(),
+        rng=SystemRandomSource(),
         secret=None,
         hooks=StateHooks(lambda: Captured(1, lambda: b""), lambda data: lambda: None),
         run_blocking=lambda call: asyncio.get_running_loop().run_in_executor(None, call),
@@ -269,19 +269,19 @@ async def test_a_leader_that_is_gone_without_a_word_is_not_waited_for_once_anoth
             asked.put_nowait(url)
             return await asyncio.Future()
 
-    keeper._fetcher = Silent()  # type: ignore[assignment]
+    snapshot_manager._fetcher = Silent()  # type: ignore[assignment]
     core: Any = Offered()
     for leader in (2, 3):
         core.snapshot_offer = SnapshotOffer(leader, SnapshotId(9, 1, 10, 1))
         async with asyncio.timeout(120):
             while asked.empty():
-                keeper.look(core)
-                keeper._fetch_not_before = 0.0
+                snapshot_manager.look(core)
+                snapshot_manager._fetch_not_before = 0.0
                 await asyncio.sleep(0)
         assert asked.get_nowait() == voters[leader].url
-    keeper.look(core)
+    snapshot_manager.look(core)
     await asyncio.sleep(0)
     assert asked.empty(), "the same leader is waited for"
-    for job in keeper.jobs:
+    for job in snapshot_manager.jobs:
         job.cancel()
-    await asyncio.gather(*keeper.jobs, return_exceptions=True)
+    await asyncio.gather(*snapshot_manager.jobs, return_exceptions=True)

@@ -40,8 +40,8 @@ def test_one_voter_becomes_three_and_any_of_them_may_die() -> None:
     assert all(voter.core.voters == set_of(1, 2, 3) for voter in world.voters.values())
     world.crash(1, power=True)
     del world.disks[1]
-    heir = world.run_to_leader()
-    heir.propose(b"after the first is lost")
+    recoverable = world.run_to_leader()
+    recoverable.propose(b"after the first is lost")
     world.run(0.5)
     assert world.acked == [b"after the first is lost"]
 
@@ -94,14 +94,14 @@ def test_a_new_leader_first_commits_an_entry_of_its_own_term() -> None:
     world.link(leader.id, 5, True)
     assert change(leader, set_of(1, 2, 3, 4, 5)) is None  # it reaches only node 5
     world.run(0.05)
-    heir = None
-    while heir is None:  # one of the others is elected, and its no-op is not committed yet
+    recoverable = None
+    while recoverable is None:  # one of the others is elected, and its no-op is not committed yet
         world.run(0.01)
-        heir = next((world.voters[i] for i in others if world.voters[i].core.is_leader), None)
-    if not heir.core.is_active:
-        assert "has not committed an entry of its term" in str(change(heir, set_of(*others)))
+        recoverable = next((world.voters[i] for i in others if world.voters[i].core.is_leader), None)
+    if not recoverable.core.is_active:
+        assert "has not committed an entry of its term" in str(change(recoverable, set_of(*others)))
     world.run(0.5)
-    assert change(heir, set_of(*others)) is None
+    assert change(recoverable, set_of(*others)) is None
 
 
 def test_a_step_after_which_too_few_answer_is_refused() -> None:

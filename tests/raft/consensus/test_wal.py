@@ -27,7 +27,7 @@ from ottla.raft.consensus.wal_format import (
 from ottla.raft.metadata.commands import AllocateProducerIds, Command, encode_command
 from ottla.raft.tools.wal_dump import dump_wal
 
-from ..cluster import WAL_DIRECTORY, CrashingStorage, PowerCut, SeededChance
+from ..cluster import WAL_DIRECTORY, CrashingStorage, PowerCut, SeededRandomSource
 
 FILE = WAL_DIRECTORY / f"{1:020}.wal"
 State = tuple[tuple[tuple[bytes, int, int], ...], int, int | None]
@@ -96,7 +96,7 @@ def test_after_a_power_cut_the_log_is_a_past_state_no_older_than_the_last_sync(
     for number, step in enumerate(history):
         take(wal, step, number)
         past = [state_of(wal)] if step[0] == "sync" else [*past, state_of(wal)]
-    recovered = WriteAheadLog.open(WAL_DIRECTORY, storage.crash(SeededChance(seed)))
+    recovered = WriteAheadLog.open(WAL_DIRECTORY, storage.crash(SeededRandomSource(seed)))
     assert state_of(recovered) in past
     assert recovered.synced_index == recovered.last_index
     recovered.add(b"x", recovered.last_index + 1, 99)
@@ -138,7 +138,7 @@ def test_the_power_may_go_at_every_change() -> None:
             # The step under way may have happened too, and a sync may have finished all but its answer.
             past += [(((b"a", 1, 1), (b"b" * 600, 2, 2)), 0, 1), (((b"a", 1, 1), (b"c", 2, 5)), 0, 1)]
             past += [((), 0, 1), (((b"a", 1, 1),), 0, 1)]
-        wal = WriteAheadLog.open(WAL_DIRECTORY, storage.crash(SeededChance(cut)))
+        wal = WriteAheadLog.open(WAL_DIRECTORY, storage.crash(SeededRandomSource(cut)))
         assert state_of(wal) in past, cut
 
 

@@ -9,7 +9,7 @@ from hypothesis import given, settings, strategies as st
 from ottla.raft.consensus.wal import EntryId, WalFull, WriteAheadLog
 from ottla.raft.consensus.wal_format import WalDamaged
 
-from ..cluster import WAL_DIRECTORY, CrashingStorage, PowerCut, SeededChance
+from ..cluster import WAL_DIRECTORY, CrashingStorage, PowerCut, SeededRandomSource
 
 SEGMENT = 120
 
@@ -128,7 +128,7 @@ def live_and_lose_power(history: Any, seed: int, holes: bool, cut: int | None) -
         except PowerCut:
             extra = [*before, twin.state()]
             break
-    wal = model.check(recovered := storage.crash(SeededChance(seed)), model.snapshot, extra)
+    wal = model.check(recovered := storage.crash(SeededRandomSource(seed)), model.snapshot, extra)
     last = wal.last_index
     wal.add(b"y", last + 1, 10_000)
     wal.sync_file()

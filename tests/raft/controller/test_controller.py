@@ -339,9 +339,9 @@ async def test_our_own_pause_fences_nobody(world: World) -> None:
 async def test_an_old_incarnation_renews_nothing(world: World) -> None:
     old = world.epoch(3)
     world.register(3)
-    answer = world.controller.heartbeat(Heartbeat(BrokerId(3), old, 10**6))
-    assert answer.stale
-    assert answer.fenced
+    response = world.controller.heartbeat(Heartbeat(BrokerId(3), old, 10**6))
+    assert response.stale
+    assert response.fenced
     unknown = world.controller.heartbeat(Heartbeat(BrokerId(9), BrokerEpoch(1), 0))
     assert unknown.stale
     await world.settle()
@@ -355,8 +355,8 @@ async def test_an_old_incarnation_renews_nothing(world: World) -> None:
 async def test_elsewhere_it_points_to_the_leader(world: World) -> None:
     world.quorum.become(active=False, term=2)
     world.quorum.leader_id = 2
-    answer = world.beat(1)
-    assert (answer.active, answer.leader_id) == (False, 2)
+    response = world.beat(1)
+    assert (response.active, response.leader_id) == (False, 2)
     submitted = await world.controller.submit(Command(0, None, AllocateProducerIds(1)))
     assert (submitted.outcome, submitted.leader_id) == (SubmitOutcome.NOT_CONTROLLER, 2)
 

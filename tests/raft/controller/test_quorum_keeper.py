@@ -27,15 +27,15 @@ def members(*node_ids: int, **known: dict[str, Any]) -> dict[int, QuorumMember]:
 
 
 def step(
-    voters: tuple[int, ...], known: dict[int, QuorumMember], wish: VoterPolicy | None = None, *, gone: Any = ()
+    voters: tuple[int, ...], known: dict[int, QuorumMember], policy: VoterPolicy | None = None, *, gone: Any = ()
 ) -> VoterStep:
-    return next_step(VoterSet({n: endpoint(n) for n in voters}), voters[0], known, gone, wish or VoterPolicy(), READY)
+    return next_step(VoterSet({n: endpoint(n) for n in voters}), voters[0], known, gone, policy or VoterPolicy(), READY)
 
 
 def then(
-    voters: tuple[int, ...], known: dict[int, QuorumMember], wish: VoterPolicy | None = None, *, gone: Any = ()
+    voters: tuple[int, ...], known: dict[int, QuorumMember], policy: VoterPolicy | None = None, *, gone: Any = ()
 ) -> Any:
-    found = step(voters, known, wish, gone=gone).voters
+    found = step(voters, known, policy, gone=gone).voters
     return None if found is None else tuple(found)
 
 

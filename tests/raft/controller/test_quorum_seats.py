@@ -12,8 +12,8 @@ PASS_S = 0.25
 
 
 def test_calm_voters_are_checked_less_often_until_the_metadata_changes_or_a_step_is_due() -> None:
-    seats, looks, step = VoterManager(SimpleNamespace(hand_over=lambda: None), VoterPolicy()), [], VoterStep({})
-    seats._next = lambda image, sessions, levels, now: looks.append(now) or step
+    voter_manager, looks, step = VoterManager(SimpleNamespace(hand_over=lambda: None), VoterPolicy()), [], VoterStep({})
+    voter_manager._next = lambda image, sessions, levels, now: looks.append(now) or step
     image, now = empty_image(), 0.0
 
     def passes(seconds: float) -> int:
@@ -21,7 +21,7 @@ def test_calm_voters_are_checked_less_often_until_the_metadata_changes_or_a_step
         nonlocal now
         looks.clear()
         for _ in range(int(seconds / PASS_S)):
-            seats.look(image, None, None, now)
+            voter_manager.look(image, None, None, now)
             now += PASS_S
         return len(looks)
 

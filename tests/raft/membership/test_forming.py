@@ -27,7 +27,7 @@ from ottla.raft.membership.bootstrap_rules import (
     Refuse,
     Wait,
     WriteVoters,
-    decide_forming,
+    decide_bootstrap,
     normalize_join,
 )
 from ottla.raft.membership.identity import (
@@ -41,7 +41,7 @@ from ottla.raft.membership.identity import (
 from ottla.raft.membership.joining import JOIN_PATH, JoinDelayed, JoinHandler, JoinRefused
 from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 
-from ..cluster import CrashingStorage, PowerCut, SeededChance
+from ..cluster import CrashingStorage, PowerCut, SeededRandomSource
 
 A, B, C = JOIN = ("a:1", "b:1", "c:1")
 VOTERS = (Voter(1, "a", 1, "da"), Voter(2, "b", 1, "db"), Voter(3, "c", 1, "dc"))
@@ -95,7 +95,7 @@ OTHERS = (Voter(1, "a", 1, "dx"), *VOTERS[1:])
     ],
 )
 def test_decisions(me: LocalState, answers: dict[str, Any], decision: BootstrapDecision) -> None:
-    assert decide_forming(me, answers) == decision
+    assert decide_bootstrap(me, answers) == decision
 
 
 @pytest.mark.parametrize(
@@ -109,30 +109,30 @@ def test_decisions(me: LocalState, answers: dict[str, Any], decision: BootstrapD
     ],
 )
 def test_refusals(me: LocalState, answers: dict[str, Any], code: str) -> None:
-    decision = decide_forming(me, answers)
+    decision = decide_bootstrap(me, answers)
     assert isinstance(decision, Refuse)
     assert decision.code == code
 
 
 def test_another_list_is_waited_for_and_named() -> None:
-    decision = decide_forming(local("a"), {A: says("a"), B: says("b", ("a:1", "b:1")), C: says("c")})
+    decision = decide_bootstrap(local("a"), {A: says("a"), B: says("b", ("a:1", "b:1")), C: says("c")})
     assert decision == Wait(("b:1 (it was started with another list: a:1,b:1)",))
 
 
 @given(st.sets(st.sampled_from("abc")), st.booleans(), st.sampled_from("abc"))
 def test_only_the_first_ever_writes_and_only_when_all_have_spoken(up: set[str], same: bool, me: str) -> None:
-    answers = {f"{name}:1": says(name, JOIN if same or name == "a" else (A,)) for name in up}
-    decision = decide_forming(local(me), answers)
+    responses = {f"{name}:1": says(name, JOIN if same or name == "a" else (A,)) for name in up}
+    decision = decide_bootstrap(local(me), responses)
     assert isinstance(decision, WriteVoters) == (up == {"a", "b", "c"} and same and me == "a")
 
 
 @pytest.mark.parametrize(("newest", "level"), [((2, 2, 2), 2), ((2, 1, 2), 1), ((3, 2, 4), 2)])
 def test_a_cluster_begins_at_the_highest_level_that_all_know(newest: tuple[int, ...], level: int) -> None:
-    answers = {
+    responses = {
         f"{name}:1": replace(says(name), levels=SupportedLevels(1, one))
         for name, one in zip("abc", newest, strict=True)
     }
-    assert decide_forming(local("a"), answers) == WriteVoters(VOTERS, 1, level)
+    assert decide_bootstrap(local("a"), responses) == WriteVoters(VOTERS, 1, level)
 
 
 def formed_at(level: int, cluster_id: str = "") -> BootstrapResponse:
@@ -140,13 +140,13 @@ def formed_at(level: int, cluster_id: str = "") -> BootstrapResponse:
 
 
 def test_the_others_begin_at_the_level_of_the_first() -> None:
-    assert decide_forming(local("b"), {A: formed_at(2), B: says("b")}) == AdoptVoters(VOTERS, 2, 2)
-    assert decide_forming(local("d", (A,)), {A: formed_at(2)}) == Observe(VOTERS, 2)
-    refused = decide_forming(local("b"), {A: formed_at(4), B: says("b")})
+    assert decide_bootstrap(local("b"), {A: formed_at(2), B: says("b")}) == AdoptVoters(VOTERS, 2, 2)
+    assert decide_bootstrap(local("d", (A,)), {A: formed_at(2)}) == Observe(VOTERS, 2)
+    refused = decide_bootstrap(local("b"), {A: formed_at(4), B: says("b")})
     assert isinstance(refused, Refuse)
     assert refused.code == "OTTLA-WRONG-LEVEL"
     assert "only level" in refused.message or "knows levels" in refused.message
-    assert isinstance(decide_forming(local("b"), {A: formed_at(2, CLUSTER), B: says("b")}), Refuse)
+    assert isinstance(decide_bootstrap(local("b"), {A: formed_at(2, CLUSTER), B: says("b")}), Refuse)
 
 
 def test_lists_are_compared_in_one_form() -> None:
@@ -170,22 +170,22 @@ HOME = Path("/data")
 
 def test_an_identity_is_made_once_and_kept() -> None:
     storage = CrashingStorage()
-    with open_directory(HOME, storage, SeededChance(1)) as directory:
+    with open_directory(HOME, storage, SeededRandomSource(1)) as directory:
         first = directory.identity
         assert first.state == "forming"
         with (
             pytest.raises(IdentityRefused, match="OTTLA-DIRECTORY-LOCKED"),
-            open_directory(HOME, storage, SeededChance(2)),
+            open_directory(HOME, storage, SeededRandomSource(2)),
         ):
             pass
-    with open_directory(HOME, storage.crash(1), SeededChance(3)) as directory:
+    with open_directory(HOME, storage.crash(1), SeededRandomSource(3)) as directory:
         assert directory.identity == first
 
 
 def test_saving_is_all_or_nothing_at_every_cut() -> None:
     for cut in range(1, 12):
         storage = CrashingStorage(seed=cut, holes=True)
-        with open_directory(HOME, storage, SeededChance(1)) as directory:
+        with open_directory(HOME, storage, SeededRandomSource(1)) as directory:
             before = directory.identity
         formed = DirectoryIdentity(
             directory_id=before.directory_id, state="formed", node_id=1, cluster_id="c", voters=VOTERS
@@ -195,7 +195,7 @@ def test_saving_is_all_or_nothing_at_every_cut() -> None:
         with contextlib.suppress(PowerCut):
             LockedDirectory(HOME, storage, before).save(formed)
             done = True
-        with open_directory(HOME, storage.crash(cut), SeededChance(2)) as directory:
+        with open_directory(HOME, storage.crash(cut), SeededRandomSource(2)) as directory:
             assert directory.identity == formed if done else directory.identity in (before, formed)
 
 
@@ -212,14 +212,17 @@ def test_an_identity_that_cannot_be_trusted_is_refused(content: bytes, code: str
     storage = CrashingStorage()
     storage.mkdir(HOME)
     storage.open(HOME / "identity.json", create=True).append(content)
-    with pytest.raises(IdentityRefused, match=code), open_directory(HOME, storage, SeededChance(1)):
+    with pytest.raises(IdentityRefused, match=code), open_directory(HOME, storage, SeededRandomSource(1)):
         pass
 
 
 def test_a_log_without_an_identity_is_not_formatted_anew() -> None:
     storage = CrashingStorage()
     storage.mkdir(HOME / "wal")
-    with pytest.raises(IdentityRefused, match="OTTLA-IDENTITY-LOST"), open_directory(HOME, storage, SeededChance(1)):
+    with (
+        pytest.raises(IdentityRefused, match="OTTLA-IDENTITY-LOST"),
+        open_directory(HOME, storage, SeededRandomSource(1)),
+    ):
         pass
 
 
@@ -233,7 +236,7 @@ class Starting:
         self.path = path
         self.secret = secret
         self.port = 0
-        self.desk: BootstrapHandler | None = None
+        self.handler: BootstrapHandler | None = None
         self.lines: list[str] = []
         self.given: int | str | None = None  # the node id for those that join, or the reason for a refusal
         self.asked: list[tuple[str, str]] = []
@@ -249,9 +252,9 @@ class Starting:
 
     async def listen(self) -> None:
         async def relay(request: web.Request) -> web.Response:
-            if self.desk is None:
+            if self.handler is None:
                 raise web.HTTPServiceUnavailable
-            return await self.desk.handle(request)
+            return await self.handler.handle(request)
 
         app = web.Application()
         joining = JoinHandler(self.secret)
@@ -272,9 +275,9 @@ class Starting:
             return function()
 
         with open_directory(self.path, SystemStorage(), SystemRandomSource()) as directory:
-            self.desk = BootstrapHandler(directory, join, self.secret, SystemRandomSource())
+            self.handler = BootstrapHandler(directory, join, self.secret, SystemRandomSource())
             return await form(
-                self.desk,
+                self.handler,
                 host="127.0.0.1",
                 port=self.port,
                 session=session,
@@ -316,7 +319,7 @@ async def test_three_nodes_form_one_cluster_and_remember_it(tmp_path: Path, monk
 
         wiped = Starting(tmp_path / "wiped", b"s")
         wiped.port = nodes[2].port
-        nodes[2].desk = None
+        nodes[2].handler = None
         await nodes[2].close()
         await wiped.listen()
         nodes[0].given = 7
@@ -335,20 +338,20 @@ async def test_a_moved_node_is_found_whose_vote_is_not_committed_yet(tmp_path: P
         first.given = 2
         await first.form([], session)
         await second.form([first.address], session)
-        assert first.desk is not None
-        assert second.desk is not None
-        in_the_log = VoterSet({2: VoterEndpoint("127.0.0.1", 1, second.desk.local.directory_id)})
-        found = await first.desk.locate(session, in_the_log, [second.address])
+        assert first.handler is not None
+        assert second.handler is not None
+        in_the_log = VoterSet({2: VoterEndpoint("127.0.0.1", 1, second.handler.local.directory_id)})
+        found = await first.handler.locate(session, in_the_log, [second.address])
         assert found[2] == in_the_log[2]._replace(port=second.port)
 
 
 async def test_a_wrong_port_in_the_list_says_so(tmp_path: Path) -> None:
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(WRONG_DOOR.format(port=7080).encode())
         writer.close()
 
-    async with starting(tmp_path, b"s") as ((node,), session), await asyncio.start_server(answer, "127.0.0.1") as door:
+    async with starting(tmp_path, b"s") as ((node,), session), await asyncio.start_server(handle, "127.0.0.1") as door:
         said = asyncio.Event()
         node.lines = Noticed(said)
         forming = asyncio.create_task(node.form([f"127.0.0.1:{door.sockets[0].getsockname()[1]}"], session))
@@ -373,7 +376,7 @@ async def test_a_node_that_is_not_listed_waits_for_the_cluster_and_is_given_an_i
         nodes[1].given = 3
         observer = await joining
         assert (observer.node_id, observer.voter, observer.cluster_id) == (3, None, formed[0].cluster_id)
-        assert nodes[1].asked == [(observer.cluster_id, late.desk.local.directory_id)]
+        assert nodes[1].asked == [(observer.cluster_id, late.handler.local.directory_id)]
 
 
 async def test_a_node_whose_id_is_refused_stops(tmp_path: Path) -> None:

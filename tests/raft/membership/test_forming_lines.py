@@ -24,7 +24,7 @@ def test_a_node_that_its_list_does_not_name_says_so_until_it_finds_itself(
     tmp_path: Path, host: str, port: int, found: bool, is_absent: bool
 ) -> None:
     with open_directory(tmp_path, SystemStorage(), SystemRandomSource()) as directory:
-        desk = BootstrapHandler(directory, ["a:7080", "b:7080"], None, SystemRandomSource())
-        desk.found_itself = found
-        said = _absence(desk, host, port)
+        handler = BootstrapHandler(directory, ["a:7080", "b:7080"], None, SystemRandomSource())
+        handler.found_itself = found
+        said = _absence(handler, host, port)
     assert (f"this node listens on {host}:{port}, which --join does not name" in said) is is_absent

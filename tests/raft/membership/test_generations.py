@@ -9,12 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
-from ottla.raft.membership.bootstrap_rules import AdoptVoters, BootstrapResponse, Observe, Refuse, decide_forming
+from ottla.raft.membership.bootstrap_rules import AdoptVoters, BootstrapResponse, Observe, Refuse, decide_bootstrap
 from ottla.raft.membership.generations import GenerationWatch, KnownQuorum, RecoveredQuorum, follow
 from ottla.raft.membership.identity import LockedDirectory, open_directory, read_known_voters
 from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerIdentity, ServerHandshake
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation, why_strangers
-from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
 from .test_forming import JOIN, VOTERS, A, B, local, says_formed
 
@@ -36,12 +36,12 @@ def formed(name: str, generation: Generation, record: VoterRecord = RECORD) -> B
 @pytest.mark.parametrize("one", [FIRST_GENERATION, ONE, OTHER_ONE, TWO])
 @pytest.mark.parametrize("other", [FIRST_GENERATION, ONE, OTHER_ONE, TWO])
 def test_only_nodes_of_one_generation_accept_each_other(one: Generation, other: Generation) -> None:
-    chance = SeededChance()
+    rng = SeededRandomSource()
     here = PeerIdentity(node_id=1, cluster_id=one.name_of("c"), directory_id="d")
     there = PeerIdentity(node_id=2, cluster_id=other.name_of("c"), directory_id="e")
-    introduction, acceptance = ClientHandshake(here, "raft", b"s", chance), ServerHandshake(there, b"s", chance)
+    introduction, acceptance = ClientHandshake(here, "raft", b"s", rng), ServerHandshake(there, b"s", rng)
     if one == other:
-        acceptance.proof(introduction.answer(acceptance.hello(introduction.hello())))
+        acceptance.proof(introduction.respond(acceptance.hello(introduction.hello())))
         return
     with pytest.raises(HandshakeRefused) as refused:
         acceptance.hello(introduction.hello())
@@ -61,20 +61,22 @@ def test_two_clusters_are_strangers_for_another_reason() -> None:
 
 def test_an_empty_node_joins_the_newest_generation() -> None:
     old, new = says_formed("a"), replace(says_formed("b"), generation=ONE)
-    assert decide_forming(local("c"), {A: old, B: new}) == AdoptVoters(VOTERS, 3, 1, ONE)
-    assert decide_forming(local("d", directory="new"), {A: old, B: new}) == Observe(VOTERS, 1, ONE)
+    assert decide_bootstrap(local("c"), {A: old, B: new}) == AdoptVoters(VOTERS, 3, 1, ONE)
+    assert decide_bootstrap(local("d", directory="new"), {A: old, B: new}) == Observe(VOTERS, 1, ONE)
     twice = {A: replace(old, generation=OTHER_ONE), B: new}
-    refused = decide_forming(local("d", directory="new"), twice)
+    refused = decide_bootstrap(local("d", directory="new"), twice)
     assert isinstance(refused, Refuse)
     assert "recovered twice" in refused.message
-    assert decide_forming(local("d", JOIN, "new"), {A: old, B: replace(new, generation=TWO)}) == Observe(VOTERS, 1, TWO)
+    assert decide_bootstrap(local("d", JOIN, "new"), {A: old, B: replace(new, generation=TWO)}) == Observe(
+        VOTERS, 1, TWO
+    )
 
 
 # --- learning and following ------------------------------------------------------------------------------------------
 
 
 def opened(storage: CrashingStorage) -> Any:
-    return open_directory(PATH, storage, SeededChance(1))
+    return open_directory(PATH, storage, SeededRandomSource(1))
 
 
 def in_cluster(directory: LockedDirectory, generation: Generation = FIRST_GENERATION) -> LockedDirectory:
@@ -146,7 +148,7 @@ class Watched:
             self.known,
             self.run_blocking,
             ask_all=self.ask,
-            tell=self.tell,
+            on_done=self.tell,
             silent=lambda: ["c:1"],
             has_leader=lambda: True,
             followed=self.followed.append,

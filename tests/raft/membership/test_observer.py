@@ -26,7 +26,7 @@ from ottla.raft.membership.observer_fetch import (
     Diverged,
     LeaderAndTerm,
     TailResponse,
-    answer_tail,
+    handle_tail,
 )
 from ottla.raft.membership.quorum import ProposalStatus, QuorumUnavailable
 from ottla.raft.peers.handshake import PeerIdentity
@@ -52,7 +52,7 @@ class Watcher:
             founders=VoterSet(endpoints(nodes)),
             session=session,
             clock=SystemClock(),
-            chance=SystemRandomSource(),
+            rng=SystemRandomSource(),
             secret=secret,
             apply=self.apply,
             state=StateHooks(lambda: Captured(1, lambda: b""), self.restore),
@@ -302,55 +302,55 @@ def test_only_applied_entries_are_told_in_order_without_a_gap(
         wal.compact(base)
     snapshot = SnapshotId(base, wal.term_at(base), 10, 0) if base else None
     place = EntryId(after, wal.term_at(after) if base <= after <= last else 1)
-    answer = answer_tail(wal, applied, snapshot, VIEW, place)
-    told = [entry[1] for entry in answer.entries]
+    response = handle_tail(wal, applied, snapshot, VIEW, place)
+    told = [entry[1] for entry in response.entries]
     if after < base:
-        assert (told, answer.snapshot) == ([], snapshot)
+        assert (told, response.snapshot) == ([], snapshot)
     else:
-        assert answer.snapshot is None
+        assert response.snapshot is None
         assert told == list(range(after + 1, applied + 1))
-        assert all(entry == wal.entry(entry[1]) for entry in answer.entries)
+        assert all(entry == wal.entry(entry[1]) for entry in response.entries)
 
 
 def test_an_answer_is_bounded() -> None:
     wal = make_log([])
     for index in range(2, 2000):
         wal.add(bytes(1000), index, 1)
-    answer = answer_tail(wal, 1999, None, VIEW, EntryId(1, 0))
-    assert 0 < sum(len(command) for command, _, _ in answer.entries) <= TAIL_BYTES
+    response = handle_tail(wal, 1999, None, VIEW, EntryId(1, 0))
+    assert 0 < sum(len(command) for command, _, _ in response.entries) <= TAIL_BYTES
 
 
 def test_another_term_at_the_same_index_is_a_divergence() -> None:
     with pytest.raises(Diverged):
-        answer_tail(make_log([1, 1, 2]), 4, None, VIEW, EntryId(3, 2))
+        handle_tail(make_log([1, 1, 2]), 4, None, VIEW, EntryId(3, 2))
 
 
 def test_answers_survive_the_wire() -> None:
-    answer = TailResponse(7, VIEW, ((b"\x00a", 3, 1),), SnapshotId(2, 1, 5, 6))
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=TailResponse) == answer
+    response = TailResponse(7, VIEW, ((b"\x00a", 3, 1),), SnapshotId(2, 1, 5, 6))
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(response), type=TailResponse) == response
 
 
 # The choice of another voter
 
 
-def test_patience_ends_with_a_voter_that_stays_behind_or_knows_no_leader() -> None:
-    patience = _Patience()
-    assert not patience.is_over(0.0, 5, 9, led=True)
-    assert not patience.is_over(BEHIND_S, 8, 9, led=True)
-    assert patience.is_over(BEHIND_S + 0.1, 8, 9, led=True)
-    patience = _Patience()
-    assert not patience.is_over(0.0, 5, 0, led=False)
-    assert not patience.is_over(0.9, 5, 0, led=True)
-    assert not patience.is_over(1.5, 5, 0, led=False)
-    assert patience.is_over(2.6, 5, 0, led=False)
+def test_timeout_ends_with_a_voter_that_stays_behind_or_knows_no_leader() -> None:
+    timeout = _Patience()
+    assert not timeout.is_over(0.0, 5, 9, led=True)
+    assert not timeout.is_over(BEHIND_S, 8, 9, led=True)
+    assert timeout.is_over(BEHIND_S + 0.1, 8, 9, led=True)
+    timeout = _Patience()
+    assert not timeout.is_over(0.0, 5, 0, led=False)
+    assert not timeout.is_over(0.9, 5, 0, led=True)
+    assert not timeout.is_over(1.5, 5, 0, led=False)
+    assert timeout.is_over(2.6, 5, 0, led=False)
 
 
 @given(st.lists(st.floats(0, 0.4), max_size=50))
 def test_a_voter_that_keeps_up_is_never_left(pauses: list[float]) -> None:
-    patience, now = _Patience(), 0.0
+    timeout, now = _Patience(), 0.0
     for index, pause in enumerate(pauses):
         now += pause
-        assert not patience.is_over(now, index, index + 1, led=True), "each aim was reached by the next answer"
+        assert not timeout.is_over(now, index, index + 1, led=True), "each aim was reached by the next answer"
 
 
 async def test_an_observer_that_fails_between_two_voters_ends_the_node(

@@ -99,7 +99,7 @@ class Node:
             directory=self.directory,
             storage=self.storage,
             clock=SystemClock(),
-            chance=SystemRandomSource(),
+            rng=SystemRandomSource(),
             secret=self.secret,
             apply=self.apply,
             state=StateHooks(self.capture, self.restore),

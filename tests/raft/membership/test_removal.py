@@ -17,11 +17,11 @@ SNAPSHOT = SnapshotId(9, 1, 100, 0)
 
 
 class Asker:
-    def __init__(self, *answers: TailResponse) -> None:
-        self._answers = list(answers)
+    def __init__(self, *responses: TailResponse) -> None:
+        self._responses = list(responses)
 
     async def ask(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
-        return self._answers.pop(0)
+        return self._responses.pop(0)
 
 
 def record(index: int, voters: VoterSet) -> tuple[bytes, int, int]:
@@ -43,5 +43,5 @@ def record(index: int, voters: VoterSet) -> tuple[bytes, int, int]:
 async def test_a_voter_is_removed_by_a_record_or_behind_a_quorum_that_works(
     answer: TailResponse, is_removed: bool
 ) -> None:
-    asker: Any = Asker(answer)
-    assert (await find_removal(asker, [VoterEndpoint("h", 2)], HERE, 1) is not None) == is_removed
+    tail_client: Any = Asker(answer)
+    assert (await find_removal(tail_client, [VoterEndpoint("h", 2)], HERE, 1) is not None) == is_removed

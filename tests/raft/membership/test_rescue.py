@@ -17,7 +17,7 @@ from ottla.raft.membership.identity import LockedDirectory, open_directory, read
 from ottla.raft.membership.observer_snapshots import FILE
 from ottla.raft.membership.unsafe_recovery import INDEX_LEAP, TERM_LEAP, GenerationSuperseded
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation
-from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 from tests.simulation.planted.recovery import RECOVERY
 
 from .test_forming import VOTERS
@@ -71,7 +71,7 @@ def observer(directory: LockedDirectory) -> bytes:
 
 
 def opened(storage: CrashingStorage) -> LockedDirectory:
-    with open_directory(PATH, storage, SeededChance(1)) as directory:
+    with open_directory(PATH, storage, SeededRandomSource(1)) as directory:
         return directory
 
 

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from ottla.raft.membership.identity import DowngradeGuard, open_directory
-from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededChance
+from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
 PATH = Path("/data")
 
 
 async def seal_for(storage: CrashingStorage, level: int) -> int:
     """Start on the directory, at this level of the cluster. Returns the number of pauses until it is sealed."""
-    with open_directory(PATH, storage, SeededChance(2)) as directory:
+    with open_directory(PATH, storage, SeededRandomSource(2)) as directory:
         pauses: list[float] = []
         saved = asyncio.Event()
 
@@ -45,7 +45,7 @@ async def seal_for(storage: CrashingStorage, level: int) -> int:
 async def test_a_seal_that_loses_its_power_anywhere_is_made_at_the_next_start() -> None:
     for change in range(1, 100):
         storage = CrashingStorage(change)
-        with open_directory(PATH, storage, SeededChance()) as directory:
+        with open_directory(PATH, storage, SeededRandomSource()) as directory:
             before = directory.identity
         storage.cut_power_at(change)
         try:
@@ -55,7 +55,7 @@ async def test_a_seal_that_loses_its_power_anywhere_is_made_at_the_next_start() 
         else:
             interrupted = False
         storage = storage.crash()
-        with open_directory(PATH, storage, SeededChance(3)) as directory:  # a new identity would have another id
+        with open_directory(PATH, storage, SeededRandomSource(3)) as directory:  # a new identity would have another id
             assert directory.identity.directory_id == before.directory_id
             assert interrupted or directory.identity.format_version == 2
         await seal_for(storage, 2)
@@ -67,10 +67,10 @@ async def test_a_seal_that_loses_its_power_anywhere_is_made_at_the_next_start() 
 
 async def test_a_full_disk_delays_the_seal_and_a_broken_one_ends_the_node() -> None:
     full = CrashingStorage()
-    with open_directory(PATH, full, SeededChance()):
+    with open_directory(PATH, full, SeededRandomSource()):
         pass
     full.fail("write", nth=1, error=errno.ENOSPC)
     assert await seal_for(full, 2) == 1
     full.fail("sync", nth=1, error=errno.EIO)
-    with open_directory(PATH, full, SeededChance()) as directory, pytest.raises(OSError):
+    with open_directory(PATH, full, SeededRandomSource()) as directory, pytest.raises(OSError):
         directory.save(directory.identity)

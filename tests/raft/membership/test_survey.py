@@ -15,7 +15,7 @@ from ottla.raft.membership.unsafe_recovery import (
     why_not_lost,
 )
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation
-from tests.simulation.crashing_storage import SeededChance
+from tests.simulation.crashing_storage import SeededRandomSource
 
 
 def node(
@@ -63,15 +63,15 @@ async def test_only_the_secret_and_a_fresh_challenge_begin_a_quorum() -> None:
     async def look(challenge: str) -> Survivor:
         return replace(node(2), challenge=challenge)
 
-    async def begin(wish: BeginRecovery) -> Survivor:
-        begun.append(wish)
-        if wish.cluster_id != "c":
+    async def begin(policy: BeginRecovery) -> Survivor:
+        begun.append(policy)
+        if policy.cluster_id != "c":
             raise RecoveryRefused("another cluster")
         return node(2)
 
-    desk, chance = RecoveryHandler(b"s", SeededChance(1)), SeededChance(2)
+    handler, rng = RecoveryHandler(b"s", SeededRandomSource(1)), SeededRandomSource(2)
     app = web.Application()
-    app.router.add_post(RECOVERY_PATH, desk.handle)
+    app.router.add_post(RECOVERY_PATH, handler.handle)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
     try:
@@ -79,19 +79,19 @@ async def test_only_the_secret_and_a_fresh_challenge_begin_a_quorum() -> None:
         url = f"http://127.0.0.1:{runner.addresses[0][1]}"
         async with ClientSession() as session:
             with pytest.raises(SurvivorUnreachable, match="not in a cluster yet"):
-                await ask_survivor(session, url, b"s", chance)
-            desk.look, desk.begin = look, begin
+                await ask_survivor(session, url, b"s", rng)
+            handler.look, handler.begin = look, begin
             for wrong in (None, b"other"):
                 with pytest.raises(SurvivorUnreachable, match="secret"):
-                    await ask_survivor(session, url, wrong, chance, BeginRecovery("", "c"))
-            found = await ask_survivor(session, url, b"s", chance)
+                    await ask_survivor(session, url, wrong, rng, BeginRecovery("", "c"))
+            found = await ask_survivor(session, url, b"s", rng)
             with pytest.raises(RecoveryRefused, match="another cluster"):
-                await ask_survivor(session, url, b"s", chance, BeginRecovery(found.challenge, "d"))
+                await ask_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "d"))
             with pytest.raises(RecoveryRefused, match="since you looked"):
-                await ask_survivor(session, url, b"s", chance, BeginRecovery(found.challenge, "c"))
+                await ask_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "c"))
             assert len(begun) == 1
-            found = await ask_survivor(session, url, b"s", chance)
-            await ask_survivor(session, url, b"s", chance, BeginRecovery(found.challenge, "c"))
+            found = await ask_survivor(session, url, b"s", rng)
+            await ask_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "c"))
             assert len(begun) == 2
             for body in (b"", b"{}", b"[1]", b"\xff", b'{"nonce": 1}'):
                 async with session.post(url + RECOVERY_PATH, data=body) as response:

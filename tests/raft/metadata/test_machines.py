@@ -43,9 +43,9 @@ def test_named_replicas_on_one_machine_are_refused() -> None:
     together = "brokers 1 and 2 are both on machine 'a'"
     assert cluster.create(1, 2) == Refused("INVALID_REPLICA_ASSIGNMENT", f"partition 0: {together}")
     cluster.create(1, 3)
-    answer = move(cluster, 3, 1, 2)
-    assert isinstance(answer, PartitionsChanged)
-    assert [refusal.message for refusal in answer.failed] == [together]
+    response = move(cluster, 3, 1, 2)
+    assert isinstance(response, PartitionsChanged)
+    assert [refusal.message for refusal in response.failed] == [together]
 
 
 def test_a_partition_may_move_to_another_broker_of_its_machine() -> None:
@@ -89,12 +89,12 @@ class MachineHistory(History):
         if self.image.feature_level == 1:
             self(SetLevel(2))
         machine = {0: "", 1: f"own{broker}"}.get((self.index * 7 + broker) % 8, "shared" if broker > 2 else "")
-        answer = super().register(broker, **how, machine=machine)  # type: ignore[arg-type]
-        if code(answer) == "INVALID_REQUEST":
+        response = super().register(broker, **how, machine=machine)  # type: ignore[arg-type]
+        if code(response) == "INVALID_REQUEST":
             assert machine == "shared"
             self.refused = True
             return super().register(broker, **how)  # type: ignore[arg-type]
-        return answer
+        return response
 
     refused = False
 

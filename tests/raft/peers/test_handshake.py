@@ -22,12 +22,12 @@ from ottla.raft.peers.handshake import (
 from ottla.raft.peers.identity import ClusterSecret
 from ottla.raft.peers.session import prove, proves, when_proved
 
-from ..cluster import SeededChance
+from ..cluster import SeededRandomSource
 
 SECRET = b"correct horse"
 A = PeerIdentity(node_id=1, cluster_id="c", directory_id="da", incarnation="1")
 B = PeerIdentity(node_id=2, cluster_id="c", directory_id="db", incarnation="1")
-CHANCE = SeededChance(1)
+CHANCE = SeededRandomSource(1)
 
 
 def pair(secret_a: bytes | None = SECRET, secret_b: bytes | None = SECRET) -> tuple[ClientHandshake, ServerHandshake]:
@@ -39,7 +39,7 @@ def pair(secret_a: bytes | None = SECRET, secret_b: bytes | None = SECRET) -> tu
 
 
 def converse(introduction: ClientHandshake, acceptance: ServerHandshake) -> PeerIdentity:
-    return introduction.welcome(acceptance.proof(introduction.answer(acceptance.hello(introduction.hello()))))
+    return introduction.welcome(acceptance.proof(introduction.respond(acceptance.hello(introduction.hello()))))
 
 
 @pytest.mark.parametrize("secret", [None, SECRET])
@@ -88,8 +88,8 @@ def test_another_purpose_or_another_node_than_expected_is_refused() -> None:
 def test_an_old_handshake_cannot_be_played_again_to_either_side() -> None:
     introduction, acceptance = pair()
     hello = introduction.hello()
-    answer = acceptance.hello(hello)
-    proof = introduction.answer(answer)
+    response = acceptance.hello(hello)
+    proof = introduction.respond(response)
     acceptance.proof(proof)
 
     _, again = pair()
@@ -98,19 +98,19 @@ def test_an_old_handshake_cannot_be_played_again_to_either_side() -> None:
         again.proof(proof)
     fresh, _ = pair()
     with pytest.raises(HandshakeRefused):
-        fresh.answer(answer)
+        fresh.respond(response)
 
 
 def test_a_proof_cannot_be_reflected() -> None:
     introduction, acceptance = pair()
-    answer = acceptance.hello(introduction.hello())
-    echo = msgspec.msgpack.encode({"type": "proof", "proof": msgspec.msgpack.decode(answer)["proof"]})
+    response = acceptance.hello(introduction.hello())
+    echo = msgspec.msgpack.encode({"type": "proof", "proof": msgspec.msgpack.decode(response)["proof"]})
     with pytest.raises(HandshakeRefused) as refused:
         acceptance.proof(echo)
     assert refused.value.code == "OTTLA-WRONG-SECRET"
     other = ServerHandshake(A, SECRET, CHANCE)  # the introducer's own node, which is used to make an answer
     with pytest.raises(HandshakeRefused):
-        introduction.answer(other.hello(introduction.hello()))
+        introduction.respond(other.hello(introduction.hello()))
 
 
 @given(st.integers(0, 2), st.integers(0, 10_000), st.integers(1, 255))
@@ -124,8 +124,8 @@ def test_no_changed_byte_goes_unnoticed(frame: int, place: int, flip: int) -> No
         return bytes(changed)
 
     def converse_tampered() -> None:
-        answer = acceptance.hello(tamper(0, introduction.hello()))
-        acceptance.proof(tamper(2, introduction.answer(tamper(1, answer))))
+        response = acceptance.hello(tamper(0, introduction.hello()))
+        acceptance.proof(tamper(2, introduction.respond(tamper(1, response))))
 
     with pytest.raises(HandshakeRefused):
         converse_tampered()
@@ -134,7 +134,7 @@ def test_no_changed_byte_goes_unnoticed(frame: int, place: int, flip: int) -> No
 @given(st.binary(max_size=200))
 def test_any_bytes_are_a_clear_refusal(data: bytes) -> None:
     introduction, acceptance = pair()
-    for step in (acceptance.hello, acceptance.proof, introduction.answer, introduction.welcome):
+    for step in (acceptance.hello, acceptance.proof, introduction.respond, introduction.welcome):
         with pytest.raises(HandshakeRefused):
             step(data)
 
@@ -142,7 +142,7 @@ def test_any_bytes_are_a_clear_refusal(data: bytes) -> None:
 def test_a_refusal_reaches_the_other_side_with_its_code() -> None:
     introduction, _ = pair()
     with pytest.raises(HandshakeRefused) as refused:
-        introduction.answer(refusal(HandshakeRefused("OTTLA-X", "why")))
+        introduction.respond(refusal(HandshakeRefused("OTTLA-X", "why")))
     assert (refused.value.code, refused.value.message) == ("OTTLA-X", "why")
 
 

@@ -33,12 +33,12 @@ def _known_peer_keeps_address(transport: Any, peers: Any) -> None:
     _FOLLOW(transport, {node_id: transport._peers.get(node_id, peer) for node_id, peer in peers.items()})
 
 
-async def _leave_and_tidy(keeper: Any, *, leave: Any = SnapshotManager.leave, **how: Any) -> None:
+async def _leave_and_tidy(snapshot_manager: Any, *, leave: Any = SnapshotManager.leave, **how: Any) -> None:
     """Remove the log of a node that has become an observer, and with it the term and the vote."""
-    await leave(keeper, **how)
+    await leave(snapshot_manager, **how)
     for name in ("wal", "snapshots"):
-        keeper._storage.remove_tree(keeper._directory / name)
-    keeper._storage.remove(keeper._directory / "wal.made")
+        snapshot_manager._storage.remove_tree(snapshot_manager._directory / name)
+    snapshot_manager._storage.remove(snapshot_manager._directory / "wal.made")
 
 
 def _other_words(context: Any, body: Any) -> Any:
@@ -78,17 +78,17 @@ async def _set_aside_at_once(
     await bring_back(replicas, key, error, epoch)
 
 
-_seats, _recovery = partial(Bug, live_with_seats), partial(Bug, live_through_recovery)
+_voter_manager, _recovery = partial(Bug, live_with_seats), partial(Bug, live_through_recovery)
 _ONCE = "After a recovery no {} is given out twice"
 
 CARE = {
-    "removed_voter_dialled": _seats(
+    "removed_voter_dialled": _voter_manager(
         put(RaftTransport, "follow", _peers_only_grow), "A removed voter is dialled no more"
     ),
-    "old_address_dialled": _seats(
+    "old_address_dialled": _voter_manager(
         put(RaftTransport, "follow", _known_peer_keeps_address), "A voter's new address replaces its old one"
     ),
-    "observer_forgets_its_vote": _seats(
+    "observer_forgets_its_vote": _voter_manager(
         put(SnapshotManager, "leave", _leave_and_tidy), "A removed voter that returns has its old term and vote"
     ),
     "indexes_reused": _recovery(RECOVERY["indexes_reused"].plant, _ONCE.format("index or broker epoch")),

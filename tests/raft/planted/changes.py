@@ -62,8 +62,8 @@ def _commit_alone(core: Any) -> None:
 
 def _learners_keep_leader(core: Any, now: float) -> None:
     """Stay in office as long as enough nodes answer, whether they vote or not."""
-    patience = core._timing.election_max_s + core._timing.heartbeat_s
-    if 2 * (1 + sum(now - each.responded_at <= patience for each in core._progress.values())) <= len(core.voters):
+    timeout = core._timing.election_max_s + core._timing.heartbeat_s
+    if 2 * (1 + sum(now - each.responded_at <= timeout for each in core._progress.values())) <= len(core.voters):
         core._step_down(core.term, now)
 
 

@@ -20,27 +20,27 @@ from .base import Bug
 
 
 def _dead_are_removed(
-    voters: Any, leader: int, members: Any, gone: Any, wish: VoterPolicy, ready_behind: int
+    voters: Any, leader: int, members: Any, gone: Any, policy: VoterPolicy, ready_behind: int
 ) -> VoterStep:
     """Take a dead voter out, whether a node can replace it or not."""
-    step = voter_planner.next_step(voters, leader, members, gone, wish, ready_behind)
-    dead = [node for node in voters if voter_planner._is_dead(members.get(node), members, wish)]
+    step = voter_planner.next_step(voters, leader, members, gone, policy, ready_behind)
+    dead = [node for node in voters if voter_planner._is_dead(members.get(node), members, policy)]
     return (
         VoterStep(step.learners, voters.without(dead[0])) if dead and step.voters is None and len(voters) > 2 else step
     )
 
 
 def _all_dead_leave_first(
-    voters: Any, leader: int, members: Any, gone: Any, wish: VoterPolicy, ready_behind: int
+    voters: Any, leader: int, members: Any, gone: Any, policy: VoterPolicy, ready_behind: int
 ) -> VoterStep:
     """Take each dead voter out before a learner is promoted, even if there is only one learner."""
-    step = voter_planner.next_step(voters, leader, members, gone, wish, ready_behind)
-    dead = [node for node in voters if voter_planner._is_dead(members.get(node), members, wish)]
+    step = voter_planner.next_step(voters, leader, members, gone, policy, ready_behind)
+    dead = [node for node in voters if voter_planner._is_dead(members.get(node), members, policy)]
     promotes = step.voters is not None and len(step.voters) > len(voters) > 2
     return VoterStep(step.learners, voters.without(dead[0])) if dead and promotes else step
 
 
-def _dead_without_session(member: Any, members: Any, wish: VoterPolicy) -> bool:
+def _dead_without_session(member: Any, members: Any, policy: VoterPolicy) -> bool:
     """Take a voter for dead as soon as its session has ended."""
     return member is not None and member.silent_s > 0
 
@@ -51,22 +51,22 @@ def _retired_registers(context: Any, body: Any) -> Any:
     return broker_decisions.register(type(context)(image, context.index, context.requester, context.replicas), body)
 
 
-def _only_own_changes(seats: Any, *known: Any, plan: Any = VoterManager._next) -> VoterStep:
+def _only_own_changes(voter_manager: Any, *known: Any, plan: Any = VoterManager._next) -> VoterStep:
     """Make an even number of voters odd only if this controller remembers the step before."""
-    step = plan(seats, *known)
-    quorum = seats._quorum
+    step = plan(voter_manager, *known)
+    quorum = voter_manager._quorum
     if step.voters is None:
         return step
     if len(quorum.voters) % 2:
-        seats.began_in_term = quorum.term
-    return step if getattr(seats, "began_in_term", None) == quorum.term else VoterStep(step.learners)
+        voter_manager.began_in_term = quorum.term
+    return step if getattr(voter_manager, "began_in_term", None) == quorum.term else VoterStep(step.learners)
 
 
-def _wish_of_last_time(seats: Any, image: Any, *, read: Any = VoterManager._wish) -> VoterPolicy:
+def _wish_of_last_time(voter_manager: Any, image: Any, *, read: Any = VoterManager._policy) -> VoterPolicy:
     """Keep the number of voters that an operator has set in memory, and never read it again."""
-    wish = read(seats, image)
-    seats.number = getattr(seats, "number", None) or wish.voters
-    return wish._replace(voters=seats.number)
+    policy = read(voter_manager, image)
+    voter_manager.number = getattr(voter_manager, "number", None) or policy.voters
+    return policy._replace(voters=voter_manager.number)
 
 
 def _most_are_sealed(levels: Any, image: Any, without: Any = ()) -> bool:
@@ -81,7 +81,7 @@ def _prevented_except_by(reason: str) -> Any:
     return put(
         MemberLevels,
         "who_prevents",
-        lambda *known: {member: why for member, why in ask(*known).items() if reason not in why},
+        lambda *known: {member: cause for member, cause in ask(*known).items() if reason not in cause},
     )
 
 
@@ -110,7 +110,8 @@ KEEPER = {
         put(VoterManager, "_next", _only_own_changes), "A new leader ends a change that the old one left half done"
     ),
     "keepers_disagree": _keeping(
-        put(VoterManager, "_wish", _wish_of_last_time), "All controllers follow the newest wish, so none undoes a step"
+        put(VoterManager, "_policy", _wish_of_last_time),
+        "All controllers follow the newest wish, so none undoes a step",
     ),
     "voters_change_before_all_seals": _upgrading(
         put(MemberLevels, "all_sealed", _most_are_sealed), "No record of the voters exists until all members are sealed"

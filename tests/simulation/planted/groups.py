@@ -51,7 +51,7 @@ def _silence_lets_go(group: Any, member_id: str, owned: Any, *, step: Any = cons
 def _admits_the_fenced(decision: Any, request: Any, *rest: Any, admit: Any = consumer._admit) -> tuple[str, ...] | None:
     known = decision.group.members.get(request.member_id)
     if request.member_epoch > 0 and (known is None or known.current.epoch != request.member_epoch):
-        return None if known is None else known.said.topics
+        return None if known is None else known.subscription.topics
     return admit(decision, request, *rest)
 
 

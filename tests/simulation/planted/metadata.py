@@ -63,7 +63,7 @@ def _restored_without_roles(parts: Components, data: bytes) -> Any:
 
 
 def _uncommitted_too(wal: Any, applied: int, snapshot: Any, view: Any, after: Any) -> Any:
-    return tail.answer_tail(wal, wal.last_index, snapshot, view, after)
+    return tail.handle_tail(wal, wal.last_index, snapshot, view, after)
 
 
 METADATA = {
@@ -109,7 +109,7 @@ METADATA = {
         "KIP-630",
     ),
     "observer_serves_uncommitted": Bug(
-        put_at("ottla.raft.membership.quorum.answer_tail", _uncommitted_too),
+        put_at("ottla.raft.membership.quorum.handle_tail", _uncommitted_too),
         "Observers apply only committed entries",
         "KIP-595",
     ),

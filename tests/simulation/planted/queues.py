@@ -20,8 +20,8 @@ async def _is_committed_at_once(decided: Any) -> dict[Any, Any]:
     return {}
 
 
-async def _settles_without_waiting(self: Any, said: Any) -> Any:
-    return tuple((await self._decide(said))[0])
+async def _settles_without_waiting(self: Any, acknowledgements: Any) -> Any:
+    return tuple((await self._decide(acknowledgements))[0])
 
 
 def _writes_of_anybody(asked: Any, state: Any, now_ms: int, *, write: Any = shard._write) -> Any:
@@ -46,7 +46,7 @@ def _restores(change: Any) -> Any:
 
 
 def _asks_no_number(
-    jobs: InFlightRecords, *rest: Any, taking: Any = None, real: Any = InFlightRecords.settle, **named: Any
+    jobs: InFlightRecords, *rest: Any, acquisition: Any = None, real: Any = InFlightRecords.settle, **named: Any
 ) -> bool:
     return real(jobs, *rest, **named)
 
@@ -61,7 +61,7 @@ def _uses_a_number_again(jobs: InFlightRecords, offset: Any, how: AcknowledgeTyp
     job = jobs._job(offset)
     accepted = _settle(jobs, offset, how, *rest, **named)
     if accepted and job is not None and how is AcknowledgeType.GIVE_BACK:
-        job.taking, job.uncounted = job.taking - 1, job.uncounted - 1
+        job.acquisition, job.uncounted = job.acquisition - 1, job.uncounted - 1
     return accepted
 
 
@@ -76,7 +76,7 @@ def _revives_by_renewing(
         and named["taking"] is not None
     ):
         jobs._lock(offset, job, now_s)
-        job.taking = named["taking"]
+        job.acquisition = named["taking"]
         return True
     return _settle(jobs, offset, how, now_s, *rest, **named)
 
@@ -92,7 +92,7 @@ def _ends_locks_of_finished_jobs(
     for offset in due:
         if offset >= jobs.start and jobs._finished.state_of(offset) is StoredState.DONE:
             jobs._finished.remove(offset)
-            jobs._jobs[offset] = InFlightRecord(taking=1)
+            jobs._jobs[offset] = InFlightRecord(acquisition=1)
             heappush(jobs._available, offset)
 
 
@@ -103,7 +103,7 @@ def _skips_what_is_held(jobs: InFlightRecords) -> None:
     jobs._finished.drop_below(jobs.start)
 
 
-async def _gives_up(letters: Any, served: Any, offset: Any, job: Any, topic: str) -> None:
+async def _gives_up(dead_letters: Any, share_partition: Any, offset: Any, job: Any, topic: str) -> None:
     """Write no letter, as after the last of a few failures."""
 
 

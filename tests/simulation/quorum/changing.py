@@ -38,7 +38,7 @@ from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from ottla.raft.peers.session import PeerSession
 
-from ..crashing_storage import CrashingStorage, SeededChance
+from ..crashing_storage import CrashingStorage, SeededRandomSource
 from ..loop import SimulatedLoop
 from .ledgers import Ledgers
 from .machine import Machine
@@ -63,7 +63,7 @@ class ChangingWorld(QuorumWorld):
 
     def __init__(self, loop: SimulatedLoop, seed: int, size: int) -> None:
         super().__init__(loop, seed, size, founders=3 if seed % 3 else 1)
-        self.wish = VoterPolicy(replace_s=REPLACE_S)
+        self.policy = VoterPolicy(replace_s=REPLACE_S)
         self._keeping = chance_of(self, "keeper")
         self._heard: dict[tuple[str, int], float] = {}  # (leader's process, node) -> when it was heard
         self._teaching: dict[tuple[str, int], tuple[SlowLearners, tuple[int, ...]]] = {}  # by process and term
@@ -148,7 +148,7 @@ class ChangingWorld(QuorumWorld):
         self.loop.spawn("controller", self._keep())
 
     def calm_down(self) -> None:
-        self._is_calm, self.wish = True, VoterPolicy(replace_s=REPLACE_S)
+        self._is_calm, self.policy = True, VoterPolicy(replace_s=REPLACE_S)
 
     def _make_quorum(  # type: ignore[override]
         self,
@@ -161,10 +161,10 @@ class ChangingWorld(QuorumWorld):
         process, secret = identity.incarnation, b"secret" if self.seed % 2 else None
         plain = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None))
         session = PeerSession(plain)
-        chance: Any = SeededChance(f"{self.seed} {process} observer")
+        rng: Any = SeededRandomSource(f"{self.seed} {process} observer")
         make_voter = super()._make_quorum
-        desk = self._make_desk(voter, secret, chance)
-        stored = desk.directory.identity
+        handler = self._make_handler(voter, secret, rng)
+        stored = handler.directory.identity
         generation = self._followed[process] = stored.generation
         formed = BootstrapResult(CLUSTER, voter.node_id, stored.voters, 1, generation)
         self.ledgers.follow(generation)
@@ -177,10 +177,10 @@ class ChangingWorld(QuorumWorld):
             return MetadataObserver(
                 local=identity,
                 founders=formed.founders,
-                contacts=contacts or desk.known.newest or VoterRecord(0, self.founders),
+                contacts=contacts or handler.known.newest or VoterRecord(0, self.founders),
                 session=session,
                 clock=voter.clock,
-                chance=chance,
+                rng=rng,
                 secret=secret,
                 apply=lambda index, term, data: self._observe(process, machine, index, term, data),
                 state=StateHooks(machine.capture, machine.restore),
@@ -189,7 +189,7 @@ class ChangingWorld(QuorumWorld):
                 on_fatal=lambda error: None if failed.done() else failed.set_result(error),
                 place=place,
                 applied=applied,
-                find_voters=lambda: desk.find_voters(plain, ()),
+                find_voters=lambda: handler.find_voters(plain, ()),
             )
 
         seat = QuorumRole(
@@ -200,31 +200,31 @@ class ChangingWorld(QuorumWorld):
             make_observer=make_observer,
             catch_up=lambda: self._catch_up(voter),
             went_back=has_gone_back(self._home(voter), voter.storage),
-            changed=partial(self._remember, (voter.directory, generation), desk),
+            changed=partial(self._remember, (voter.directory, generation), handler),
             on_fatal=lambda error: None if failed.done() else failed.set_result(error),
         )
-        desk.add_routes(app)
+        handler.add_routes(app)
         app.router.add_get(RAFT_PATH, seat.raft_handler)
         app.router.add_get(SNAPSHOT_PATH, seat.snapshot_handler)
         app.router.add_get(TAIL_PATH, seat.tail_handler)
-        asker = TailClient(session, secret, identity.cluster_id, chance)
+        tail_client = TailClient(session, secret, identity.cluster_id, rng)
 
         async def look(place: LogPosition) -> VoterRecord | None:
-            return await find_removal(asker, self._endpoints.values(), place, voter.node_id)
+            return await find_removal(tail_client, self._endpoints.values(), place, voter.node_id)
 
         async def look_around() -> None:
-            seat.found(await desk.locate(plain, seat.voters, ()))
+            seat.found(await handler.locate(plain, seat.voters, ()))
 
         def silent() -> list[str]:
             unheard = [other for other in self.voters.values() if seat.is_leader and not self._reaches(voter, other)]
             return [f"{at.host}:{at.port}" for at in (self._endpoints[other.node_id] for other in unheard)]
 
         watch = GenerationWatch(
-            desk.directory,
-            desk.known,
+            handler.directory,
+            handler.known,
             lambda call: self.loop.run_in_executor(None, call),
             ask_all=look_around,
-            tell=lambda addresses: desk.ask_nodes(plain, addresses),
+            on_done=lambda addresses: handler.ask_nodes(plain, addresses),
             silent=silent,
             has_leader=lambda: seat.leader_id is not None,
             followed=lambda _: None if failed.done() else failed.set_result(FollowsAnother()),
@@ -253,18 +253,18 @@ class ChangingWorld(QuorumWorld):
                             return await voter.quorum.wait_applied(index, 3)
                     break
 
-    def _make_desk(self, voter: Voter, secret: bytes | None, chance: Any) -> BootstrapHandler:
+    def _make_handler(self, voter: Voter, secret: bytes | None, rng: Any) -> BootstrapHandler:
         """Return the desk that answers questions about this node. All present addresses are in its ``--join``."""
         identity = self.identity(voter)
         join = [f"{at.host}:{at.port}" for at in self._endpoints.values()]
-        desk = BootstrapHandler(LockedDirectory(Path("/"), voter.storage, identity), join, secret, chance)
-        desk.known.newest = self._files.get((voter.directory, identity.generation), desk.known.newest)
-        return desk
+        handler = BootstrapHandler(LockedDirectory(Path("/"), voter.storage, identity), join, secret, rng)
+        handler.known.newest = self._files.get((voter.directory, identity.generation), handler.known.newest)
+        return handler
 
-    def _remember(self, file: tuple[str, Generation], desk: BootstrapHandler, voters: VoterRecord) -> None:
+    def _remember(self, file: tuple[str, Generation], handler: BootstrapHandler, voters: VoterRecord) -> None:
         if voters.index:  # a recovered quorum has no founders to remember
             self._files[file] = voters
-            desk.learn_voters(voters)
+            handler.learn_voters(voters)
 
     def _observe(self, process: str, machine: Machine, index: int, term: int, data: bytes) -> bytes:
         with contextlib.suppress(ValueError):  # a poisoned command: observers, too, have it without an effect
@@ -274,7 +274,7 @@ class ChangingWorld(QuorumWorld):
     def wish_anew(self) -> None:
         """Let the controller want another number of voters, unless they must stay."""
         if not self._is_calm and not self.wants_three and self.loop.now >= self._keeps_until:
-            self.wish = VoterPolicy(self._keeping.choice((None, 1, 3, 5)), REPLACE_S, self._keeping.random() < 0.5)
+            self.policy = VoterPolicy(self._keeping.choice((None, 1, 3, 5)), REPLACE_S, self._keeping.random() < 0.5)
 
     def keep_voters(self, seconds: float) -> None:
         """Let the controller want at least three voters for a while.
@@ -282,8 +282,8 @@ class ChangingWorld(QuorumWorld):
         A leader cannot know that a voter has just lost its disk. If it removed another one then, no majority were left.
         """
         self._keeps_until = self.loop.now + seconds
-        if self.wish.voters == 1:
-            self.wish = VoterPolicy(3, REPLACE_S)
+        if self.policy.voters == 1:
+            self.policy = VoterPolicy(3, REPLACE_S)
 
     async def _keep(self) -> None:
         while True:
@@ -329,7 +329,7 @@ class ChangingWorld(QuorumWorld):
             members[node_id] = QuorumMember(node_id, endpoint, silent_s=now - heard, may_vote=False, is_heard=False)
         slow, learners = self._teaching.get((leader.process, seat.term), (SlowLearners(), ()))
         members = slow.marked(members, learners, BEHIND_MAX, now)
-        step = next_step(seat.voters, leader.node_id, members, (), self.wish, BEHIND_MAX)
+        step = next_step(seat.voters, leader.node_id, members, (), self.policy, BEHIND_MAX)
         self._teaching[leader.process, seat.term] = slow, tuple(step.learners)
         seat.teach(step.learners)
         for other in self.voters.values():

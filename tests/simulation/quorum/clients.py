@@ -36,7 +36,7 @@ class Clients:
         self.answered: Counter[int] = Counter()
         self.outcomes: Counter[str] = Counter()
         self._ledger = world.ledger
-        self._chance = chance_of(world, "clients")
+        self._rng = chance_of(world, "clients")
         self._floor = 1  # the latest effect of any request that was answered
         self._last_values: Counter[int] = Counter()
         self._values = 0
@@ -72,9 +72,9 @@ class Clients:
     async def _live(self, client: int) -> None:
         sequence = 0
         while not self._over:
-            await asyncio.sleep(self._chance.uniform(*PAUSE_S))
+            await asyncio.sleep(self._rng.uniform(*PAUSE_S))
             sequence += 1
-            if self._chance.random() < 0.3:
+            if self._rng.random() < 0.3:
                 await self._read()
             else:
                 await self._change(self._named + client, sequence)
@@ -86,9 +86,9 @@ class Clients:
         """Return a voter, mostly one that believes to lead, perhaps a deposed one."""
         up = self.world.serving()
         leaders = [voter for voter in up if voter.quorum.is_leader]
-        if leaders and self._chance.random() < 0.97:
-            return self._chance.choice(leaders)
-        return self._chance.choice(up) if up and self._chance.random() < 0.2 else None
+        if leaders and self._rng.random() < 0.97:
+            return self._rng.choice(leaders)
+        return self._rng.choice(up) if up and self._rng.random() < 0.2 else None
 
     async def _ask(self, voter: Voter, call: Coroutine[Any, Any, T]) -> T | None:
         """Make a call in the voter's process. Returns None if no answer came."""
@@ -99,8 +99,8 @@ class Clients:
         return task.result() if task.done() and not task.cancelled() else None
 
     async def _change(self, client: int, sequence: int) -> None:
-        kind = self._chance.choices(("write", "swap", "poison"), (60, 38, 2))[0]
-        key = self._chance.randrange(REGISTERS)
+        kind = self._rng.choices(("write", "swap", "poison"), (60, 38, 2))[0]
+        key = self._rng.randrange(REGISTERS)
         self._values += 1
         value = self._values
         expected = self._last_values[key] or None if kind == "swap" else None
@@ -114,49 +114,49 @@ class Clients:
                 continue
             attempt += 1
             command = Command(client, sequence, attempt, _kind(kind), key, value, expected)
-            answer = await self._ask(voter, voter.quorum.propose(msgspec.msgpack.encode(command)))
-            if self._settled(command, answer, floor):
+            response = await self._ask(voter, voter.quorum.propose(msgspec.msgpack.encode(command)))
+            if self._settled(command, response, floor):
                 return
-            await asyncio.sleep(self._chance.uniform(0.02, 0.3))
+            await asyncio.sleep(self._rng.uniform(0.02, 0.3))
 
     async def _read(self) -> None:
-        floor, key = self._floor, self._chance.randrange(REGISTERS)
+        floor, key = self._floor, self._rng.randrange(REGISTERS)
         while True:
             voter = self._somebody()
             if voter is not None and voter.quorum is not None:
-                answer = await self._ask(voter, _read(voter.quorum, voter, key))
-                if answer is not None:
-                    self._was_read(key, *answer, floor)
+                response = await self._ask(voter, _read(voter.quorum, voter, key))
+                if response is not None:
+                    self._was_read(key, *response, floor)
                     return
                 self.outcomes["read refused"] += 1
-            await asyncio.sleep(self._chance.uniform(0.05, 0.3))
+            await asyncio.sleep(self._rng.uniform(0.05, 0.3))
 
     # --- checking ----------------------------------------------------------------------------------------------------
 
-    def _settled(self, command: Command, answer: Proposal | None, floor: int) -> bool:
+    def _settled(self, command: Command, response: Proposal | None, floor: int) -> bool:
         """Note one answer to one attempt, and return whether it ends the request."""
-        if answer is None or answer.outcome is ProposalStatus.UNKNOWN:
-            self.outcomes["UNKNOWN " + ("no answer" if answer is None else answer.reason)] += 1
+        if response is None or response.outcome is ProposalStatus.UNKNOWN:
+            self.outcomes["UNKNOWN " + ("no answer" if response is None else response.reason)] += 1
             return False
-        if answer.outcome is ProposalStatus.FAILED:
-            return self._was_failed(command, answer)
+        if response.outcome is ProposalStatus.FAILED:
+            return self._was_failed(command, response)
         self.outcomes["OK"] += 1
-        self._was_acknowledged(command, answer, floor)
+        self._was_acknowledged(command, response, floor)
         return True
 
-    def _was_failed(self, command: Command, answer: Proposal) -> bool:
-        raised = answer.reason.startswith("APPLY_RAISED")
-        self.outcomes["FAILED " + ("APPLY_RAISED" if raised else answer.reason)] += 1
+    def _was_failed(self, command: Command, response: Proposal) -> bool:
+        raised = response.reason.startswith("APPLY_RAISED")
+        self.outcomes["FAILED " + ("APPLY_RAISED" if raised else response.reason)] += 1
         if raised:
             return True
         self._ledger.failed.add(command.name)
         if command.name in self._ledger.attempts:
-            self._ledger.breaks(f"{command} was applied, and then reported FAILED: {answer.reason}")
+            self._ledger.breaks(f"{command} was applied, and then reported FAILED: {response.reason}")
         return False
 
-    def _was_acknowledged(self, command: Command, answer: Proposal, floor: int) -> None:
+    def _was_acknowledged(self, command: Command, response: Proposal, floor: int) -> None:
         ledger = self._ledger
-        index, data = answer.index, answer.result
+        index, data = response.index, response.result
         if index is None or data is None or ledger.commands.get(index) != msgspec.msgpack.encode(command):
             ledger.breaks(f"{command} was acknowledged at {index}, which holds {ledger.commands.get(index or 0)!r}")
             return

@@ -14,7 +14,7 @@ class Faults:
 
     def __init__(self, world: QuorumWorld) -> None:
         self._world = world
-        self._chance = chance_of(world, "nemesis")
+        self._rng = chance_of(world, "nemesis")
         self._watched: list[tuple[str, Callable[[], int], int]] = []
 
     def _watch(self, kind: str, count: Callable[[], int]) -> None:
@@ -47,7 +47,7 @@ class Faults:
         await self._wait(0.5, 5)
 
     async def _one_way(self) -> None:
-        self._cut("one-way cut", {self._two() for _ in range(self._chance.randrange(1, 3))})
+        self._cut("one-way cut", {self._two() for _ in range(self._rng.randrange(1, 3))})
         await self._wait(0.5, 4)
 
     async def _ring(self) -> None:
@@ -67,21 +67,21 @@ class Faults:
 
     async def _storm(self) -> None:
         """Cut random directions everywhere, and mend them."""
-        for _ in range(self._chance.randrange(3, 7)):
-            self._cut("storm of cuts", {self._two() for _ in range(self._chance.randrange(1, 4))})
+        for _ in range(self._rng.randrange(3, 7)):
+            self._cut("storm of cuts", {self._two() for _ in range(self._rng.randrange(1, 4))})
             await self._wait(0.1, 1.5)
             self._tell()
             self._world.loop.network.heal()
 
     async def _delay(self) -> None:
         self._watch_network("delay", "slowed")
-        for _ in range(self._chance.randrange(1, 4)):
-            self._world.loop.network.slow[self._two()] = self._chance.choice((0.05, 0.3, 1.5))
+        for _ in range(self._rng.randrange(1, 4)):
+            self._world.loop.network.slow[self._two()] = self._rng.choice((0.05, 0.3, 1.5))
         await self._wait(0.5, 4)
 
     async def _loss(self) -> None:
         self._watch_network("loss", "resent")
-        self._world.loop.network.loss = self._chance.choice((0.05, 0.2, 0.5))
+        self._world.loop.network.loss = self._rng.choice((0.05, 0.2, 0.5))
         await self._wait(0.5, 4)
 
     async def _reset(self) -> None:
@@ -94,7 +94,7 @@ class Faults:
         """Let data of an old connection arrive after that of its successor."""
         network, (first, second) = self._world.loop.network, self._two()
         self._watch_network("reordering across reconnects", "reordered")
-        network.slow[first, second] = self._chance.choice((0.5, 2.0))
+        network.slow[first, second] = self._rng.choice((0.5, 2.0))
         await self._wait(0.2, 2)
         network.slow.pop((first, second), None)
         network.strand(first, second)
@@ -102,8 +102,8 @@ class Faults:
 
     async def _duplicate(self) -> None:
         self._watch_network("duplication", "duplicated")
-        for _ in range(self._chance.randrange(1, 4)):
-            self._world.loop.network.duplicated[self._two()] = self._chance.choice((0.02, 0.1, 0.5))
+        for _ in range(self._rng.randrange(1, 4)):
+            self._world.loop.network.duplicated[self._two()] = self._rng.choice((0.02, 0.1, 0.5))
         await self._wait(0.5, 4)
 
     # --- choices -----------------------------------------------------------------------------------------------------
@@ -115,20 +115,20 @@ class Faults:
     def _some(self) -> str:
         """Return a host, the leader more often than the others."""
         leaders = self._world.leaders()
-        if leaders and self._chance.random() < 0.3:
-            return self._chance.choice(leaders).host
-        return self._chance.choice(self._world.hosts)
+        if leaders and self._rng.random() < 0.3:
+            return self._rng.choice(leaders).host
+        return self._rng.choice(self._world.hosts)
 
     def _running(self) -> Voter | None:
         voters = [voter for voter in self._world.running() if voter.up]
-        return self._chance.choice(voters) if voters else None
+        return self._rng.choice(voters) if voters else None
 
     def _two(self) -> Pair:
-        first, second = self._chance.sample(self._world.hosts, 2)
+        first, second = self._rng.sample(self._world.hosts, 2)
         return first, second
 
     def _some_order(self) -> list[str]:
-        return self._chance.sample(self._world.hosts, len(self._world.hosts))
+        return self._rng.sample(self._world.hosts, len(self._world.hosts))
 
     async def _until(self, condition: Callable[[], bool], seconds: float, step_s: float = 0.01) -> None:
         deadline = self._world.loop.now + seconds
@@ -136,7 +136,7 @@ class Faults:
             await asyncio.sleep(step_s)
 
     async def _wait(self, least_s: float, most_s: float) -> None:
-        await asyncio.sleep(self._chance.uniform(least_s, most_s))
+        await asyncio.sleep(self._rng.uniform(least_s, most_s))
 
 
 def both(first: str, second: str) -> set[Pair]:

@@ -40,7 +40,7 @@ def _host() -> str:
 
 @contextmanager
 def watched(ledger: Ledger) -> Iterator[None]:
-    """Report all wrapped calls to ``ledger`` within the block."""
+    """Report all wrapped calls to ``transactional_io`` within the block."""
     with ExitStack() as stack:
 
         def around(owner: Any, name: str, make: Callable[[Around], Around]) -> None:

@@ -52,16 +52,16 @@ class Nemesis(Faults):
         more = self._more_faults()
         self._faults |= more
         names = list(self._faults)
-        self._weights = {name: self._chance.choice((0, 0, 1, 1, 3)) for name in names}
-        if self._chance.random() < 0.5:
-            few = self._chance.sample(names, 4)
+        self._weights = {name: self._rng.choice((0, 0, 1, 1, 3)) for name in names}
+        if self._rng.random() < 0.5:
+            few = self._rng.sample(names, 4)
             self._weights = {name: int(name in few) for name in names}
         if len(world.hosts) > 3:  # one vote too many is no majority there
             self._weights["echo"] += 2
             self._weights["comeback"] += 4
-        for name in self._chance.sample(list(more), 3) if more else ():
+        for name in self._rng.sample(list(more), 3) if more else ():
             self._weights[name] += 2
-        self._pause_s = self._chance.choice((0.5, 1.0, 3.0))
+        self._pause_s = self._rng.choice((0.5, 1.0, 3.0))
 
     def _more_faults(self) -> dict[str, Fault]:
         """Return further kinds of faults. Each seed has three of them more often."""
@@ -71,11 +71,11 @@ class Nemesis(Faults):
         """Cause one fault after another, and mostly mend it before the next."""
         names, weights = list(self._weights), list(self._weights.values())
         while self._world.loop.now < stop_at:
-            await asyncio.sleep(min(self._chance.expovariate(1 / self._pause_s), 5))
-            (name,) = self._chance.choices(names, weights)
+            await asyncio.sleep(min(self._rng.expovariate(1 / self._pause_s), 5))
+            (name,) = self._rng.choices(names, weights)
             self._world.loop.trace.note("*", "fault", name)
             await self._faults[name]()
-            if self._chance.random() < 0.75:
+            if self._rng.random() < 0.75:
                 await self.mend()
         self._tell()
 
@@ -116,8 +116,8 @@ class Nemesis(Faults):
     async def _cut_in_write(self) -> None:
         """Cut the power or kill the process after one of the next changes of a disk, perhaps within a series."""
         voter = self._world.voters[self._some()]
-        voter.dies_in_write = self._chance.random() < 0.5
-        voter.storage.cut_power_at(self._chance.randrange(1, 40))
+        voter.dies_in_write = self._rng.random() < 0.5
+        voter.storage.cut_power_at(self._rng.randrange(1, 40))
         await self._wait(0.5, 3)
 
     async def _stop(self) -> None:
@@ -125,7 +125,7 @@ class Nemesis(Faults):
         await self._wait(0, 1)
 
     def _finish(self, host: str) -> None:
-        (self._world.power_loss if self._chance.random() < 0.6 else self._world.kill)(host)
+        (self._world.power_loss if self._rng.random() < 0.6 else self._world.kill)(host)
 
     # --- hangs and clocks --------------------------------------------------------------------------------------------
 
@@ -140,17 +140,17 @@ class Nemesis(Faults):
         voter = self._running()
         if voter is None:
             return
-        voter.clock.skew_s = self._chance.uniform(-600, 600)
+        voter.clock.skew_s = self._rng.uniform(-600, 600)
         self._world.effects["clock skew"] += 1
-        leap = self._chance.random() < 0.4
-        voter.clock.disturb(self._chance.uniform(0.7, 1.4), self._chance.uniform(0.2, 5) if leap else 0.0)
+        leap = self._rng.random() < 0.4
+        voter.clock.disturb(self._rng.uniform(0.7, 1.4), self._rng.uniform(0.2, 5) if leap else 0.0)
         self._world.effects["clock jump"] += leap
         await self._wait(0.5, 4)
 
     async def _echo(self) -> None:
-        self._world.echoing.update(self._chance.sample(self._world.hosts, self._chance.randrange(1, 4)))
-        if self._chance.random() < 0.6:  # and answers to candidates are among them, some before all disks are done
-            if self._chance.random() < 0.5:
+        self._world.echoing.update(self._rng.sample(self._world.hosts, self._rng.randrange(1, 4)))
+        if self._rng.random() < 0.6:  # and answers to candidates are among them, some before all disks are done
+            if self._rng.random() < 0.5:
                 for host in self._world.hosts:
                     self._slow(host, 0.3)
             self._finish(self._leader())
@@ -167,16 +167,16 @@ class Nemesis(Faults):
         self._world.loop.slow_disks[host] = seconds
 
     async def _slow_disk(self) -> None:
-        for host in self._chance.sample(self._world.hosts, self._chance.choice((1, 1, 2))):
-            self._slow(host, self._chance.choice((0.1, 0.5, 2.0, 4.0)))
+        for host in self._rng.sample(self._world.hosts, self._rng.choice((1, 1, 2))):
+            self._slow(host, self._rng.choice((0.1, 0.5, 2.0, 4.0)))
         await self._wait(0.5, 5)
 
     async def _slow_then_end(self) -> None:
         """Slow a host's disk down, so that more depends on unsynced data, and then end the host."""
-        host = self._leader() if self._chance.random() < 0.7 else self._some()
-        self._slow(host, self._chance.choice((0.5, 2.0)))
-        if self._chance.random() < 0.5:
-            other = self._chance.choice([one for one in self._world.hosts if one != host])
+        host = self._leader() if self._rng.random() < 0.7 else self._some()
+        self._slow(host, self._rng.choice((0.5, 2.0)))
+        if self._rng.random() < 0.5:
+            other = self._rng.choice([one for one in self._world.hosts if one != host])
             self._world.cut(both(host, other))
         await self._wait(0.1, 2)
         self._finish(host)
@@ -189,14 +189,14 @@ class Nemesis(Faults):
             return
         full_on = [f"log full on a {role}" for role in ("leader", "follower")]
         self._watch("full disk", lambda: sum(self._world.ledger.counts[name] for name in full_on))
-        voter.storage.capacity = voter.storage.used_bytes() + self._chance.randrange(WAL_HEADROOM_BYTES)
+        voter.storage.capacity = voter.storage.used_bytes() + self._rng.randrange(WAL_HEADROOM_BYTES)
         await self._wait(0.5, 3)
 
     async def _failing_disk(self) -> None:
         voter = self._running()
         if voter is not None:
             voter.disk_may_fail = True
-            voter.storage.fail("sync", nth=self._chance.randrange(1, 6))
+            voter.storage.fail("sync", nth=self._rng.randrange(1, 6))
         await self._wait(0.2, 3)
 
     # --- scenes ------------------------------------------------------------------------------------------------------
@@ -204,15 +204,15 @@ class Nemesis(Faults):
     async def _away(self) -> None:
         """Keep a host away until its leader's log is too short for it. The leader often dies as it returns."""
         host = self._some()
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             self._finish(host)
         else:
             self._cut("isolation", self._around(host))
         await self._wait(4, 9)
         await self.mend()
         await self._wait(0, 0.6)
-        if self._chance.random() < 0.6:
-            self._finish(self._leader() if self._chance.random() < 0.5 else host)
+        if self._rng.random() < 0.6:
+            self._finish(self._leader() if self._rng.random() < 0.5 else host)
             await self._wait(0, 1)
 
     async def _comeback(self) -> None:
@@ -243,11 +243,11 @@ class Nemesis(Faults):
 
     async def _swap(self) -> None:
         """Let one majority decide and another one continue. The only host in both loses its power between."""
-        common = self._leader() if self._chance.random() < 0.6 else self._some()
+        common = self._leader() if self._rng.random() < 0.6 else self._some()
         others = [host for host in self._some_order() if host != common]
         first, second = others[: len(others) // 2], others[len(others) // 2 :]
-        if self._chance.random() < 0.5:
-            self._slow(common, self._chance.choice((0.5, 2.0)))
+        if self._rng.random() < 0.5:
+            self._slow(common, self._rng.choice((0.5, 2.0)))
         self._cut("majority and minority", {p for a in second for b in (common, *first) for p in both(a, b)})
         await self._wait(0.1, 3)
         self._world.power_loss(common)

@@ -168,8 +168,8 @@ async def _gave_up_is_failed(
     quorum: Any, command: bytes, timeout_s: float | None = None, *, ask: Any = MetadataQuorum.propose
 ) -> Any:
     """Report a command FAILED if no answer came in time."""
-    answer = await ask(quorum, command, timeout_s)
-    return proposals.failed("TIMEOUT") if answer.reason == "TIMEOUT" else answer
+    response = await ask(quorum, command, timeout_s)
+    return proposals.failed("TIMEOUT") if response.reason == "TIMEOUT" else response
 
 
 def _snapshot_unsynced(store: SnapshotStore, path: Any, data: bytes) -> None:

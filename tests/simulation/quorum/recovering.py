@@ -46,33 +46,33 @@ class Heir:
 
 async def lose_majority(world: ChangingWorld, clients: Clients) -> None:
     """Let most of the voters disappear, recover the quorum, and let them return at any time."""
-    chance = chance_of(world, "loss of a majority")
-    world.wish, world.wants_three = VoterPolicy(3, REPLACE_S), True
+    rng = chance_of(world, "loss of a majority")
+    world.policy, world.wants_three = VoterPolicy(3, REPLACE_S), True
     await world.until(lambda: _ready(world) is not None, "three voters", THREE_VOTERS_S)
     world.wants_three = False
     leader = _ready(world)
     assert leader is not None
     hosts = [f"v{number}" for number in leader.quorum.voters]
-    survivors = chance.sample(hosts, (len(hosts) - 1) // 2)
+    survivors = rng.sample(hosts, (len(hosts) - 1) // 2)
     for host in hosts:
         if host not in survivors:
-            (world.kill if chance.random() < 0.5 else world.power_loss)(host)
+            (world.kill if rng.random() < 0.5 else world.power_loss)(host)
     world.effects["loss of a majority"] += 1
-    await asyncio.sleep(chance.uniform(0, 2))
+    await asyncio.sleep(rng.uniform(0, 2))
     for host in survivors:
         if world.voters[host].process is None:  # an earlier fault, from which its disk survived
             world.start(host)
     left = [world.voters[host] for host in survivors]
     await world.until(lambda: all(one.up for one in left), "started", 5)
     best = max(left, key=lambda one: one.quorum.last_entry[::-1])
-    if chance.random() < 0.4:
-        best.storage.cut_power_at(chance.randrange(1, 40))  # the recovery may be interrupted
+    if rng.random() < 0.4:
+        best.storage.cut_power_at(rng.randrange(1, 40))  # the recovery may be interrupted
     for _ in range(ATTEMPTS):
         begun = world.identity(best).generation
         if begun > world.newest:
             break
         if best.up and best.process is not None:
-            tag = chance.randbytes(4).hex()
+            tag = rng.randbytes(4).hex()
             done, _ = await asyncio.wait([world.loop.spawn(best.process, _begin(world, best, tag))], timeout=5)
             for task in done:
                 task.result()
@@ -84,11 +84,11 @@ async def lose_majority(world: ChangingWorld, clients: Clients) -> None:
         raise Violation(f"{best.host} has not begun another quorum: {world.describe()}")
     world.newest = begun
     clients.begin_anew()
-    await asyncio.sleep(chance.uniform(0, 5))
-    for host in chance.sample(hosts, len(hosts)):
+    await asyncio.sleep(rng.uniform(0, 5))
+    for host in rng.sample(hosts, len(hosts)):
         if world.voters[host].process is None:
             world.start(host)
-            await asyncio.sleep(chance.uniform(0, 0.5))
+            await asyncio.sleep(rng.uniform(0, 0.5))
 
 
 def _ready(world: ChangingWorld) -> Voter | None:

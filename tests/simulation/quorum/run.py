@@ -231,13 +231,13 @@ def _hunt_all(arguments: argparse.Namespace) -> int:
 
 def _hunt(name: str, arguments: argparse.Namespace) -> bool:
     """Run seeds until a few have found the bug, and return whether any has."""
-    began, catches, last, why = time.monotonic(), [], 0, ""
+    began, catches, last, reason = time.monotonic(), [], 0, ""
     changing = arguments.changing or BUGS[name].changing
     for verdict in run_many(range(SEEDS_FOR_EACH_BUG), arguments.time, arguments.jobs, name, changing=changing):
         last = verdict.seed
         if verdict.error is not None and not verdict.invalid:
             catches.append(verdict.seed)
-            why = why or verdict.error
+            reason = reason or verdict.error
         if len(catches) == CATCHES_SOUGHT:
             break
     gaps = [after - before for before, after in zip([-1, *catches], catches, strict=False)]
@@ -245,7 +245,8 @@ def _hunt(name: str, arguments: argparse.Namespace) -> bool:
     first = catches[0] if catches else "-"
     spent = time.monotonic() - began
     print(
-        f"{name:24} first {first:>3}  {median:16} {len(catches)} in {last + 1} seeds, {spent:.0f} s: {why}", flush=True
+        f"{name:24} first {first:>3}  {median:16} {len(catches)} in {last + 1} seeds, {spent:.0f} s: {reason}",
+        flush=True,
     )
     return bool(catches)
 

@@ -60,9 +60,9 @@ class ChangingNemesis(Nemesis):
         leader = next(filter(_is_changing, world.leaders()), None)
         if leader is not None:
             changed = leader.quorum.voters.keys() ^ leader.quorum.place.voters.voters.keys()
-            host = self._chance.choice([leader.host, *(f"v{n}" for n in changed if f"v{n}" in world.voters)])
+            host = self._rng.choice([leader.host, *(f"v{n}" for n in changed if f"v{n}" in world.voters)])
             world.effects["end or isolation within a change of the voters"] += 1
-            if self._chance.random() < 0.3:
+            if self._rng.random() < 0.3:
                 self._cut("isolation", self._around(host))
             else:
                 self._finish(host)
@@ -93,13 +93,13 @@ class ChangingNemesis(Nemesis):
         return self._whole_leader()
 
     def _follower_of(self, leader: Voter) -> Voter:
-        return self._world.voters[f"v{self._chance.choice([n for n in leader.quorum.voters if n != leader.node_id])}"]
+        return self._world.voters[f"v{self._rng.choice([n for n in leader.quorum.voters if n != leader.node_id])}"]
 
     async def _lose_disk(self) -> None:
         """Delete a voter's disk, perhaps that of the leader. A new node starts at its address."""
         leader = await self._settle()
         if leader is not None:
-            lost = leader if self._chance.random() < 0.4 else self._follower_of(leader)
+            lost = leader if self._rng.random() < 0.4 else self._follower_of(leader)
             self._world.replace_disk(lost.host)
             await self._wait(0, 3)
 
@@ -110,7 +110,7 @@ class ChangingNemesis(Nemesis):
             return
         voter = self._follower_of(leader)
         copy = voter.storage.copy()
-        if self._chance.random() < 0.4:
+        if self._rng.random() < 0.4:
             await world.stop(leader.host)
         await self._wait(0.5, 2)
         leader = await self._settle()

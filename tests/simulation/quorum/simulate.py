@@ -67,7 +67,7 @@ def _stop_when_broken(world: QuorumWorld) -> None:
 @contextmanager
 def injections(world: QuorumWorld) -> Iterator[None]:
     """Deliver messages again later, as if the transport had no guards, and let callbacks raise errors, during a run."""
-    chance = chance_of(world, "injections")
+    rng = chance_of(world, "injections")
     take, propose = RaftTransport.take_events, PySyncObjCore.propose
 
     def take_events(transport: RaftTransport) -> Any:
@@ -75,14 +75,14 @@ def injections(world: QuorumWorld) -> Iterator[None]:
         if world.echoing and host_of(PROCESS.get()) in world.echoing:
             for event in events:
                 vote = isinstance(event, Received) and isinstance(event.message, ResponseVote)
-                if isinstance(event, Received) and chance.random() < (ECHO_VOTE_CHANCE if vote else world.echo_chance):
+                if isinstance(event, Received) and rng.random() < (ECHO_VOTE_CHANCE if vote else world.echo_chance):
                     world.effects["message heard twice"] += 1
-                    delay_s = chance.uniform(0, ECHO_S * chance.choice((0.01, 1, 3)))
+                    delay_s = rng.uniform(0, ECHO_S * rng.choice((0.01, 1, 3)))
                     world.loop.call_later(delay_s, transport._happened, event)
         return events
 
     def proposed(core: Any, command: bytes, done: Any, *, no_op: bool = False) -> None:
-        if world.raising and chance.random() < RAISING_CHANCE:
+        if world.raising and rng.random() < RAISING_CHANCE:
             propose(core, command, lambda outcome: _raise_after(world, done, outcome), no_op=no_op)
         else:
             propose(core, command, done, no_op=no_op)

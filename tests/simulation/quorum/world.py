@@ -23,7 +23,7 @@ from ottla.raft.consensus.wal import WalFull
 from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings
 from ottla.raft.peers.handshake import PeerIdentity
 
-from ..crashing_storage import CrashingStorage, PowerCut, SeededChance
+from ..crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 from ..loop import SimulatedLoop
 from ..network import Pair, host_of
 from ..world import Violation, seeded
@@ -47,13 +47,13 @@ class QuorumWorld:
         self.echoing: set[str] = set()  # hosts whose voters hear messages again, later
         self.echo_chance = ECHO_CHANCE
         self.raising = False  # callbacks of proposals may raise
-        chance = seeded(seed, "hosts")
+        rng = seeded(seed, "hosts")
         self.voters = {
             f"v{n}": Voter(
                 f"v{n}",
                 n,
                 CrashingStorage(seed * 100 + n, holes=seed % 2 == 1),
-                HostClock(loop.time, chance.uniform(0, 1e6)),
+                HostClock(loop.time, rng.uniform(0, 1e6)),
             )
             for n in range(1, size + 1)
         }
@@ -166,7 +166,7 @@ class QuorumWorld:
             directory=self._home(voter),
             storage=voter.storage,
             clock=voter.clock,
-            chance=SeededChance(f"{self.seed} {process}"),  # type: ignore[arg-type]  # any seed of Random will do
+            rng=SeededRandomSource(f"{self.seed} {process}"),  # type: ignore[arg-type]  # any seed of Random will do
             secret=b"secret" if self.seed % 2 else None,
             apply=lambda index, term, data: self._apply(process, machine, index, term, data),
             state=StateHooks(machine.capture, machine.restore),
@@ -226,7 +226,7 @@ class QuorumWorld:
         self.loop.network.process_died(process)
         capacity, voter.storage.capacity = voter.storage.capacity, None
         if power:
-            voter.storage = voter.storage.crash(SeededChance(f"{self.seed} crash {process}"))  # type: ignore[arg-type]
+            voter.storage = voter.storage.crash(SeededRandomSource(f"{self.seed} crash {process}"))  # type: ignore[arg-type]
         else:
             voter.storage = voter.storage.kill()
         voter.storage.capacity = capacity

@@ -91,47 +91,47 @@ def _rekeyed(rows: list[Row], count: int) -> list[Row]:
 
 
 def random_program(seed: int) -> Program:
-    chance = Random(f"program {seed}")
-    disorder_ms = chance.choice((0, 0, 0, 8_000))
-    program = Program(chance.choice((1, 2, 3, 4)), disorder_ms, chance.random() < 0.4, _inputs(chance, disorder_ms))
+    rng = Random(f"program {seed}")
+    disorder_ms = rng.choice((0, 0, 0, 8_000))
+    program = Program(rng.choice((1, 2, 3, 4)), disorder_ms, rng.random() < 0.4, _inputs(rng, disorder_ms))
     program.order = UNDEFINED if disorder_ms else UNIQUE
-    count = chance.choice((1, 1, 2, 2, 3))
-    join_at = chance.randrange(count) if chance.random() < 0.35 else None
+    count = rng.choice((1, 1, 2, 2, 3))
+    join_at = rng.randrange(count) if rng.random() < 0.35 else None
     for number in range(count):
-        program.stages.append(_stage(chance, program, is_join=number == join_at, is_last=number == count - 1))
+        program.stages.append(_stage(rng, program, is_join=number == join_at, is_last=number == count - 1))
     if join_at is None:
         program.inputs = [each for each in program.inputs if each[0] == "left"]
     return program
 
 
-def _inputs(chance: Random, disorder_ms: int) -> list[tuple[str, Row]]:
+def _inputs(rng: Random, disorder_ms: int) -> list[tuple[str, Row]]:
     """Times are whole seconds, so they often meet borders exactly."""
-    found, time_ms, keys = [], START_MS, chance.choice((1, 2, 5))
-    for _ in range(chance.randint(10, 45)):
-        time_ms += 1_000 * chance.choice((1, 1, 1, 1, 2, 2, 3, 5, 12, 40))
-        row = Row(time_ms, f"k{chance.randrange(keys)}", functions.event(chance.randrange(1_000), time_ms))
-        found.append((time_ms + chance.randint(0, disorder_ms), chance.choice(("left", "left", "right")), row))
+    found, time_ms, keys = [], START_MS, rng.choice((1, 2, 5))
+    for _ in range(rng.randint(10, 45)):
+        time_ms += 1_000 * rng.choice((1, 1, 1, 1, 2, 2, 3, 5, 12, 40))
+        row = Row(time_ms, f"k{rng.randrange(keys)}", functions.event(rng.randrange(1_000), time_ms))
+        found.append((time_ms + rng.randint(0, disorder_ms), rng.choice(("left", "left", "right")), row))
     return [each[1:] for each in sorted(found, key=lambda each: each[0])]
 
 
-def _stage(chance: Random, program: Program, *, is_join: bool, is_last: bool) -> Stage:
+def _stage(rng: Random, program: Program, *, is_join: bool, is_last: bool) -> Stage:
     is_first = not program.stages
     kinds = [kind for kind in Stateless.KINDS if is_first or kind != "failing"]
-    before = [Stateless(chance.choice(kinds)) for _ in range(chance.choice((0, 0, 1, 2)))]
-    keys = chance.choice((1, 2, 3, 5)) if before or not is_first or chance.random() < 0.5 else 0
+    before = [Stateless(rng.choice(kinds)) for _ in range(rng.choice((0, 0, 1, 2)))]
+    keys = rng.choice((1, 2, 3, 5)) if before or not is_first or rng.random() < 0.5 else 0
     if program.order == UNIQUE and any(step.kind == "flat_map" for step in before):
         program.order = TIES_OF_ONE_RECORD
     is_ordered = program.order <= TIES_OF_ONE_RECORD
-    stage = Stage(before, keys, None, chance.choice((0, 2, 3)))
+    stage = Stage(before, keys, None, rng.choice((0, 2, 3)))
     if is_join:
-        with_table = program.order == UNIQUE and chance.random() < 0.5
-        stage.operator = StreamJoin(chance.choice(StreamJoin.KINDS), chance.choice(SIZES_MS))
+        with_table = program.order == UNIQUE and rng.random() < 0.5
+        stage.operator = StreamJoin(rng.choice(StreamJoin.KINDS), rng.choice(SIZES_MS))
         if with_table:
-            stage.operator = TableJoin(chance.choice(TableJoin.KINDS), chance.random() < 0.4)
+            stage.operator = TableJoin(rng.choice(TableJoin.KINDS), rng.random() < 0.4)
         program.needs_order |= with_table
         program.order = UNIQUE if with_table else UNDEFINED
         return stage
-    stage.operator = operator = _ordered(chance, is_last) if is_ordered else _unordered(chance)
+    stage.operator = operator = _ordered(rng, is_last) if is_ordered else _unordered(rng)
     if is_ordered and not _is_commutative(operator):
         program.needs_order |= bool(keys)
     is_running = isinstance(operator, Running | Booking) or (
@@ -144,22 +144,22 @@ def _stage(chance: Random, program: Program, *, is_join: bool, is_last: bool) ->
     return stage
 
 
-def _ordered(chance: Random, is_last: bool) -> Any:
-    fold, size_ms, kind = Fold(chance.choice(Fold.KINDS)), chance.choice(SIZES_MS), chance.choice(Window.KINDS)
-    changes = kind in ("tumbling", "hopping", "calendar") and chance.random() < 0.4
+def _ordered(rng: Random, is_last: bool) -> Any:
+    fold, size_ms, kind = Fold(rng.choice(Fold.KINDS)), rng.choice(SIZES_MS), rng.choice(Window.KINDS)
+    changes = kind in ("tumbling", "hopping", "calendar") and rng.random() < 0.4
     choices = [
-        *[Running(fold, chance.choice((0, 0, size_ms)))] * 3,
-        *[Window(kind, size_ms, chance.choice((0, 3_000)), fold, changes)] * 4,
-        *[Alarm(size_ms, chance.choice((1, 3)))] * 2,
+        *[Running(fold, rng.choice((0, 0, size_ms)))] * 3,
+        *[Window(kind, size_ms, rng.choice((0, 3_000)), fold, changes)] * 4,
+        *[Alarm(size_ms, rng.choice((1, 3)))] * 2,
         Booking(),
         *([Regrouping()] if is_last else []),
     ]
-    return chance.choice(choices)
+    return rng.choice(choices)
 
 
-def _unordered(chance: Random) -> Window:
-    kind, fold = chance.choice(Window.KINDS[:-1]), Fold(chance.choice(Fold.COMMUTATIVE))
-    return Window(kind, chance.choice(SIZES_MS), chance.choice((0, 3_000)), fold)
+def _unordered(rng: Random) -> Window:
+    kind, fold = rng.choice(Window.KINDS[:-1]), Fold(rng.choice(Fold.COMMUTATIVE))
+    return Window(kind, rng.choice(SIZES_MS), rng.choice((0, 3_000)), fold)
 
 
 def _is_commutative(operator: Any) -> bool:

@@ -30,11 +30,11 @@ class Way:
 
 
 def ways_of(program: Program, seed: int) -> list[Way]:
-    chance = Random(f"ways {seed}")
+    rng = Random(f"ways {seed}")
 
     def way(arrival: str) -> Way:
-        batch, workers = chance.choice((1, 3, 100)), chance.choice((1, 2, 3))
-        return Way(arrival, batch, workers, chance.choice((0, 0.1, 0.3)), chance.choice((0, 0.1, 0.3)), seed)
+        batch, workers = rng.choice((1, 3, 100)), rng.choice((1, 2, 3))
+        return Way(arrival, batch, workers, rng.choice((0, 0.1, 0.3)), rng.choice((0, 0.1, 0.3)), seed)
 
     ways = [Way("history", 1_000, 1, 0, 0, seed), way("history"), way("live")]
     return ways if program.needs_order else [*ways, way("backfill")]
@@ -42,12 +42,12 @@ def ways_of(program: Program, seed: int) -> list[Way]:
 
 def run(program: Program, way: Way) -> tuple[list[Row], Counter[tuple[str, str]]]:
     """Return the results, and the counts of dropped records."""
-    chance, is_live, inputs = Random(way.seed), way.arrival == "live", program.inputs
+    rng, is_live, inputs = Random(way.seed), way.arrival == "live", program.inputs
     if way.arrival == "backfill":
         places = {
             (topic, row.key): (topic, partition_for_key(row.key.encode(), program.partitions)) for topic, row in inputs
         }
-        order = {place: chance.random() for place in sorted(set(places.values()))}
+        order = {place: rng.random() for place in sorted(set(places.values()))}
         inputs = sorted(inputs, key=lambda each: order[places[each[0], each[1].key]])
     app, start_ms = program.application(), START_MS if is_live else START_MS + 30 * DAY_MS
     options = {"partitions": program.partitions, "workers": way.workers, "batch": way.batch}
@@ -55,10 +55,10 @@ def run(program: Program, way: Way) -> tuple[list[Row], Counter[tuple[str, str]]
         for topic, row in inputs:
             if is_live and row.time_ms > world.now_ms:
                 _wait_until(world, row.time_ms)
-            elif not is_live and chance.random() < way.pauses:
-                world.advance(chance.choice((0.01, 0.3, 15, 3_600)))
+            elif not is_live and rng.random() < way.pauses:
+                world.advance(rng.choice((0.01, 0.3, 15, 3_600)))
             _send(world, program, topic, row)
-            if chance.random() < way.crashes:
+            if rng.random() < way.crashes:
                 world.crash()
         if is_live:
             world.advance("9d")

@@ -56,8 +56,8 @@ class Served(AsyncExitStack):
         self.callback(self.port.close)
         return self
 
-    def answer_tls(self) -> None:
-        self.port.answer_tls(lambda: self.loaded.server)
+    def accept_tls(self) -> None:
+        self.port.accept_tls(lambda: self.loaded.server)
 
     async def connect(self, *, tls: bool = False) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         context = ssl.create_default_context(cadata=(self.loaded.ca or b"").decode()) if tls else None
@@ -96,8 +96,8 @@ async def test_one_port_serves_both_and_connections_from_before_go_on(loaded: Lo
     async with Served(loaded) as served:
         early = await served.connect()
         assert await echoes(*early)
-        served.answer_tls()
-        served.answer_tls()
+        served.accept_tls()
+        served.accept_tls()
         plain = await served.connect()
         assert await echoes(*plain)
         private = await served.connect(tls=True)
@@ -116,7 +116,7 @@ async def test_a_connection_from_the_moment_of_the_change_is_answered(loaded: Lo
             client.setblocking(False)
             for _ in range(passes):
                 await asyncio.sleep(0)
-            served.answer_tls()
+            served.accept_tls()
             reader, writer = await asyncio.open_connection(sock=client.dup())
             served.callback(writer.close)
             assert await echoes(reader, writer)
@@ -142,7 +142,7 @@ async def test_a_connection_from_the_moment_of_closing_ends(loaded: LoadedCertif
 async def test_half_a_hello_costs_nothing_and_delays_nobody(loaded: LoadedCertificate) -> None:
     hello = hello_of_a_client()
     async with Served(loaded) as served:
-        served.answer_tls()
+        served.accept_tls()
         halves = [await served.connect() for _ in range(60)]
         for number, (_, writer) in enumerate(halves):
             writer.write(hello[: 1 + number * (len(hello) - 2) // 59])
@@ -158,12 +158,12 @@ async def test_half_a_hello_costs_nothing_and_delays_nobody(loaded: LoadedCertif
 
 async def test_a_client_that_says_nothing_is_closed_and_so_is_the_oldest_of_too_many(loaded: LoadedCertificate) -> None:
     async with Served(loaded, first_s=0.05) as served:
-        served.answer_tls()
+        served.accept_tls()
         reader, _ = await served.connect()
         async with asyncio.timeout(TIME_S):
             assert await reader.read() == b""
     async with Served(loaded, waiting_max=2) as served:
-        served.answer_tls()
+        served.accept_tls()
         first, second, third = [await served.connect() for _ in range(3)]
         async with asyncio.timeout(TIME_S):
             assert await first[0].read() == b""
@@ -187,7 +187,7 @@ async def test_a_crowd_begins_a_few_handshakes_in_each_pass_of_the_loop(
 
     monkeypatch.setattr(Port, "_begin", note)
     async with Served(loaded) as served:
-        served.answer_tls()
+        served.accept_tls()
         waiting = [await served.connect() for _ in range(30)]
         await until(lambda: len(served.port._silent) == 30)
         for _, writer in waiting:
@@ -201,7 +201,7 @@ async def test_tls_sends_parts_and_pieces_in_order_at_the_pace_of_the_reader(
     loaded: LoadedCertificate, tmp_path: Path
 ) -> None:
     async with Served(loaded) as served, asyncio.timeout(TIME_S):
-        served.answer_tls()
+        served.accept_tls()
         reader, writer = await served.connect(tls=True)
         assert await echoes(reader, writer)
         file, changing = SystemStorage().open(tmp_path / "records", create=True), bytearray(b"before")
@@ -229,7 +229,7 @@ async def test_each_connection_is_counted_until_its_end(loaded: LoadedCertificat
     limits = PortLimits()
     limits.count = lambda change, *, has_tls: counts.append((change, has_tls))
     async with Served(loaded, limits=limits) as served:
-        served.answer_tls()
+        served.accept_tls()
         reader, writer = await served.connect(tls=tls)
         assert await echoes(reader, writer)
         assert counts == [(1, tls)]
@@ -244,7 +244,7 @@ async def test_without_files_only_a_few_connections_wait_for_their_proof(loaded:
     limits.is_short_of_files = limits.may_be_of_node = lambda descriptor: True
     limits.is_of_node = lambda transport: transport in nodes
     async with Served(loaded, limits=limits) as served:
-        served.answer_tls()
+        served.accept_tls()
         node = await served.connect(tls=tls)
         assert await echoes(*node)
         nodes.append(served.made[0].transport)
@@ -256,7 +256,7 @@ async def test_without_files_only_a_few_connections_wait_for_their_proof(loaded:
 
 async def test_a_server_that_closes_sends_everything_first(loaded: LoadedCertificate) -> None:
     async with Served(loaded) as served:
-        served.answer_tls()
+        served.accept_tls()
         reader, writer = await served.connect(tls=True)
         assert await echoes(reader, writer)
         transport = served.made[0].transport
@@ -268,7 +268,7 @@ async def test_a_server_that_closes_sends_everything_first(loaded: LoadedCertifi
 
 async def test_a_failed_handshake_is_reported(loaded: LoadedCertificate) -> None:
     async with Served(loaded) as served:
-        served.answer_tls()
+        served.accept_tls()
         with pytest.raises(ssl.SSLCertVerificationError):
             await asyncio.to_thread(connect_with_another_ca, served.number)
         await until(lambda: served.failed)
@@ -278,7 +278,7 @@ async def test_a_failed_handshake_is_reported(loaded: LoadedCertificate) -> None
 
 async def test_a_closed_port_refuses_connections(loaded: LoadedCertificate, tmp_path: Path) -> None:
     async with Served(loaded) as served:
-        served.answer_tls()
+        served.accept_tls()
         reader, _ = await served.connect()
         served.port.close()
         async with asyncio.timeout(TIME_S):

@@ -160,7 +160,7 @@ def heartbeat(
 
 
 def _names_read(decision: ShareGroupDecision) -> list[str]:
-    return sorted({name for member in decision.group.members.values() for name in member.said.topics})
+    return sorted({name for member in decision.group.members.values() for name in member.subscription.topics})
 
 
 def _retarget(decision: ShareGroupDecision, find_topic: FindTopic, *, changed: bool) -> None:
@@ -175,7 +175,7 @@ def _retarget(decision: ShareGroupDecision, find_topic: FindTopic, *, changed: b
     usable = {each: group.progress[each].usable for each in counts if each in group.progress}
     ids = {name: found[0] for name in names if (found := find_topic(name)) is not None}
     subscriptions = {
-        member_id: {ids[name] for name in member.said.topics if name in ids}
+        member_id: {ids[name] for name in member.subscription.topics if name in ids}
         for member_id, member in group.members.items()
     }
     target = assign(subscriptions, usable, group.target)
@@ -310,8 +310,8 @@ class ShareProtocol:
             return GroupResult(forget(group), [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
         decision = ShareGroupDecision(group)
         remove(decision, [topic_id for topic_id, topic in group.progress.items() if not topic.deleting])
-        why = "the group's progress could not be removed in time"
-        return GroupResult(decision.records, [(waiter, OffsetDeleteResponse(NOT_SETTLED, message=why))])
+        reason = "the group's progress could not be removed in time"
+        return GroupResult(decision.records, [(waiter, OffsetDeleteResponse(NOT_SETTLED, message=reason))])
 
     def change_offsets(
         self, request: AlterShareOffsetsRequest | DeleteShareOffsetsRequest, waiter: ResponseHandle, now_ms: int
@@ -367,10 +367,10 @@ def describe(group: ShareGroupState) -> DescribedShareGroup:
         DescribedShareMember(
             member_id,
             member.current.epoch,
-            member.said.rack_id,
-            member.said.client_id,
-            member.said.client_host,
-            member.said.topics,
+            member.subscription.rack_id,
+            member.subscription.client_id,
+            member.subscription.client_host,
+            member.subscription.topics,
             _named(group, member.current.assigned),
         )
         for member_id, member in sorted(group.members.items())

@@ -119,8 +119,8 @@ def encode_share_value(value: ShareValue) -> bytes:
     """Encode a record's value."""
     match value:
         case ShareMemberValue():
-            said = compact(value.rack_id) + compact(value.client_id) + compact(value.client_host)
-            return i16(0) + said + compact_array(value.topics, compact) + NO_TAGS
+            subscription = compact(value.rack_id) + compact(value.client_id) + compact(value.client_host)
+            return i16(0) + subscription + compact_array(value.topics, compact) + NO_TAGS
         case ShareGroupValue():
             return i16(0) + i32(value.epoch) + i64(value.metadata_hash) + NO_TAGS
         case ShareCurrentValue():

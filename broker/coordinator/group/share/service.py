@@ -58,11 +58,11 @@ class ShareService:
         self, coordinator: GroupCoordinator, level: Callable[[], int], confirm: Callable[[], Awaitable[None]]
     ) -> None:
         self._coordinator = coordinator
-        self._upkeep = coordinator.upkeep
+        self._initializer = coordinator.initializer
         self._level = level
         self._confirm = confirm
 
-    async def answer(self, request: ShareRequest) -> GroupResponse:
+    async def handle(self, request: ShareRequest) -> GroupResponse:
         """Answer a request. Errors are part of the response."""
         try:
             self._check()
@@ -91,7 +91,7 @@ class ShareService:
         shard, clock = self._coordinator.shard_of(request.group_id), self._coordinator.clock
 
         async def decide(beat: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatResponse:
-            response = await shard.answer(
+            response = await shard.handle(
                 beat, lambda waiter: shard.state.share.heartbeat(beat, waiter, clock.monotonic(), clock.now_ms())
             )
             assert isinstance(response, ShareGroupHeartbeatResponse)
@@ -101,7 +101,7 @@ class ShareService:
         waits = request.subscribed_topic_names is not None and request.group_id in shard.state.unsettled
         if response.error is not ErrorCode.NONE or request.member_epoch == LEAVE_EPOCH or not waits:
             return response
-        await self._upkeep.wait(shard, request.group_id, JOIN_S)
+        await self._initializer.wait(shard, request.group_id, JOIN_S)
         later = await decide(replace(request, member_epoch=response.member_epoch))
         return response if later.error is not ErrorCode.NONE else later
 
@@ -136,7 +136,7 @@ class ShareService:
             response = await self._settled(request, decide, AlterShareOffsetsResponse)
         if response.error is ErrorCode.NONE:
             shard = self._coordinator.shard_of(request.group_id)
-            if not await self._upkeep.wait(shard, request.group_id, SETTLE_S):
+            if not await self._initializer.wait(shard, request.group_id, SETTLE_S):
                 return refusal(request, NOT_SETTLED, "the group's progress will be changed later")
         return response
 
@@ -151,14 +151,14 @@ class ShareService:
             return ShareOffset(*place, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         key = SharePartitionKey(group_id, topic_id, place[1])
         try:
-            found = await self._upkeep.states.summary(key)
+            found = await self._initializer.states.summary(key)
         except ApiError as refused:
             return ShareOffset(*place, refused.error, message=str(refused))
         if found is None:
             return ShareOffset(*place, ErrorCode.NONE)
         end = None
         with contextlib.suppress(ApiError):
-            end = await self._upkeep.states.end(key)
+            end = await self._initializer.states.end(key)
         lag = None if end is None else max(0, end - found.start - found.finished)
         return ShareOffset(
             *place, ErrorCode.NONE, found.start, end, lag, self._coordinator.leader_epoch(topic_id, place[1])
@@ -166,17 +166,15 @@ class ShareService:
 
     # --- progress ----------------------------------------------------------------------------------------------------
 
-    async def _settled(
-        self, request: OneGroupRequest, decide: DecideShareRequest, answer: type[ResponseT]
-    ) -> ResponseT:
+    async def _settled(self, request: OneGroupRequest, decide: DecideShareRequest, reply: type[ResponseT]) -> ResponseT:
         """Decide on a request again and again until the group's progress is as it must be, or the time is over."""
         clock = self._coordinator.clock
         until_s = clock.monotonic() + SETTLE_S
         while True:
             shard = self._coordinator.shard_of(request.group_id)
-            response = await shard.answer(request, partial(decide, shard))
-            assert isinstance(response, answer)
+            response = await shard.handle(request, partial(decide, shard))
+            assert isinstance(response, reply)
             left_s = until_s - clock.monotonic()
             if response.error is not NOT_SETTLED or left_s <= 0:
                 return response
-            await self._upkeep.wait(shard, request.group_id, left_s)
+            await self._initializer.wait(shard, request.group_id, left_s)

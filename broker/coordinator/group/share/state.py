@@ -29,14 +29,14 @@ from .records import (
 
 NOTHING = ShareCurrentValue(epoch=0, previous_epoch=0)
 """The assignment of a new member."""
-UNSAID = ShareMemberValue()
+EMPTY_SUBSCRIPTION = ShareMemberValue()
 """The description of a member that has not sent one."""
 
 
 class ShareMember(msgspec.Struct, frozen=True):
     """One member: its own description and its assignment."""
 
-    said: ShareMemberValue
+    subscription: ShareMemberValue
     current: ShareCurrentValue = NOTHING
 
 
@@ -94,8 +94,8 @@ class ShareGroupState:
             self.members[member_id] = ShareMember(value, NOTHING if before is None else before.current)
         elif kind == CURRENT and isinstance(value, ShareCurrentValue):
             # After compaction, a member's description may follow its assignment.
-            before = self.members.get(member_id, ShareMember(UNSAID))
-            self.members[member_id] = ShareMember(before.said, value)
+            before = self.members.get(member_id, ShareMember(EMPTY_SUBSCRIPTION))
+            self.members[member_id] = ShareMember(before.subscription, value)
 
     @property
     def state(self) -> str:
@@ -147,19 +147,19 @@ def unknown_member(member_id: str) -> ApiError:
 def note_member(decision: ShareGroupDecision, request: ShareGroupHeartbeatRequest) -> bool:
     """Write a record if the member's description has changed. Returns whether partitions must be assigned anew."""
     member = decision.group.members.get(request.member_id)
-    said = member.said if member is not None else UNSAID
+    subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     names = request.subscribed_topic_names
-    told: dict[str, object] = {
+    changes: dict[str, object] = {
         "rack_id": request.rack_id,
         "client_id": request.client_id or None,
         "client_host": request.client_host or None,
         "topics": None if names is None else tuple(sorted(set(names))),
     }
     new: dict[str, Any] = {
-        name: value for name, value in told.items() if value is not None and value != getattr(said, name)
+        name: value for name, value in changes.items() if value is not None and value != getattr(subscription, name)
     }
     if new or member is None:
-        decision.write_member(MEMBER, request.member_id, replace(said, **new))
+        decision.write_member(MEMBER, request.member_id, replace(subscription, **new))
     return member is None or "topics" in new
 
 

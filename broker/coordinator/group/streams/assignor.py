@@ -79,12 +79,12 @@ def _share(
     shared: dict[str, list[TaskId]] = {name: [] for name in weights}
     rest = []
     for task in tasks:
-        keeper = next((name for name in before[task] if name in taken and taken[name] < shares[name]), None)
-        if keeper is None:
+        share_coordinator = next((name for name in before[task] if name in taken and taken[name] < shares[name]), None)
+        if share_coordinator is None:
             rest.append(task)
         else:
-            shared[keeper].append(task)
-            taken[keeper] += 1
+            shared[share_coordinator].append(task)
+            taken[share_coordinator] += 1
     for task in sorted(rest):
         taker = min(weights, key=lambda name: (taken[name] >= shares[name], taken[name] / weights[name], name))
         shared[taker].append(task)

@@ -54,21 +54,21 @@ def describe(group: StreamsGroupState, plan: ConfiguredTopology | None, find_top
 def _member(
     group: StreamsGroupState, member_id: str, member: StreamsMember, find_topic: FindTopic
 ) -> DescribedStreamsMember:
-    said = member.said
+    subscription = member.subscription
     active = member.current.assigned.active
     return DescribedStreamsMember(
         member_id,
         member.current.epoch,
-        said.topology_epoch,
-        said.process_id,
+        subscription.topology_epoch,
+        subscription.process_id,
         _assignment(member.current.assigned),
         _assignment(group.target_of(member_id)),
-        said.instance_id,
-        said.rack_id,
-        said.client_id,
-        said.client_host,
-        None if said.endpoint is None else Endpoint(*said.endpoint),
-        said.client_tags,
+        subscription.instance_id,
+        subscription.rack_id,
+        subscription.client_id,
+        subscription.client_host,
+        None if subscription.endpoint is None else Endpoint(*subscription.endpoint),
+        subscription.client_tags,
         () if group.topology is None else partitions_of(active, group.topology, find_topic),
     )
 
@@ -96,9 +96,9 @@ def endpoints_of(group: StreamsGroupState, find_topic: FindTopic) -> tuple[int, 
     """
     tasks: dict[tuple[str, int], TasksByRole] = {}
     for member in group.members.values():
-        if member.said.endpoint is not None:
-            before = tasks.get(member.said.endpoint, TasksByRole())
-            tasks[member.said.endpoint] = before | member.current.assigned
+        if member.subscription.endpoint is not None:
+            before = tasks.get(member.subscription.endpoint, TasksByRole())
+            tasks[member.subscription.endpoint] = before | member.current.assigned
     if not tasks or group.topology is None:
         return 0, ()
     topology = group.topology

@@ -49,7 +49,7 @@ from .records import (
     as_ids,
     tasks_of,
 )
-from .state import NOTHING, UNSAID, StreamsGroupState
+from .state import EMPTY_SUBSCRIPTION, NOTHING, StreamsGroupState
 from .topology import ConfiguredTopology, make_plan
 
 # --- membership -------------------------------------------------------------------------------------------------------
@@ -104,7 +104,7 @@ def _take_over(decision: StreamsGroupDecision, old: str, new: str) -> None:
     member, target = group.members[old], group.target.get(old)
     for kind in (CURRENT, TARGET_MEMBER, MEMBER):
         decision.write_member(kind, old, None)
-    decision.write_member(MEMBER, new, member.said)
+    decision.write_member(MEMBER, new, member.subscription)
     if target is not None:
         decision.write_member(TARGET_MEMBER, new, StreamsTargetValue(target))
     decision.write_member(CURRENT, new, _returned(member.current))
@@ -118,9 +118,9 @@ def _returned(away: StreamsCurrentValue) -> StreamsCurrentValue:
 def note_member(decision: StreamsGroupDecision, request: StreamsGroupHeartbeatRequest) -> bool:
     """Write a record if the member's description has changed. Returns whether tasks must be assigned anew."""
     member = decision.group.members.get(request.member_id)
-    said = member.said if member is not None else UNSAID
+    subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     endpoint, tags = request.user_endpoint, request.client_tags
-    told: dict[str, object] = {
+    changes: dict[str, object] = {
         "instance_id": request.instance_id,
         "rack_id": request.rack_id,
         "client_id": request.client_id or None,
@@ -132,10 +132,10 @@ def note_member(decision: StreamsGroupDecision, request: StreamsGroupHeartbeatRe
         "client_tags": None if tags is None else tuple(sorted(tags)),
     }
     new: dict[str, Any] = {
-        name: value for name, value in told.items() if value is not None and value != getattr(said, name)
+        name: value for name, value in changes.items() if value is not None and value != getattr(subscription, name)
     }
     if new or member is None:
-        decision.write_member(MEMBER, request.member_id, msgspec.structs.replace(said, **new))
+        decision.write_member(MEMBER, request.member_id, msgspec.structs.replace(subscription, **new))
     return bool(new) or member is None
 
 
@@ -150,7 +150,7 @@ def leave(group: StreamsGroupState, request: StreamsGroupHeartbeatRequest) -> li
         raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {request.instance_id}")
     if member is None:
         raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no member {request.member_id}")
-    if request.member_epoch != STATIC_LEAVE_EPOCH or member.said.instance_id is None:
+    if request.member_epoch != STATIC_LEAVE_EPOCH or member.subscription.instance_id is None:
         return remove(group, request.member_id)
     decision, current = StreamsGroupDecision(group), member.current
     away = StreamsCurrentValue(STATIC_LEAVE_EPOCH, current.epoch, current.state, current.held, since=current.since)
@@ -224,7 +224,7 @@ def _free(group: StreamsGroupState, member_id: str, wanted: TasksByRole, kept: T
     An active task must have no other owner. No other member of the same process may have the task in any role, because
     they would share its state's directory.
     """
-    process = group.members[member_id].said.process_id
+    process = group.members[member_id].subscription.process_id
     taken = frozenset(kept)
 
     def free(tasks: TaskSet) -> TaskSet:
@@ -238,7 +238,7 @@ def _free(group: StreamsGroupState, member_id: str, wanted: TasksByRole, kept: T
 
 def _is_beside(group: StreamsGroupState, member_id: str, process: str, task: TaskId) -> bool:
     others = group.holders.get(task, frozenset()) - {member_id}
-    return any(group.members[other].said.process_id == process for other in others)
+    return any(group.members[other].subscription.process_id == process for other in others)
 
 
 # --- heartbeat --------------------------------------------------------------------------------------------------------
@@ -322,7 +322,7 @@ def _status(
     waits: bool,
 ) -> tuple[StreamsStatus, ...]:
     found = []
-    epoch = group.members[member_id].said.topology_epoch
+    epoch = group.members[member_id].subscription.topology_epoch
     if epoch < plan.topology.epoch:
         detail = f"the member has topology {epoch}, but the group has {plan.topology.epoch}"
         found.append(StreamsStatus(STALE_TOPOLOGY, detail))
@@ -356,7 +356,7 @@ def retarget(decision: StreamsGroupDecision, plan: ConfiguredTopology, limits: G
     group = decision.group
     if group.target_epoch >= group.epoch:
         return
-    processes = {member_id: member.said.process_id for member_id, member in group.members.items()}
+    processes = {member_id: member.subscription.process_id for member_id, member in group.members.items()}
     target = assign(processes, plan.tasks, plan.stateful, limits.streams_standbys, group.target)
     for member_id, tasks in sorted(target.items()):
         if group.target.get(member_id) != tasks:
@@ -402,8 +402,8 @@ def check_request(request: StreamsGroupHeartbeatRequest) -> None:
         problem = "only a member that joins sends a topology"
     if problem is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, problem)
-    if request.topology is not None and (why := _why_illegal(request.topology)) is not None:
-        raise ApiError(ErrorCode.STREAMS_INVALID_TOPOLOGY, why)
+    if request.topology is not None and (reason := _why_illegal(request.topology)) is not None:
+        raise ApiError(ErrorCode.STREAMS_INVALID_TOPOLOGY, reason)
 
 
 def _why_illegal(topology: Topology) -> str | None:
@@ -411,7 +411,7 @@ def _why_illegal(topology: Topology) -> str | None:
     ids = [each.subtopology_id for each in topology.subtopologies]
     if not ids or len(ids) != len(set(ids)):
         return "a topology has subtopologies, each with an id of its own"
-    return next((why for each in topology.subtopologies if (why := _why_illegal_part(each)) is not None), None)
+    return next((reason for each in topology.subtopologies if (reason := _why_illegal_part(each)) is not None), None)
 
 
 def _why_illegal_part(part: Subtopology) -> str | None:
@@ -421,8 +421,8 @@ def _why_illegal_part(part: Subtopology) -> str | None:
     for name in (*part.sources, *part.repartition_sink_topics, *(each.name for each in part.state_changelog_topics)):
         if is_internal(name):
             return f"{what} uses {name}, which belongs to the cluster"
-        if (why := why_illegal_name(name)) is not None:
-            return f"{what}: {why}"
+        if (reason := why_illegal_name(name)) is not None:
+            return f"{what}: {reason}"
     if fixed := [topic.name for topic in part.state_changelog_topics if topic.partitions]:
         return f"{what} says how many partitions the changelog {fixed[0]} has, but that follows from its sources"
     for group in part.copartition_groups:
@@ -475,7 +475,7 @@ class StreamsProtocol:
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
-    def answer(
+    def handle(
         self, group: StreamsGroupState, request: StreamsGroupHeartbeatRequest, waiter: ResponseHandle, now_s: float
     ) -> GroupResult:
         """Decide on a heartbeat. Raises GroupRefused."""
@@ -527,9 +527,9 @@ class StreamsProtocol:
         self, group: StreamsGroupState, request: StreamsGroupHeartbeatRequest, response: StreamsGroupHeartbeatResponse
     ) -> StreamsGroupHeartbeatResponse:
         version = self._topics_version()
-        if group.told is None or group.told[0] != version:
-            group.told = (version, *endpoints_of(group, self._topics.find))
-        _, epoch, endpoints = group.told
+        if group.changes is None or group.changes[0] != version:
+            group.changes = (version, *endpoints_of(group, self._topics.find))
+        _, epoch, endpoints = group.changes
         known = epoch == request.endpoint_epoch
         return replace(response, endpoint_epoch=epoch, endpoints=None if known else endpoints)
 
@@ -552,7 +552,7 @@ class StreamsProtocol:
         if member.current.state != UNREVOKED:
             self._timers.cancel(key)
         elif anew or key not in self._timers:
-            self._timers.set(key, now_s + member.said.rebalance_timeout_ms / 1000)
+            self._timers.set(key, now_s + member.subscription.rebalance_timeout_ms / 1000)
 
     def expire(self, group: StreamsGroupState, key: GroupTimerKey) -> GroupResult:
         """Handle a timeout."""

@@ -30,14 +30,14 @@ from .topology import ConfiguredTopology
 
 NOTHING = StreamsCurrentValue(epoch=0, previous_epoch=0)
 """The assignment of a new member."""
-UNSAID = StreamsMemberValue()
+EMPTY_SUBSCRIPTION = StreamsMemberValue()
 """The description of a member that has not sent one."""
 
 
 class StreamsMember(msgspec.Struct, frozen=True):
     """One member: its own description and its assignment."""
 
-    said: StreamsMemberValue
+    subscription: StreamsMemberValue
     current: StreamsCurrentValue = NOTHING
 
     @property
@@ -67,7 +67,9 @@ class StreamsGroupState:
         self.planned: tuple[int, Topology, ConfiguredTopology] | None = (
             None  # the last plan, for a version of the topics
         )
-        self.told: tuple[int, int, tuple[EndpointPartitions, ...]] | None = None  # the same, with the endpoints' epoch
+        self.changes: tuple[int, int, tuple[EndpointPartitions, ...]] | None = (
+            None  # the same, with the endpoints' epoch
+        )
         self.empty_since_ms = 0  # wall clock time from which expiry is counted, if there are no members
 
     @property
@@ -89,7 +91,7 @@ class StreamsGroupState:
     def replay(self, record: GroupRecord) -> None:
         """Apply a record. Records are replayed in the log's order, whether compacted or not."""
         key, value = record.key, record.value
-        self.told = None
+        self.changes = None
         if isinstance(key, MemberKey):
             self._replay_member(key.kind, key.member_id, value)
             return
@@ -103,7 +105,7 @@ class StreamsGroupState:
 
     def _replay_member(self, kind: int, member_id: str, value: object) -> None:
         if kind == MEMBER:
-            self._said(member_id, value if isinstance(value, StreamsMemberValue) else None)
+            self._subscription(member_id, value if isinstance(value, StreamsMemberValue) else None)
         elif kind == TARGET_MEMBER and isinstance(value, StreamsTargetValue):
             self.target[member_id] = value.tasks
         elif kind == TARGET_MEMBER:
@@ -111,25 +113,31 @@ class StreamsGroupState:
         elif kind == CURRENT:
             self._owns(member_id, value if isinstance(value, StreamsCurrentValue) else NOTHING)
 
-    def _said(self, member_id: str, said: StreamsMemberValue | None) -> None:
+    def _subscription(self, member_id: str, subscription: StreamsMemberValue | None) -> None:
         before = self.members.get(member_id)
-        if before is not None and (instance := before.said.instance_id) and self.instances.get(instance) == member_id:
+        if (
+            before is not None
+            and (instance := before.subscription.instance_id)
+            and self.instances.get(instance) == member_id
+        ):
             del self.instances[instance]
-        if said is None:
+        if subscription is None:
             self._owns(member_id, NOTHING)
             self.members.pop(member_id, None)
             self.shutdown_by = self.shutdown_by if self.members else None
             return
-        self.members[member_id] = StreamsMember(said, before.current if before is not None else NOTHING)
-        if said.instance_id is not None:
-            self.instances[said.instance_id] = member_id
+        self.members[member_id] = StreamsMember(subscription, before.current if before is not None else NOTHING)
+        if subscription.instance_id is not None:
+            self.instances[subscription.instance_id] = member_id
 
     def _owns(self, member_id: str, current: StreamsCurrentValue) -> None:
         member = self.members.get(member_id)
         if member is None:
             if current is NOTHING:
                 return  # a tombstone that follows that of its member
-            member = StreamsMember(UNSAID)  # after compaction, a member's description may follow its assignment
+            member = StreamsMember(
+                EMPTY_SUBSCRIPTION
+            )  # after compaction, a member's description may follow its assignment
         for task in member.current.held.active:
             if self.owners.get(task) == member_id:
                 del self.owners[task]
@@ -137,7 +145,7 @@ class StreamsGroupState:
             self.holders[task] = self.holders.get(task, frozenset()) - {member_id}
             if not self.holders[task]:
                 del self.holders[task]
-        self.members[member_id] = StreamsMember(member.said, current)
+        self.members[member_id] = StreamsMember(member.subscription, current)
         self.owners |= dict.fromkeys(current.held.active, member_id)
         for task in current.held:
             self.holders[task] = self.holders.get(task, frozenset()) | {member_id}

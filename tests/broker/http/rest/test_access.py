@@ -123,8 +123,8 @@ def test_a_password_does_not_cross_the_network_in_plain_text(ask: Rest, monkeypa
         ("PATCH", "/v1/users/far", {"password": "x"}),
         ("POST", "/v1/tokens", {"user": "far"}),
     ):
-        status, why = ask.refused(method, path, body)
-        assert (status, "only with TLS" in why) == (403, True)
+        status, reason = ask.refused(method, path, body)
+        assert (status, "only with TLS" in reason) == (403, True)
 
 
 def test_the_mode_is_changed_when_no_client_would_be_refused(ask: Rest, servers: LocalCluster) -> None:
@@ -158,8 +158,8 @@ def test_the_mode_is_changed_when_no_client_would_be_refused(ask: Rest, servers:
         ("POST", "/v1/tokens", {"user": "root"}),
         ("POST", "/v1/security", {"mode": "open"}),
     ):
-        status, why = ask.refused(*asked)
-        assert (status, "User:shop may not" in why) == (403, True), asked
+        status, reason = ask.refused(*asked)
+        assert (status, "User:shop may not" in reason) == (403, True), asked
 
     ask.login = "root", "secret and long"
     secret = ask("POST", "/v1/tokens", {"user": "shop", "expires_s": 600})["secret"]

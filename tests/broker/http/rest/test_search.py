@@ -66,21 +66,21 @@ def servers() -> Iterator[LocalCluster]:
 
 
 def found(servers: LocalCluster, find: str, more: str) -> tuple[list[int], dict[str, object]]:
-    answer = ask(servers, f"/v1/topics/orders/search?find={quote(find)}{more}")
-    return [json.loads(record["value"]["data"])["number"] for record in answer["records"]], answer
+    response = ask(servers, f"/v1/topics/orders/search?find={quote(find)}{more}")
+    return [json.loads(record["value"]["data"])["number"] for record in response["records"]], response
 
 
 def test_a_topic_is_searched_from_the_newest_record_back(servers: LocalCluster) -> None:
-    numbers, answer = found(servers, ".state=paid", "")
-    assert (numbers, answer["searched"], answer["more"]) == ([2_007, 1_007, 7], 3_000, None)
-    assert answer["back_to"] == 1_700_000_000_000
+    numbers, response = found(servers, ".state=paid", "")
+    assert (numbers, response["searched"], response["more"]) == ([2_007, 1_007, 7], 3_000, None)
+    assert response["back_to"] == 1_700_000_000_000
 
 
 def test_a_search_goes_on_where_it_stopped(servers: LocalCluster) -> None:
     numbers, more, searched = list[int](), "", 0
     while more is not None:
-        some, answer = found(servers, "paid", f"&limit=1&more={more}")
-        numbers, more, searched = numbers + some, answer["more"], searched + answer["searched"]
+        some, response = found(servers, "paid", f"&limit=1&more={more}")
+        numbers, more, searched = numbers + some, response["more"], searched + response["searched"]
     assert (numbers, searched) == ([2_007, 1_007, 7], 3_000)
 
 
@@ -91,8 +91,8 @@ def test_what_cannot_be_searched_is_refused(servers: LocalCluster) -> None:
         ("find=a&more=9:1", "not from an answer"),
         ("find=a&limit=0", "use 1 to 500"),
     ):
-        status, why = refused(servers, f"/v1/topics/orders/search?{query}")
-        assert (status, said in why) == (400, True), why
+        status, reason = refused(servers, f"/v1/topics/orders/search?{query}")
+        assert (status, said in reason) == (400, True), reason
     assert refused(servers, "/v1/topics/nothing/search?find=a")[0] == 404
 
 
@@ -100,6 +100,6 @@ def test_a_search_reads_no_record_twice_in_small_windows(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(search, "WINDOW_BYTES", 2_000)
-    numbers, answer = found(servers, "number", "&limit=500&partition=1")
-    assert len(numbers) == len(set(numbers)) == answer["searched"]
+    numbers, response = found(servers, "number", "&limit=500&partition=1")
+    assert len(numbers) == len(set(numbers)) == response["searched"]
     assert max(numbers) == 2_998

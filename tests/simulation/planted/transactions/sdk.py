@@ -50,7 +50,7 @@ async def _leaves_it_open_without_answers(
         await abort(transaction, *rest)
 
 
-async def _goes_on(known: TransactionalId, ended: Any, patience_s: float) -> None:
+async def _goes_on(known: TransactionalId, ended: Any, timeout_s: float) -> None:
     known.leave_empty()
 
 
