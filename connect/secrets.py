@@ -70,7 +70,6 @@ class HidingFormatter(logging.Formatter):
     """Formats log records without secrets."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """See logging.Formatter."""
         return hide(super().format(record))
 
 

@@ -46,12 +46,10 @@ class MemoryOffsetStore:
         self.is_cut = False  # set once the process that uses it counts as dead
 
     async def positions(self) -> Mapping[bytes, Any]:
-        """See OffsetStore.positions."""
         return {key: position_of(value) for key, value in self.stored.items()}
 
     @asynccontextmanager
     async def begin(self) -> "AsyncIterator[MemorySourceOutputs]":
-        """See OffsetStore.begin."""
         outputs = MemorySourceOutputs()
         yield outputs
         await asyncio.sleep(0)
@@ -66,28 +64,22 @@ class MemoryOffsetStore:
 
 
 class MemorySourceOutputs:
-    """See SourceOutputs."""
-
     def __init__(self) -> None:
         self.records: list[Record] = []
         self.positions: dict[bytes, bytes] = {}
 
     def send(self, record: Record) -> None:
-        """See SourceOutputs.send."""
         encoded(record.key), encoded(record.value)
         self.records.append(record)
 
     def send_all(self, records: Records) -> bool:
-        """See SourceOutputs.send_all."""
         self.records += records
         return True
 
     def store(self, unit: Any, position: Any) -> None:
-        """See SourceOutputs.store."""
         self.positions[unit_key("", unit)] = position_value(position)
 
     def savepoint(self) -> Callable[[], None]:
-        """See SourceOutputs.savepoint."""
         length = len(self.records)
 
         def roll_back() -> None:
@@ -95,8 +87,7 @@ class MemorySourceOutputs:
 
         return roll_back
 
-    async def room(self) -> None:
-        """See SourceOutputs.room."""
+    async def room(self) -> None: ...
 
 
 async def read_source(source: Source, ledger: MemoryOffsetStore | None = None) -> list[Seen]:

@@ -51,7 +51,8 @@ class TopicPartition(NamedTuple):
 
 
 TopicPartitionKey = tuple[str, int]
-"""A TopicPartitionKey, or a plain tuple that equals one. Users may pass either, and hot paths create the cheaper one."""
+"""A TopicPartitionKey, or a plain tuple that equals one. Users may pass either, and hot paths create the cheaper one.
+"""
 
 
 class TopicIdPartition(NamedTuple):

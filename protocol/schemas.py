@@ -7,7 +7,9 @@ from .message import Message
 DEFAULT_CONTEXT = "."
 """A context is a set of subjects. ``:.staging:orders`` is the subject ``orders`` in the context ``.staging``."""
 OWNERS = "owners"
-"""Before the path of an id, a GUID or a version: asks for the list of its ``SchemaOwner``s (level 3). Only nodes need it."""
+"""Before the path of an id, a GUID or a version: asks for the list of its ``SchemaOwner``s (level 3). Only nodes need
+it.
+"""
 
 
 class SchemaOwner(msgspec.Struct, frozen=True, order=True):

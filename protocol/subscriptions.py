@@ -12,9 +12,9 @@ import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from ottla.broker.kafka.codec.primitives import INT16, INT32, Cursor, Malformed, string
 from ottla.log.model import TopicPartition
 
-_I16, _I32 = struct.Struct(">h"), struct.Struct(">i")
 VERSION = 2
 OWNED_SINCE, GENERATION_SINCE = 1, 2
 
@@ -37,85 +37,67 @@ class MemberSubscription:
 def encode_subscription(member: MemberSubscription) -> bytes:
     """Return the encoded subscription. The instance id is not part of it."""
     generation = -1 if member.generation is None else member.generation
-    topics = b"".join(_string(topic) for topic in sorted(member.topics))
-    data = _I32.pack(len(member.user_data) or -1) + member.user_data
-    parts = (_I16.pack(VERSION), _I32.pack(len(member.topics)), topics, data, _partitions(member.owned))
-    return b"".join((*parts, _I32.pack(generation)))
+    topics = b"".join(string(topic, False) for topic in sorted(member.topics))
+    data = INT32.pack(len(member.user_data) or -1) + member.user_data
+    parts = (INT16.pack(VERSION), INT32.pack(len(member.topics)), topics, data, _partitions(member.owned))
+    return b"".join((*parts, INT32.pack(generation)))
 
 
 def decode_subscription(data: bytes, instance_id: str | None = None) -> MemberSubscription:
     """Decode a subscription of any version; fields of unknown versions are ignored. Raises ValueError."""
-    reader = _Bytes(data)
-    version = reader.i16()
-    topics = tuple(reader.string() for _ in range(reader.count()))
-    user_data = reader.data()
+    reader = _ConsumerProtocolCursor(data)
+    version = reader.int16()
+    topics = tuple(reader.topic() for _ in range(reader.count()))
+    user_data = bytes(reader.bytes_(flexible=False) or b"")
     owned = reader.partitions() if version >= OWNED_SINCE else frozenset()
-    generation = reader.i32() if version >= GENERATION_SINCE else -1
+    generation = reader.int32() if version >= GENERATION_SINCE else -1
     return MemberSubscription(topics, owned, None if generation < 0 else generation, instance_id, user_data)
 
 
 def encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
     """Return the encoded assignment of one member."""
-    return b"".join((_I16.pack(0), _partitions(partitions), _I32.pack(-1)))
+    return b"".join((INT16.pack(0), _partitions(partitions), INT32.pack(-1)))
 
 
 def decode_assignment(data: bytes) -> frozenset[TopicPartition]:
     """Decode an assignment. No bytes mean no partitions: the leader did not know this member. Raises ValueError."""
     if not data:
         return frozenset()
-    reader = _Bytes(data)
-    reader.i16()
+    reader = _ConsumerProtocolCursor(data)
+    reader.int16()
     return reader.partitions()
-
-
-def _string(text: str) -> bytes:
-    data = text.encode()
-    return _I16.pack(len(data)) + data
 
 
 def _partitions(keys: Iterable[TopicPartition]) -> bytes:
     topics: dict[str, list[int]] = {}
     for topic, number in sorted(keys):
         topics.setdefault(topic, []).append(number)
-    parts = [_I32.pack(len(topics))]
+    parts = [INT32.pack(len(topics))]
     for topic, numbers in topics.items():
-        parts += [_string(topic), _I32.pack(len(numbers)), *map(_I32.pack, numbers)]
+        parts += [string(topic, False), INT32.pack(len(numbers)), *map(INT32.pack, numbers)]
     return b"".join(parts)
 
 
-class _Bytes:
+class _ConsumerProtocolCursor(Cursor):
+    what = "message"
+
     def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._at = 0
-
-    def _take(self, size: int) -> bytes:
-        taken = self._data[self._at : self._at + size]
-        if size < 0 or len(taken) != size:
-            raise ValueError(f"the data has {len(self._data)} bytes, but {size} are needed at byte {self._at}")
-        self._at += size
-        return taken
-
-    def i16(self) -> int:
-        return int(_I16.unpack(self._take(2))[0])
-
-    def i32(self) -> int:
-        return int(_I32.unpack(self._take(4))[0])
+        super().__init__(memoryview(data))
 
     def count(self) -> int:
-        count = self.i32()
-        if not 0 <= count <= len(self._data):  # each entry takes at least a byte
-            raise ValueError(f"a count of {count} is impossible in {len(self._data)} bytes")
+        count = self.int32()
+        if not 0 <= count <= self._size:  # each entry takes at least a byte
+            raise Malformed(f"a count of {count} is impossible in {self._size} bytes")
         return count
 
-    def string(self) -> str:
-        return self._take(self.i16()).decode()
-
-    def data(self) -> bytes:
-        return self._take(max(0, self.i32()))
+    def topic(self) -> str:
+        if (name := self.string(flexible=False)) is None:
+            raise Malformed("a topic is null")
+        return name
 
     def partitions(self) -> frozenset[TopicPartition]:
         found: set[TopicPartition] = set()
         for _ in range(self.count()):
-            topic = self.string()
-            found.update(TopicPartition(topic, self.i32()) for _ in range(self.count()))
+            topic = self.topic()
+            found.update(TopicPartition(topic, self.int32()) for _ in range(self.count()))
         return frozenset(found)

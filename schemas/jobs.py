@@ -89,7 +89,6 @@ def show(job: Render) -> str:
 
 
 def find_twin(job: FindEquivalent) -> int | None:
-    """See FindEquivalent."""
     kind, text = job.schema
     sought = {text.schema}
     if job.normalize and kind == "AVRO":  # it may have the normal form of level 2

@@ -1,4 +1,5 @@
-"""Does jobs with large schemas in a short process: ``python -m ottla.schemas.subprocess_runner``, with the job on standard input.
+"""Does jobs with large schemas in a short process: ``python -m ottla.schemas.subprocess_runner``, with the job on
+standard input.
 
 Python runs one thread at a time. So a schema that takes a second to check would slow down everything else that this
 process does, even if another thread checked it.

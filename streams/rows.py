@@ -124,7 +124,6 @@ class TimedBatch(InputBatch):
         return made
 
     def part(self, begin: int, end: int | None = None) -> "TimedBatch":
-        """See InputBatch.part."""
         more = (column[begin:end] for column in (self.watermarks, self.own, self.written))
         return TimedBatch.of(super().part(begin, end), *more)
 

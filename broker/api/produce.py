@@ -190,7 +190,6 @@ class PendingProduce(DelayedProduce):
 
     @property
     def failed(self) -> bool:
-        """See DelayedProduce.failed."""
         return any(result is not None and result.error for result in self._results)
 
     def _replica_for(self, target: ProducePartition, named: set[Replica]) -> Replica:
@@ -287,7 +286,6 @@ class PendingProduce(DelayedProduce):
     # --- response ----------------------------------------------------------------------------------------------------
 
     def when_done(self, on_done: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
-        """See DelayedProduce.when_done."""
         self._on_done = on_done
         if not self._waiting and not self.deferred:
             self._finish()
@@ -296,7 +294,6 @@ class PendingProduce(DelayedProduce):
         self._deadline = deadlines.add(min(self._request.timeout_ms / 1000, WAIT_S_MAX), self._give_up)
 
     def forget(self) -> None:
-        """See DelayedProduce.forget."""
         self._over, self._on_done = True, None
         if self._deadlines is not None:
             self._deadlines.discard(self._deadline)
@@ -389,18 +386,15 @@ class FastPathProduce(DelayedProduce):
 
     @property
     def failed(self) -> bool:
-        """See DelayedProduce.failed."""
         return self._result.error is not _NO_ERROR
 
     def when_done(self, on_done: Callable[[ProduceResponse], None], deadlines: Deadlines) -> None:
-        """See DelayedProduce.when_done."""
         if self._waits_at is None:
             on_done(ProduceResponse((self._result,)))
         else:
             self._asked = on_done, deadlines, deadlines.add(self._request.timeout_ms / 1000, self._give_up)
 
     def forget(self) -> None:
-        """See DelayedProduce.forget."""
         if self._asked is not None:
             (_, deadlines, deadline), self._asked = self._asked, None
             deadlines.discard(deadline)

@@ -1,4 +1,4 @@
-"""Kafka's primitive types, for the records of coordinators. No I/O.
+"""Encodes and decodes the fields of the records of coordinators, with the types of protocol/primitives.py. No I/O.
 
 Keys and older values have lengths of fixed size. Newer values are "flexible" (KIP-482): a length is an unsigned varint,
 one larger than the length so that 0 means null, and tagged fields end every struct.
@@ -9,23 +9,15 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from ottla.broker.kafka.codec.primitives import INT64, Cursor, topic_id_of, uvarint
 from ottla.log.model import TopicId
 
 T = TypeVar("T")
+_INT8 = struct.Struct(">b")
 
 
 class BadCoordinatorRecord(ValueError):
-    """The bytes are not a valid record of a coordinator."""
-
-
-def varint(value: int) -> bytes:
-    """Encode an unsigned varint: seven bits in each byte, the lowest first."""
-    out = bytearray()
-    while value >= 0x80:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
+    pass
 
 
 def i8(value: int) -> bytes:
@@ -60,17 +52,17 @@ def octets(data: bytes) -> bytes:
 
 def compact(text: str | None) -> bytes:
     """Encode a flexible string."""
-    return b"\0" if text is None else varint(len(data := text.encode()) + 1) + data
+    return b"\0" if text is None else uvarint(len(data := text.encode()) + 1) + data
 
 
 def compact_octets(data: bytes) -> bytes:
     """Encode flexible bytes."""
-    return varint(len(data) + 1) + data
+    return uvarint(len(data) + 1) + data
 
 
 def compact_array(items: Sequence[T], encode: Callable[[T], bytes]) -> bytes:
     """Encode a flexible array."""
-    return varint(len(items) + 1) + b"".join(map(encode, items))
+    return uvarint(len(items) + 1) + b"".join(map(encode, items))
 
 
 NO_TAGS = b"\0"
@@ -78,101 +70,63 @@ NO_TAGS = b"\0"
 
 def tags(fields: dict[int, bytes]) -> bytes:
     """Encode tagged fields, given by number."""
-    return varint(len(fields)) + b"".join(varint(n) + varint(len(f)) + f for n, f in sorted(fields.items()))
+    return uvarint(len(fields)) + b"".join(uvarint(n) + uvarint(len(f)) + f for n, f in sorted(fields.items()))
 
 
-def uuid(topic_id: TopicId) -> bytes:
-    """Encode a topic id as 16 bytes."""
-    return base64.urlsafe_b64decode(topic_id + "==")
+class RecordCursor(Cursor):
+    """Decodes what the functions above encode. Null counts as empty, except where a method is called nullable."""
 
-
-class RecordCursor:
-    """Decodes what the functions above encode. Raises BadCoordinatorRecord if the data is too short."""
+    what = "record"
 
     def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._at = 0
+        super().__init__(memoryview(data))
 
     def take(self, size: int) -> bytes:
-        """Return the next ``size`` bytes."""
-        end = self._at + size
-        if size < 0 or end > len(self._data):
-            raise BadCoordinatorRecord(f"{size} bytes at {self._at} do not fit a record of {len(self._data)}")
-        piece, self._at = self._data[self._at : end], end
-        return piece
+        """Return a copy of the next ``size`` bytes."""
+        return bytes(self.raw(size))
 
     def i8(self) -> int:
-        """Read an integer of 8 bits."""
-        return int(struct.unpack(">b", self.take(1))[0])
+        return int(self.fields(_INT8)[0])
 
-    def i16(self) -> int:
-        """Read an integer of 16 bits."""
-        return int(struct.unpack(">h", self.take(2))[0])
-
-    def i32(self) -> int:
-        """Read an integer of 32 bits."""
-        return int(struct.unpack(">i", self.take(4))[0])
+    i16 = Cursor.int16
+    i32 = Cursor.int32
 
     def i64(self) -> int:
-        """Read an integer of 64 bits."""
-        return int(struct.unpack(">q", self.take(8))[0])
+        return int(self.fields(INT64)[0])
 
-    def varint(self) -> int:
-        """Read an unsigned varint of at most 35 bits."""
-        value = 0
-        for shift in range(0, 35, 7):
-            byte = self.take(1)[0]
-            value |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                return value
-        raise BadCoordinatorRecord("a varint has more than five bytes")
+    def nullable_text(self) -> str | None:
+        return self.string(flexible=False)
 
-    def nullable_string(self) -> str | None:
-        """Read a string, or None for null."""
-        size = self.i16()
-        return None if size == -1 else _text(self.take(size))
-
-    def string(self) -> str:
-        """Read a string; null counts as empty."""
-        return self.nullable_string() or ""
+    def text(self) -> str:
+        return self.string(flexible=False) or ""
 
     def octets(self) -> bytes:
-        """Read bytes; null counts as empty."""
-        size = self.i32()
-        return b"" if size == -1 else self.take(size)
+        return bytes(self.bytes_(flexible=False) or b"")
 
     def nullable_compact(self) -> str | None:
-        """Read a flexible string, or None for null."""
-        size = self.varint()
-        return None if size == 0 else _text(self.take(size - 1))
+        return self.string(flexible=True)
 
     def compact(self) -> str:
-        """Read a flexible string; null counts as empty."""
-        return self.nullable_compact() or ""
+        return self.string(flexible=True) or ""
 
     def compact_octets(self) -> bytes:
-        """Read flexible bytes; null counts as empty."""
-        return self.take(max(0, self.varint() - 1))
+        return bytes(self.bytes_(flexible=True) or b"")
 
     def array(self, read: Callable[[], T]) -> list[T]:
         """Read an array, whose elements ``read`` returns."""
-        return [read() for _ in range(self.i32())]
+        return [read() for _ in range(self.int32())]
 
     def compact_array(self, read: Callable[[], T]) -> list[T]:
         """Read a flexible array, whose elements ``read`` returns."""
-        return [read() for _ in range(self.varint() - 1)]
+        return [read() for _ in range(self.uvarint() - 1)]
 
     def uuid(self) -> TopicId:
-        """Read a topic id."""
-        return TopicId(base64.urlsafe_b64encode(self.take(16)).rstrip(b"=").decode())
+        return topic_id_of(self.take(16))
 
-    def tags(self) -> dict[int, bytes]:
+    def tagged_fields(self) -> dict[int, bytes]:
         """Read tagged fields, by number."""
-        return {self.varint(): self.take(self.varint()) for _ in range(self.varint())}
+        return {self.uvarint(): self.take(self.uvarint()) for _ in range(self.uvarint())}
 
 
-def _text(data: bytes) -> str:
-    try:
-        return data.decode()
-    except UnicodeDecodeError as error:
-        raise BadCoordinatorRecord(str(error)) from error
+varint = 0
+uuid = 0

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import structlog
 
+from ottla.log.environment.backoff import Backoff
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.client.producer import Producer
@@ -32,7 +33,7 @@ class DeadLetterWriter:
 
     async def bury(self, served: SharePartition, offset: Offset) -> None:
         """Write the dead letter of a job. This is tried until it is stored, or another broker has to do it."""
-        pause_s = RETRY_S_MIN
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while served.leads and served.jobs is not None and (job := served.jobs.dying.get(offset)) is not None:
             topic = served.limits().dead_letter_topic
             if not topic:
@@ -45,8 +46,7 @@ class DeadLetterWriter:
                 )
             else:
                 return
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, RETRY_S_MAX)
+            await asyncio.sleep(backoff.next_s())
 
     async def _write(self, served: SharePartition, offset: Offset, job: InFlightRecord, topic: str) -> None:
         client = await self._client()

@@ -132,7 +132,6 @@ class SdkHandlers:
             await (await self._opened(NODE)).rest.around.metrics.now()
 
     async def bury(self, served: "SharePartition", offset: Offset) -> None:
-        """See DeadLetterWriter.bury."""
         await (await self._opened(NODE)).dead_letters.bury(served, offset)
 
     async def producer(self) -> "Producer":

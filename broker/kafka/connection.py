@@ -142,7 +142,10 @@ class RequestProcessor(Protocol):
     def begin_fast_produce(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
     ) -> DelayedProduce | None:
-        """Append the batch of a usual request; ``on_done`` gets the response. Returns None for others. Raises CloseConnection."""
+        """Append the batch of a usual request; ``on_done`` gets the response.
+
+        Returns None for others. Raises CloseConnection.
+        """
 
     def handle_fast_fetch(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview

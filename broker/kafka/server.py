@@ -315,7 +315,10 @@ class KafkaServer:
         )
 
     def _view_for_short_path(self, caller: KafkaClient, header: RequestHeader) -> BrokerView | None:
-        """Return None if the request needs the general path, because of quotas or a missing login. Raises CloseConnection."""
+        """Return None if the request needs the general path, because of quotas or a missing login.
+
+        Raises CloseConnection.
+        """
         assert self._served is not None
         view = self._served.view
         if view.api.meter.is_set:

@@ -1,21 +1,19 @@
 """Times each request of a client by phase, counts the errors in its response, and logs it if it was slow.
 
-This corresponds to Kafka's RequestChannel and RequestMetrics. A listener creates a ``RequestTiming`` when it has read a whole
-request, and finishes it when the socket has accepted the response. Handlers count nothing themselves, so a request
-that passes several handlers is counted once.
+This corresponds to Kafka's RequestChannel and RequestMetrics. A listener creates a ``RequestTiming`` when it has read a
+whole request, and finishes it when the socket has accepted the response. Handlers count nothing themselves, so a
+request that passes several handlers is counted once.
 
     received         started                                    ready            sent
        |---- queue ----|---- local and remote, in any order ----|----- send -----|
 
-queue     the request waits for earlier requests of its connection, or for memory
-local     this node works on it
-remote    it waits for something else: replicas, a sync of the log, the quorum, another node, or new records
-send      the response waits for earlier responses, and for the client to read it
-total     the sum of these four
-throttle  the delay that quotas impose. As in Kafka, it is no part of the total
+queue     the request waits for earlier requests of its connection, or for memory local     this node works on it remote
+it waits for something else: replicas, a sync of the log, the quorum, another node, or new records send      the
+response waits for earlier responses, and for the client to read it total     the sum of these four throttle  the delay
+that quotas impose. As in Kafka, it is no part of the total
 
-The fast paths stamp these times themselves. ``RequestTiming.run`` measures a coroutine: its steps are local time, and the time
-between them is remote, unless ``waiting_as`` names another phase.
+The fast paths stamp these times themselves. ``RequestTiming.run`` measures a coroutine: its steps are local time, and
+the time between them is remote, unless ``waiting_as`` names another phase.
 """
 
 import math

@@ -216,15 +216,12 @@ class HttpPortLimits(ClientPortLimits):
         self.refusal = _refusal(budgets.files.reason)
 
     def is_short_of_files(self, descriptor: int) -> bool:
-        """See PortLimits."""
         return descriptor >= self._files.clients_end + OPERATOR_FILES
 
     def may_be_of_node(self, descriptor: int) -> bool:
-        """See PortLimits."""
         return descriptor < self._files.limit - LAST_FILES
 
     def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
-        """See PortLimits."""
         return (guard := self._guard()) is not None and guard.is_of_node(transport)
 
 

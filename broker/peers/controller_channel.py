@@ -11,6 +11,7 @@ from typing import Protocol
 import msgspec
 import structlog
 
+from ottla.log.environment.backoff import Backoff
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.scheduling import until_tick_s
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
@@ -220,7 +221,7 @@ class ControllerChannel:
 
     async def commit_index(self) -> int:
         """Return the quorum's commit index as an active controller knows it. Works before this broker is registered."""
-        rest_s = FIRST_RETRY_S
+        backoff = Backoff(FIRST_RETRY_S, RETRY_S)
         while True:
             link = await self._connected()
             if link is not None:
@@ -231,8 +232,7 @@ class ControllerChannel:
                 else:
                     if response.active:
                         return response.commit_index
-            await asyncio.sleep(rest_s)
-            rest_s = min(2 * rest_s, RETRY_S)
+            await asyncio.sleep(backoff.next_s())
 
     async def barrier(self, timeout_s: float) -> int:
         """Have the quorum commit an empty entry, and return its index. Raises ControllerUnavailable."""
@@ -453,7 +453,10 @@ class ReadIndexRequest(msgspec.Struct, frozen=True, tag="read_index"):
 
 
 class BarrierResponse(msgspec.Struct, frozen=True, tag="barred"):
-    """The answer to a ``BarrierRequest`` or ``ReadIndexRequest``. ``index`` is None if this node cannot confirm that it leads."""
+    """The answer to a ``BarrierRequest`` or ``ReadIndexRequest``.
+
+    ``index`` is None if this node cannot confirm that it leads.
+    """
 
     index: int | None
 

@@ -5,6 +5,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from collections.abc import Iterable
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 
@@ -49,6 +50,20 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True):
             and self.not_before_ms == before.not_before_ms
             and self.uncounted == before.uncounted
         )
+
+
+def merged(ranges: Iterable[StateBatch]) -> list[StateBatch]:
+    """Return sorted ranges with equal neighbours joined."""
+    joined: list[StateBatch] = []
+    for each in ranges:
+        if joined and each.continues(joined[-1]):
+            before = joined[-1]
+            joined[-1] = StateBatch(
+                before.first, each.last, each.state, each.taking, each.held, each.not_before_ms, each.uncounted
+            )
+        else:
+            joined.append(each)
+    return joined
 
 
 class SharePartitionKey(NamedTuple):

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import structlog
 
+from ottla.log.environment.backoff import Backoff
 from ottla.log.errors import CorruptBatch, LogError, UnexpectedOffset
 from ottla.log.model import BrokerId, LeaderEpoch, TopicIdPartition, new_tuple
 from ottla.protocol.compact_fetch import CompactPosition, CompactResponse, PartitionNumbers
@@ -113,7 +114,7 @@ class ReplicaFetcher:
     # --- the stream --------------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        pause_s = RECONNECT_S[0]
+        backoff = Backoff(*RECONNECT_S)
         while True:
             try:
                 self._link = await self._connect()
@@ -126,9 +127,8 @@ class ReplicaFetcher:
             finally:
                 await self._hang_up()
             if self._was_answered:
-                pause_s = RECONNECT_S[0]
-            await asyncio.sleep(pause_s)
-            pause_s = min(pause_s * 2, RECONNECT_S[1])
+                backoff.reset()
+            await asyncio.sleep(backoff.next_s())
 
     async def _hang_up(self) -> None:
         link, self._link = self._link, None

@@ -145,13 +145,10 @@ class ClientPortLimits(PortLimits):
         self._budgets = budgets
 
     def is_short_of_files(self, descriptor: int) -> bool:
-        """See PortLimits."""
         return descriptor >= self._budgets.files.clients_end
 
     def refused(self) -> None:
-        """See PortLimits."""
         self._budgets.files.note_refusal("connection")
 
     def count(self, change: int, *, has_tls: bool) -> None:
-        """See PortLimits."""
         self._budgets.memory.count_connection(change, has_tls=has_tls)

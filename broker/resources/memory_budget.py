@@ -383,18 +383,15 @@ class ArrivingMessage:
         self.is_waiting = False
 
     def reserve(self, size: int) -> bool:
-        """See MessageMemory.reserve."""
         self.is_waiting = not self._reservation.reserve(size)
         self._reservation.depend_on(self._transport)
         return not self.is_waiting
 
     def release(self) -> None:
-        """See MessageMemory.release."""
         self.is_waiting = False
         self._reservation.release()
 
     def close(self) -> None:
-        """See MessageMemory.close."""
         self.release()
         self._on_granted = lambda: None
 

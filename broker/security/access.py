@@ -287,7 +287,6 @@ class Caller:
         return self._access.is_permitted(self, operation, resource_type, name, or_cluster=or_cluster)
 
     def while_authorized(self, authorize: Callable[[], None]) -> AbstractContextManager[None]:
-        """See Reauthorization.while_authorized."""
         return self._access.in_flight.while_authorized(authorize)
 
     def may(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:

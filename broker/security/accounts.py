@@ -148,13 +148,10 @@ class AccountsAndOwner(Accounts):
         return name == SECRET_OWNER and self._secret is not None
 
     def credential(self, name: str, mechanism: Mechanism | None = None) -> Credential:
-        """See Accounts.credential."""
         return self._of_secret if self._is_owner(name) else super().credential(name, mechanism)
 
     def login(self, name: str) -> Authentication | None:
-        """See Accounts.login."""
         return Authentication(name, 0) if self._is_owner(name) else super().login(name)
 
     def is_valid(self, login: Authentication) -> bool:
-        """See Accounts.is_valid."""
         return self._is_owner(login.user) or super().is_valid(login)

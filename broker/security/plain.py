@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import NamedTuple, TypeVar
 
+from ottla.log.environment.backoff import exponential_s
 from ottla.raft.metadata.security.state import Credential
 
 from .accounts import HASHES, Accounts, Authentication, LoginFailed, check_authzid
@@ -173,7 +174,7 @@ class FailedLogins:
         while len(self._failures) >= FAILED_HOSTS_MAX:
             del self._failures[next(iter(self._failures))]
         self._failures[host, user] = _Failures(count + 1, now_s)
-        return float(min(LAST_DELAY_S, FIRST_DELAY_S * 2 ** min(count, 10)))
+        return exponential_s(count, FIRST_DELAY_S, LAST_DELAY_S)
 
     async def wait(self, host: str, user: str) -> None:
         """Wait before a failure is answered."""

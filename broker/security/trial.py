@@ -73,7 +73,10 @@ class Trial:
         self.left_out = 0  # requests that would be refused for a reason that is not remembered
 
     def note(self, asking: TrialSender, lack: tuple[str, str, str], roles: frozenset[str] = NO_ROLES) -> None:
-        """Count a request that mode ``on`` would refuse to a client with these roles. ``lack`` has a MissingPermission's fields."""
+        """Count a request that mode ``on`` would refuse to a client with these roles.
+
+        ``lack`` has a MissingPermission's fields.
+        """
         source = (asking.principal, asking.program, asking.host)
         times = self._seen.get(source, _NOTHING).get(lack)
         if times is None:

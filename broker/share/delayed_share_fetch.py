@@ -18,9 +18,9 @@ from .share_partition import AcquiredRecords, SharePartition
 class ShareFetch(NamedTuple):
     """A request for up to ``jobs_max`` jobs, which waits up to ``wait_s`` if there are none.
 
-    With a ``jobs_max`` of 0, it only asks which partitions have jobs. ``wait_id`` names it for ``SharePartitionManager.stop_waiting``.
-    A ``careful`` one gets fewer jobs together after failures, since such a worker settles all of them alike. With
-    ``whole_batches``, it may get a few jobs more than ``jobs_max``.
+    With a ``jobs_max`` of 0, it only asks which partitions have jobs. ``wait_id`` names it for
+    ``SharePartitionManager.stop_waiting``. A ``careful`` one gets fewer jobs together after failures, since such a
+    worker settles all of them alike. With ``whole_batches``, it may get a few jobs more than ``jobs_max``.
     """
 
     keys: tuple[SharePartitionKey, ...]
@@ -76,7 +76,6 @@ class DelayedShareFetch:
             each.add_waiter(self)
 
     def try_complete(self, share_partition: SharePartition) -> None:
-        """See served.FetchWaiter."""
         self.leave()
         fetch = self._fetch
         if not fetch.jobs_max:
@@ -95,7 +94,6 @@ class DelayedShareFetch:
         self.end()
 
     def ended(self, share_partition: SharePartition, refused: ApiError) -> None:
-        """See served.FetchWaiter."""
         self.refused[share_partition.key] = refused
         self.leave()
         self.end()

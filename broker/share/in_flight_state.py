@@ -18,9 +18,10 @@ from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
 from math import inf
 
+from ottla.log.environment.backoff import exponential_s
 from ottla.log.model import Offset
 
-from ..coordinator.share.records import merged
+from ..peers.share_messages import merged
 from ..peers.share_messages import StateBatch, StateResult, StoredState
 from .limits import ShareLimits
 from .record_states import (
@@ -554,7 +555,7 @@ class InFlightRecords(InFlightStates):
     def _usual_delay_ms(self, attempts: int) -> int:
         """Return the delay before the next attempt, which doubles each time. Up to a half of it is random."""
         limits = self._limits()
-        delay_s = min(limits.retry_s * 2.0 ** min(attempts - 1, 30), max(limits.retry_s_max, limits.retry_s))
+        delay_s = exponential_s(attempts - 1, limits.retry_s, max(limits.retry_s_max, limits.retry_s))
         return int(delay_s * 1000 * (1 - self._jitter() / 2))
 
     def expire(self, now_s: float, now_ms: int) -> None:

@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 
 import structlog
 
+from ottla.log.environment.backoff import Backoff
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
 from ottla.log.model import Offset
@@ -151,7 +152,7 @@ class SharePartition:
 
     async def _retry_forever(self, operation: StateOperation) -> StateResult | None:
         """Ask the keeper until it has answered. Returns None if this broker must not go on."""
-        pause_s = RETRY_S_MIN
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while self.leads:
             try:
                 result = await self._parts.carry_out(operation)
@@ -164,10 +165,9 @@ class SharePartition:
                     self._close_for(result)
                     return None
                 problem = result.message
-            if pause_s == RETRY_S_MAX:
+            if backoff.pause_s == RETRY_S_MAX:
                 log.warning("queue.keeper_silent", partition=str(self.replica.name), problem=problem)
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, RETRY_S_MAX)
+            await asyncio.sleep(backoff.next_s())
         self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
         return None
 
@@ -210,7 +210,6 @@ class SharePartition:
             self.replica.unwatch(self)
 
     def readable(self, replica: Replica) -> None:
-        """See replica.Reader."""
         if not self.leads:
             self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{self.replica.name} has another leader now"))
         else:
@@ -255,7 +254,8 @@ class SharePartition:
     ) -> AcquiredRecords | None:
         """Take up to ``count`` jobs that are available now. Send them after ``committed``. Raises ApiError.
 
-        ``careful`` is explained at ``InFlightRecords.take``. With ``whole_batches``, a few jobs more may complete a batch.
+        ``careful`` is explained at ``InFlightRecords.take``. With ``whole_batches``, a few jobs more may complete a
+        batch.
         """
         batch_end = self.stored.end_of_batch if whole_batches else None
         self.used_s = self.clock.monotonic()

@@ -66,7 +66,6 @@ class TlsBetweenNodes:
         self._context: ssl.SSLContext | None = None
 
     def context(self) -> ssl.SSLContext | None:
-        """See PeerTls.context."""
         now = self._certificates.now
         if now is None or (self._security().mode == "open" and not self._is_demanded):
             return None
@@ -76,7 +75,6 @@ class TlsBetweenNodes:
 
     @property
     def may_fall_back(self) -> bool:
-        """See PeerTls.may_fall_back."""
         return not self._is_demanded and not self._security().needs_tls
 
     async def demanded(self) -> bool:

@@ -56,7 +56,6 @@ class ConfiguredFiles:
         self._seen: object = None
 
     def load(self) -> LoadedCertificate:
-        """See CertificateSource.load."""
         self._seen = self._look()
         return load(self._files, self._clients)
 
@@ -118,7 +117,6 @@ class OwnCertificate:
         return load(self._files, self._clients)
 
     def has_news(self, now: LoadedCertificate | None) -> bool:
-        """See CertificateSource.has_news."""
         return (now is None or self._is_due(now)) and self._now_ms() >= self._again_ms
 
     def certify_worker(self, public_key: str, names: list[str], uri: str) -> str:

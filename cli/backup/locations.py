@@ -48,7 +48,6 @@ class DirectoryLocation:
         return str(self._path)
 
     async def sizes(self, folder: str) -> dict[str, int | None]:
-        """See BackupLocation.sizes."""
         return await asyncio.to_thread(self._sizes, folder)
 
     def _sizes(self, folder: str) -> dict[str, int | None]:
@@ -66,7 +65,6 @@ class DirectoryLocation:
         }
 
     async def read(self, name: str) -> bytes:
-        """See BackupLocation.read."""
         return await asyncio.to_thread(self._read, self._path / name)
 
     def _read(self, path: Path) -> bytes:
@@ -83,7 +81,6 @@ class DirectoryLocation:
             ) from error
 
     async def write(self, name: str, parts: Sequence[Buffer]) -> None:
-        """See BackupLocation.write."""
         path = self._path / name
         try:
             await asyncio.to_thread(self._write, path, parts)
@@ -113,7 +110,6 @@ class DirectoryLocation:
             temporary.unlink(missing_ok=True)
 
     async def remove(self, name: str) -> None:
-        """See BackupLocation.remove."""
         path = self._path / name
         try:
             await asyncio.to_thread(path.unlink, missing_ok=True)
@@ -121,7 +117,6 @@ class DirectoryLocation:
             raise _refused(path, error) from error
 
     async def settle(self) -> None:
-        """See BackupLocation.settle."""
         written, self._written = self._written, set()
         for path in {each for folder in written for each in (folder, folder.parent)}:
             await asyncio.to_thread(_sync, path)

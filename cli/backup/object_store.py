@@ -91,7 +91,6 @@ class BucketLocation:
         return self._url
 
     async def sizes(self, folder: str) -> dict[str, int | None]:
-        """See Place.sizes."""
         import obstore
 
         async def read() -> dict[str, int | None]:
@@ -103,7 +102,6 @@ class BucketLocation:
         return await self._retry_forever(folder, read)
 
     async def read(self, name: str) -> bytes:
-        """See Place.read."""
         import obstore
 
         async def read() -> bytes:
@@ -112,7 +110,6 @@ class BucketLocation:
         return await self._retry_forever(name, read)
 
     async def write(self, name: str, parts: Sequence[Buffer]) -> None:
-        """See Place.write."""
         import obstore
 
         data = b"".join(parts)
@@ -123,7 +120,6 @@ class BucketLocation:
         await self._retry_forever(name, write)
 
     async def remove(self, name: str) -> None:
-        """See Place.remove."""
         import obstore
 
         async def remove() -> None:

@@ -25,7 +25,6 @@ class SchemaReader:
         return self._read(lambda: self._reader.receive(chunk))
 
     def end(self) -> list[InputRecord]:
-        """See RecordParser."""
         return self._read(self._reader.end)
 
     def _read(self, read: Callable[[], list[InputRecord]]) -> list[InputRecord]:

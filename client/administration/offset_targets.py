@@ -35,7 +35,8 @@ class TargetTimestamp(NamedTuple):
 
 
 OffsetTarget = int | str | TargetTimestamp
-"""The target for one partition: an offset, ``earliest``, ``latest``, or the first record at or after a TargetTimestamp."""
+"""The target for one partition: an offset, ``earliest``, ``latest``, or the first record at or after a TargetTimestamp.
+"""
 
 
 def check_to(to: object, now_ms: int) -> dict[TopicPartitionKey, OffsetTarget] | OffsetTarget:
@@ -159,7 +160,8 @@ async def _offsets(
 
 
 async def _moments(cluster: Cluster, topic_id: TopicId, wanted: Mapping[int, OffsetTarget]) -> dict[int, int]:
-    """Return the offset of the first record at or after the TargetTimestamp, or else the end, for each partition with one.
+    """Return the offset of the first record at or after the TargetTimestamp, or else the end, for each partition with
+    one.
 
     Raises OttlaError.
     """

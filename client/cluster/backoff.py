@@ -1,5 +1,6 @@
 """The SDK's exponential backoff between retries."""
 
+from ottla.log.environment.backoff import Backoff as Backoff, exponential_s
 from ottla.log.environment.randomness import RandomSource
 
 FIRST_S = 0.02
@@ -13,5 +14,5 @@ def backoff_s(attempt: int, rng: RandomSource) -> float:
     The pause doubles from 20 ms up to 1 s. It varies by a fifth at random, so that clients that failed together do not
     retry together (KIP-580).
     """
-    pause_s = min(LONGEST_S, FIRST_S * 2.0 ** min(attempt, 16))
+    pause_s = exponential_s(attempt, FIRST_S, LONGEST_S)
     return pause_s * (1 - JITTER + 2 * JITTER * rng.random())

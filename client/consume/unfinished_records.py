@@ -118,13 +118,11 @@ class ColumnLease(Lease):
             self.records.append(next(more.records()))
 
     def drop(self, keys: Collection[TopicPartition]) -> int:
-        """See Lease.drop."""
         super().drop(keys)
         return sum(len(self._columns.pop(key).offsets) for key in keys if key in self._columns)
 
     @property
     def ahead(self) -> int:
-        """See Lease.ahead."""
         return sum(len(columns.offsets) for columns in self._columns.values())
 
 

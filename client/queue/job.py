@@ -236,15 +236,12 @@ class JobInThread(Job[Any, Any]):
         return converted
 
     def ack(self) -> Coroutine[Any, Any, None]:
-        """See ``Job.ack``."""
         return self._noted(super().ack())
 
     def retry(self, *, delay_s: float | None = None, reason: str = "") -> Coroutine[Any, Any, None]:
-        """See ``Job.retry``."""
         return self._noted(super().retry(delay_s=delay_s, reason=reason))
 
     def reject(self, reason: str = "") -> Coroutine[Any, Any, None]:
-        """See ``Job.reject``."""
         return self._noted(super().reject(reason))
 
     def _noted(self, call: Coroutine[Any, Any, None]) -> Coroutine[Any, Any, None]:

@@ -373,7 +373,6 @@ class Queue(Generic[K, V]):
         )
 
     async def settle(self, job: Job[Any, Any], how: str, delay_ms: int | None, reason: str) -> None:
-        """See Settles.settle."""
         assert self._fetcher is not None
         if how != RENEW:
             self._settled(job, how)

@@ -190,7 +190,10 @@ class AcknowledgementSender:
         return self._known[partition]
 
     def for_broker(self, broker: BrokerId) -> list[AcknowledgementRange]:
-        """Return what this broker must learn, to be sent with another request. See ``on_responses`` and ``retry_later``."""
+        """Return what this broker must learn, to be sent with another request.
+
+        See ``on_responses`` and ``retry_later``.
+        """
         if not self._acknowledgements:
             return []
         acknowledgements, self._acknowledgements = self._acknowledgements, []

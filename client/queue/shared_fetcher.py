@@ -76,7 +76,6 @@ class LockRenewalThread(threading.Thread):
                 return [held for held in self._held() if held.locks or held.waits or held.renewals]
 
     def run(self) -> None:
-        """See Thread.run."""
         while not self.ended.wait(LOOK_S):
             self._has_run.clear()
             try:

@@ -46,7 +46,6 @@ class AvroFormat(RecordFormatCodec[Any]):
         self._is_flat = record is not None and is_flat(record)
 
     def encode(self, value: Any, schema: str) -> bytes:
-        """See RecordFormatCodec."""
         if self._record is not None:
             if not isinstance(value, self._record):
                 raise TypeError(f"{value!r:.100} is not of type {self._record.__name__}")

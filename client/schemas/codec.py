@@ -157,7 +157,6 @@ class SchemaKind(NeedsCluster[T]):
 
     @property
     def plain(self) -> Codec[T]:
-        """See NeedsCluster.plain."""
         return self._form.plain
 
     def bound(self, cluster: Cluster, what: str) -> ClusterCodec[T]:
@@ -202,7 +201,6 @@ class BoundCodec(ClusterCodec[T]):
         return found
 
     async def learn(self, contents: Iterable[bytes | None]) -> bool:
-        """See ClusterCodec."""
         ids = {data[1:PREFIX_SIZE] for data in contents if data}
         await self._registry.learn(int.from_bytes(each, "big") for each in ids if len(each) == PREFIX_SIZE - 1)
         return True

@@ -25,11 +25,9 @@ class JsonFormat(RecordFormatCodec[Any]):
         self.schema = None if record is None else json.dumps(_schema(record, self.name), separators=(",", ":"))
 
     def encode(self, value: Any, schema: str) -> bytes:
-        """See RecordFormatCodec."""
         return self._encode(value)
 
     def decode(self, data: bytes, written: KnownSchema) -> Any:
-        """See RecordFormatCodec."""
         return self._decode(data)
 
 

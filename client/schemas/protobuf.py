@@ -37,11 +37,9 @@ class ProtobufFormat(RecordFormatCodec[Any]):
         self._place = _place(descriptor)
 
     async def references(self, registry: SchemaCache) -> tuple[Reference, ...]:
-        """See RecordFormatCodec."""
         return await _references(registry, self._file)
 
     def encode(self, value: Any, schema: str) -> bytes:
-        """See RecordFormatCodec."""
         if not isinstance(value, self._record):
             raise TypeError(f"{value!r:.100} is not of type {self._record.__name__}")
         try:
@@ -50,7 +48,6 @@ class ProtobufFormat(RecordFormatCodec[Any]):
             raise ValueError(str(error)) from error
 
     def decode(self, data: bytes, written: KnownSchema) -> Any:
-        """See RecordFormatCodec."""
         count, at = decode_varint(data, 0)
         for _ in range(count):
             _, at = decode_varint(data, at)

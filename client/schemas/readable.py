@@ -23,11 +23,9 @@ class Readable(NeedsCluster[bytes]):
 
     @property
     def plain(self) -> Codec[bytes]:
-        """See NeedsCluster.plain."""
         return FunctionCodec(bytes, bytes)
 
     def bound(self, cluster: Cluster, what: str) -> "ReadableCodec":
-        """See NeedsCluster."""
         return ReadableCodec(SchemaCache(cluster))
 
 
@@ -46,7 +44,6 @@ class ReadableCodec(ClusterCodec[bytes]):
         self._registry = registry
 
     def for_topic(self, topic: str) -> Any:
-        """See ClusterCodec."""
         raise NotImplementedError("this codec only reads")
 
     async def learn(self, contents: Iterable[bytes | None]) -> bool:

@@ -89,7 +89,6 @@ class SinkGroupInputs:
         return [columns for columns in found if (columns.topic, columns.partition) in owned]
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """See SinkInputs.commit."""
         owned = self._consumer.assignment
         await self._consumer.commit({place: end for place, end in ends.items() if place in owned})
 
@@ -145,7 +144,6 @@ class CheckedInputs(SinkGroupInputs):
         self._begun.update(places)
 
     async def read(self) -> Batch:
-        """See SinkInputs.read."""
         self._is_reading = True
         try:
             return await self._read()
@@ -172,11 +170,9 @@ class CheckedInputs(SinkGroupInputs):
         return batch
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """See SinkInputs.commit."""
         await self._positions.commit(self._consumer, ends)
 
     def is_behind(self) -> bool:
-        """See TrackedInputs.is_behind."""
         consumer = self._consumer
         if self._progress.is_waiting("transactions"):
             return True
@@ -186,11 +182,9 @@ class CheckedInputs(SinkGroupInputs):
         return bool(self._left) or is_holding or has_backlog(consumer)
 
     def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """See TrackedInputs.wrote."""
         self._positions.wrote(ends)
 
     async def suspect(self, records: Sequence[Record]) -> None:
-        """See TrackedInputs.suspect."""
         await self._positions.suspect(self._consumer, records)
 
     def _report_transactions(self) -> None:

@@ -89,7 +89,6 @@ class _Outputs:
         self._waiting: defaultdict[tuple[str, int | None], _Columns] = defaultdict(lambda: _Columns([], [], [], []))
 
     def send(self, record: Record) -> None:
-        """See SourceOutputs.send."""
         value, key = encoded(record.value), encoded(record.key)
         if record.timestamp_ms is not None and (reason := why_no_timestamp(record.timestamp_ms)):
             raise Bad(record, f"the timestamp is {record.timestamp_ms!r:.100}, {reason}")
@@ -105,7 +104,6 @@ class _Outputs:
         self._put(record.topic, value, key, record.headers, record.partition, record.timestamp_ms)
 
     def send_all(self, records: Records) -> bool:
-        """See SourceOutputs.send_all."""
         if records.topic in self._offset_store.limits or why_no_headers(records.headers):
             return False
         columns, count = self._waiting[records.topic, None], len(records)
@@ -116,13 +114,11 @@ class _Outputs:
         return True
 
     def store(self, unit: Any, position: Any) -> None:
-        """See SourceOutputs.store."""
         key, value = unit_key(self._name, unit), position_value(position)
         for partition in self._offset_store.partitions.get(key) or (None,):
             self._put(self._offset_store.offsets, value, key, partition=partition)
 
     def savepoint(self) -> Callable[[], None]:
-        """See SourceOutputs.savepoint."""
         lengths = {place: len(columns.values) for place, columns in self._waiting.items()}
 
         def roll_back() -> None:
@@ -148,7 +144,6 @@ class _Outputs:
         columns.times.append(time.time_ns() // 1_000_000 if time_ms is None else time_ms)
 
     async def room(self) -> None:
-        """See SourceOutputs.room."""
         waiting, self._waiting = self._waiting, defaultdict(self._waiting.default_factory)
         self._offset_store.topics.update(topic for topic, _ in waiting)
         for (topic, partition), columns in waiting.items():
@@ -204,7 +199,6 @@ class ClusterOffsetStore:
         self.topics: set[str] = set()
 
     async def positions(self) -> Mapping[bytes, Any]:
-        """See OffsetStore.positions."""
         await create_compacted(self._client, self.offsets, OFFSETS_PARTITIONS)
         async with self._client.transaction(self._id):
             pass  # ends what an earlier task has left open, and refuses its further writes
@@ -217,7 +211,6 @@ class ClusterOffsetStore:
 
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[_Outputs]:
-        """See OffsetStore.begin."""
         async with self._client.transaction(self._id, timeout_s=TRANSACTION_S) as transaction:
             yield _Outputs(self._name, transaction, self)
 

@@ -1,9 +1,9 @@
 """The position of a sink: where it begins in each partition, and whether that position still belongs to the topic.
 
 A sink has the commit of its group, which names the topic's id, and perhaps an offset in its destination. The commit
-also passes transaction markers, dead letters and dropped records, so it may be ahead. Its metadata is a ``CommitMetadata`` that
-relates the two. A commit disappears with its topic, so the ids of the topics of a sink that depends on offsets are
-stored like the positions of a source.
+also passes transaction markers, dead letters and dropped records, so it may be ahead. Its metadata is a
+``CommitMetadata`` that relates the two. A commit disappears with its topic, so the ids of the topics of a sink that
+depends on offsets are stored like the positions of a source.
 
 Invariant: a sink never begins after a record that is neither written nor a dead letter, unless its group was moved.
 """
@@ -167,7 +167,10 @@ class TopicIds:
 
 
 class SinkPositions:
-    """Finds and commits the positions of one member of a sink's group. ``write_dead_letters`` stores and counts dead letters."""
+    """Finds and commits the positions of one member of a sink's group.
+
+    ``write_dead_letters`` stores and counts dead letters.
+    """
 
     def __init__(
         self,
@@ -246,7 +249,6 @@ class SinkPositions:
         await self._write_dead_letters(bad)
 
     def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """See TrackedInputs.wrote."""
         if stores_offsets(self._sink):
             self._written.update(ends)
 
@@ -267,7 +269,6 @@ class SinkPositions:
         self._committed.update({place: offset for place, (offset, _) in commits.items()})
 
     async def suspect(self, consumer: GroupConsumer[bytes, bytes], records: Sequence[Record]) -> None:
-        """See TrackedInputs.suspect."""
         firsts = {(each.topic, each.partition or 0): each.offset or 0 for each in reversed(records)}
         ends = {(each.topic, each.partition or 0): (each.offset or 0) + 1 for each in records}
         await self.commit(consumer, firsts, ends)

@@ -60,7 +60,9 @@ def stores_offsets(sink: Sink) -> bool:
 
 
 class SinkTask:
-    """Writes batches, one after the other. ``write_dead_letters`` writes dead letters for records that the sink cannot write.
+    """Writes batches, one after the other.
+
+    ``write_dead_letters`` writes dead letters for records that the sink cannot write.
 
     If the destination fails, ``run`` raises its error. The records that it has not written then come again.
     """

@@ -7,6 +7,7 @@ import traceback
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
 
+from ottla.client.cluster.backoff import Backoff
 from ottla.client import ConfigError
 
 from ..model import DestinationError
@@ -51,7 +52,7 @@ class Supervisor:
     async def run(self) -> None:
         """Work until cancelled, or until the configuration turns out to be wrong. Raises ConfigError then."""
         loop = asyncio.get_running_loop()
-        pause_s, reported_s = PAUSE_MIN_S, float("-inf")
+        backoff, reported_s = Backoff(PAUSE_MIN_S, PAUSE_MAX_S), float("-inf")
         reported = ""
         while True:
             began_s = loop.time()
@@ -68,11 +69,11 @@ class Supervisor:
                     raise ConfigError(f"the name of a topic is wrong: {error.__cause__ or error}") from error
                 self.trace = hide("".join(traceback.format_exception(error)))
                 if loop.time() - began_s > GOOD_S:
-                    pause_s = PAUSE_MIN_S
+                    backoff.reset()
                 message = hide(f"{type(error).__name__}: {error}")
                 self.held_by = hide(str(error)) if isinstance(error, DestinationError) else ""
                 if self.held_by:
-                    pause_s = min(pause_s, HELD_PAUSE_MAX_S)
+                    backoff.pause_s = min(backoff.pause_s, HELD_PAUSE_MAX_S)
                 if message != reported or loop.time() - reported_s >= REPORT_EVERY_S:
                     reported, reported_s = message, loop.time()
                     if self.held_by:
@@ -81,8 +82,7 @@ class Supervisor:
                         log.warning("%s failed, and tries again: %s", self.name, message + notes_of(error))
             self.state = ConnectorStatus.RESTARTING
             self.restarts += 1
-            await asyncio.sleep(pause_s * random.uniform(0.8, 1.0))
-            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+            await asyncio.sleep(backoff.next_s() * random.uniform(0.8, 1.0))
 
 
 def notes_of(error: BaseException) -> str:

@@ -22,11 +22,9 @@ class FileStreamSource(Source):
     batch_size: int = 2000
 
     def units(self) -> list[Any]:  # type: ignore[override]
-        """See Source.units."""
         return [{"filename": self.file}]
 
     def read(self, unit: Any, position: int | None) -> Iterator[Any]:  # type: ignore[override]
-        """See Source.read."""
         path = Path(self.file)
         if not path.exists():
             return
@@ -49,7 +47,6 @@ class FileStreamSink(Sink):
     file: str
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
-        """See Sink.write."""
         with Path(self.file).open("ab") as file:
             file.write(b"".join((b"null" if record.value is None else record.value) + b"\n" for record in batch))
             file.flush()

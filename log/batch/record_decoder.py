@@ -22,7 +22,7 @@ RUN_MIN = 8
 """Shorter runs take longer to find than to decode one by one."""
 BLOCK = 16
 """Number of records that one call cuts out."""
-TIMEOUT_MAX = 256
+SKIP_MAX = 256
 """Largest number of records decoded one by one before the next search for a run."""
 FIRST_BYTES = bytes(varint[0] for varint in VARINTS)
 SECOND_BYTES = bytes(varint[-1] for varint in VARINTS)
@@ -91,15 +91,15 @@ def decode_records(batch: BatchHeader, data: bytes, position: int) -> DecodedCol
     columns = DecodedColumns()
     left = batch.record_count
     previous = -1
-    timeout = RUN_MIN
+    skip = RUN_MIN
     while left > 0:
         position, found, previous = _run(batch, data, position, left, previous, columns)
         if found:
-            timeout = RUN_MIN
+            skip = RUN_MIN
         else:
-            found = min(left, timeout)
+            found = min(left, skip)
             position, previous = _one_by_one(batch, data, position, found, previous, columns)
-            timeout = min(2 * timeout, TIMEOUT_MAX)
+            skip = min(2 * skip, SKIP_MAX)
         left -= found
     if position != len(data):
         raise CorruptBatch(

@@ -1,8 +1,8 @@
 """Compaction of one log while the log is in use: collect the newest offset of each key, then rewrite old segments.
 
-This code runs in an executor, in pieces: ``note_dirty`` and ``SegmentRewriter.run`` are generators that yield about every
-megabyte, so that they never block an executor thread or the interpreter for long. They open files of their own and
-change nothing that the event loop owns. The event loop decides whether the new segment replaces the old ones.
+This code runs in an executor, in pieces: ``note_dirty`` and ``SegmentRewriter.run`` are generators that yield about
+every megabyte, so that they never block an executor thread or the interpreter for long. They open files of their own
+and change nothing that the event loop owns. The event loop decides whether the new segment replaces the old ones.
 """
 
 from collections.abc import Iterator, Sequence

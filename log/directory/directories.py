@@ -355,7 +355,6 @@ class LogDirectories:
         return aside
 
     def forget_removed(self, current: Container[TopicPartition]) -> None:
-        """See ``LogManager.forget_removed``."""
         self._each(lambda manager: manager.forget_removed(current))
 
     def remove(self, *names: TopicPartition) -> Removals:

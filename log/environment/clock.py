@@ -20,9 +20,7 @@ class SystemClock:
     """Clocks of this machine."""
 
     def now_ms(self) -> int:
-        """See Clock.now_ms."""
         return time.time_ns() // 1_000_000
 
     def monotonic(self) -> float:
-        """See Clock.monotonic."""
         return time.monotonic()

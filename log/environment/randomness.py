@@ -26,15 +26,12 @@ class SystemRandomSource:
     """Randomness of this machine. Identities come from the operating system's generator."""
 
     def random(self) -> float:
-        """See RandomSource.random."""
         return random.random()
 
     def randbelow(self, bound: int) -> int:
-        """See RandomSource.randbelow."""
         return random.randrange(bound)
 
     def token_bytes(self, size: int) -> bytes:
-        """See RandomSource.token_bytes."""
         return secrets.token_bytes(size)
 
 

@@ -161,7 +161,6 @@ class SystemFile:
         self._size = os.fstat(descriptor).st_size
 
     def append(self, data: Buffer) -> None:
-        """See File.append."""
         view = memoryview(data).cast("B")
         while view:
             written = os.pwrite(self.descriptor, view[:WRITE_BYTES_MAX], self._size)
@@ -169,7 +168,6 @@ class SystemFile:
             view = view[written:]
 
     def append_many(self, parts: Sequence[Buffer]) -> None:
-        """See File.append_many."""
         if len(parts) == 1 and (wanted := len(parts[0])) <= WRITE_BYTES_MAX:
             written = os.pwrite(self.descriptor, parts[0], self._size)
             self._size += written
@@ -194,7 +192,6 @@ class SystemFile:
                 self.append(b"".join(group)[written:])
 
     def read(self, position: int, size: int) -> bytes:
-        """See File.read."""
         data = os.pread(self.descriptor, size, position)
         while 0 < len(data) < size:
             more = os.pread(self.descriptor, size - len(data), position + len(data))
@@ -211,18 +208,15 @@ class SystemFile:
         return piece.read() if self.has_failed else piece
 
     def size(self) -> int:
-        """See File.size."""
         return self._size
 
     def truncate(self, size: int) -> None:
-        """See File.truncate."""
         if size < self._lent_to:  # the remains of a failed write are no such bytes
             self.cuts, self._lent_to = self.cuts + 1, size
         os.ftruncate(self.descriptor, size)
         self._size = size
 
     def sync(self) -> None:
-        """See File.sync."""
         self._lend()
         try:
             os.fdatasync(self.descriptor)
@@ -230,7 +224,6 @@ class SystemFile:
             self.give_back()
 
     def close(self) -> None:
-        """See File.close."""
         with self._lock:
             self._closed = True
             self._release()
@@ -285,11 +278,9 @@ class SystemStorage:
         return len(self._descriptors)
 
     def admit_segments(self, directory: Path, count: int, *, is_new_log: bool = False) -> None:
-        """See Storage.admit_segments."""
         self._admit(directory, count, is_new_log)
 
     def open(self, path: Path, *, create: bool = False) -> SystemFile:
-        """See Storage.open."""
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
         file = SystemFile(os.open(path, flags, 0o600))
         self._descriptors.add(file.descriptor)
@@ -297,39 +288,31 @@ class SystemStorage:
         return file
 
     def read_bytes(self, path: Path) -> bytes:
-        """See Storage.read_bytes."""
         return path.read_bytes()
 
     def exists(self, path: Path) -> bool:
-        """See Storage.exists."""
         return path.exists()
 
     def listdir(self, path: Path) -> list[str]:
-        """See Storage.listdir."""
         return sorted(os.listdir(path))
 
     def mkdir(self, path: Path, *, private: bool = False) -> None:
-        """See Storage.mkdir."""
         path.mkdir(0o700, parents=True, exist_ok=True)
         if private:
             with contextlib.suppress(PermissionError):  # the directory of another user may be writable, too
                 path.chmod(0o700)
 
     def replace(self, source: Path, target: Path) -> None:
-        """See Storage.replace."""
         os.replace(source, target)
 
     def remove(self, path: Path) -> None:
-        """See Storage.remove."""
         path.unlink(missing_ok=True)
 
     def remove_tree(self, path: Path) -> None:
-        """See Storage.remove_tree."""
         with contextlib.suppress(FileNotFoundError):
             shutil.rmtree(path)
 
     def sync_directory(self, path: Path) -> None:
-        """See Storage.sync_directory."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(descriptor)
@@ -337,19 +320,16 @@ class SystemStorage:
             os.close(descriptor)
 
     def free_bytes(self, path: Path) -> int:
-        """See Storage.free_bytes."""
         figures = os.statvfs(path)
         return figures.f_bavail * figures.f_frsize
 
     def modified_ms(self, path: Path) -> int | None:
-        """See Storage.modified_ms."""
         try:
             return int(path.stat().st_mtime * 1000)
         except OSError:
             return None
 
     def boot_id(self) -> str | None:
-        """See Storage.boot_id."""
         try:
             return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         except OSError:
@@ -357,7 +337,6 @@ class SystemStorage:
 
     @contextlib.contextmanager
     def lock(self, path: Path) -> Iterator[None]:
-        """See Storage.lock."""
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             try:

@@ -140,7 +140,6 @@ class Durability:
         return self._segments.active.next_offset
 
     def sync(self) -> Offset:
-        """See ``PartitionLog.sync``."""
         if self._shared.failed is not None:
             raise StorageFailed(f"{self._directory}: {self._shared.failed}")
         with self._sync_lock:

@@ -231,7 +231,8 @@ class OffsetIndex:
 #
 # The file is Kafka's ``.timeindex`` (without the preallocated tail of the active segment), big endian:
 #
-#     | timestamp ms: i64   the largest so far | relative offset: i32   its batch's last offset minus the segment's base |
+#     | timestamp ms: i64   the largest so far | relative offset: i32   its batch's last offset minus the segment's base
+#     |
 #
 # An entry is written with each entry of the offset index, and when the segment is rolled or closed, but only if the
 # largest timestamp has grown. So timestamps rise strictly, and the last one is the segment's largest. The index can be

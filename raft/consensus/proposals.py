@@ -94,13 +94,11 @@ class OpenProposals:
         self._read: asyncio.Future[Applied] | None = None  # the newest read index that the engine was asked for
 
     async def propose(self, core: SafeSyncObj, command: bytes, timeout_s: float | None) -> Proposal:
-        """See MetadataQuorum.propose."""
         if len(self._open) >= PROPOSALS_MAX:
             return failed("QUEUE_FULL")
         return await self._outcome(self._submit(core, command, no_op=False), timeout_s)
 
     async def change_voters(self, core: SafeSyncObj, wanted: VoterSet, timeout_s: float | None) -> Proposal:
-        """See MetadataQuorum.change_voters."""
         future: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
         reason = core.change_voters(wanted, lambda result: None if future.done() else future.set_result(result))
         if reason is not None:
@@ -109,14 +107,12 @@ class OpenProposals:
         return await self._outcome(future, timeout_s)
 
     async def read_barrier(self, core: SafeSyncObj, timeout_s: float | None) -> int:
-        """See MetadataQuorum.read_barrier."""
         if self._barrier is None:
             self._barrier = self._submit(core, b"", no_op=True)
             self._barrier.add_done_callback(_retrieve)
         return await self._shared_index(self._barrier, timeout_s)
 
     async def read_index(self, core: SafeSyncObj, timeout_s: float | None) -> int:
-        """See MetadataQuorum.read_index."""
         if self._read is None or not core.has_queued_read:
             future = self._read = self._new_future()
             future.add_done_callback(_retrieve)

@@ -22,6 +22,7 @@ import aiohttp
 from aiohttp import web
 from pysyncobj.node import Node
 
+from ottla.log.environment.backoff import Backoff
 from ottla.log.environment.randomness import RandomSource
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
@@ -307,27 +308,26 @@ class RaftTransport(BarrierTransport):
     # Sending
 
     async def _dial(self, node_id: int, peer: VoterEndpoint, link: Outbound) -> None:
-        backoff = BACKOFF_FIRST_S
+        backoff = Backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S)
         while True:
             # Clear it here and not during the pause: the peer may connect while this node still dials in vain.
             link.met.clear()
             at = self.addresses[node_id]
             try:
                 if await self._converse(node_id, at, link):
-                    backoff = BACKOFF_FIRST_S
+                    backoff.reset()
             except HandshakeRefused as refused:
                 if self.refusals.get(node_id) is None or self.refusals[node_id].code != refused.code:
                     log.warning("node %s at %s:%s: %s", node_id, at.host, at.port, refused)
                 self.refusals[node_id] = refused
                 self._note(refused)
                 self._try_elsewhere(node_id, peer)  # another node may have this one's former address
-                backoff = BACKOFF_MAX_S
+                backoff.pause_s = BACKOFF_MAX_S
             except (aiohttp.ClientError, OSError, TimeoutError):
                 self._try_elsewhere(node_id, peer)
             except Exception:  # a bug; without this, the peer would never be dialed again
                 log.exception("node %s at %s:%s: the connection failed", node_id, at.host, at.port)
-            await self._pause(link, backoff * (0.5 + self._rng.random() / 2))
-            backoff = min(backoff * 2, BACKOFF_MAX_S)
+            await self._pause(link, backoff.next_s() * (0.5 + self._rng.random() / 2))
 
     def _note(self, refused: Exception) -> None:
         if isinstance(refused, HandshakeRefused) and refused.code == OTHER_GENERATION:

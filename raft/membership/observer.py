@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 from aiohttp import web
 
+from ottla.log.environment.backoff import exponential_s
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
 from ottla.wire.upgrade import accept_stream
@@ -118,7 +119,7 @@ class MetadataObserver:
         self._applied.stop()
 
     async def _run(self) -> None:
-        retry_s = RETRY_S
+        failures = 0
         while True:
             number = self._order[self._turn]
             before = self._last
@@ -131,8 +132,8 @@ class MetadataObserver:
                 await self._look_for_voters()
             self._order = list(self._contacts.voters)
             self._turn = (self._turn + 1) % len(self._order)
-            retry_s = RETRY_S if self._last != before else min(2 * retry_s, RETRY_MAX_S)
-            await asyncio.sleep(retry_s)
+            failures = 0 if self._last != before else failures + 1
+            await asyncio.sleep(exponential_s(failures, RETRY_S, RETRY_MAX_S))
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Stop the node after an error: Diverged, a state that this release cannot read, or a bug."""

@@ -92,7 +92,6 @@ class QuorumRole:
         self._listen_to_voters()
 
     async def start(self) -> None:
-        """See MetadataQuorum.start."""
         await self._now.start()
 
     async def stop(self) -> None:
@@ -255,41 +254,32 @@ class QuorumRole:
         return await self._now.tail_handler(request)
 
     def add_listener(self, callback: Callable[[], None]) -> None:
-        """See MetadataQuorum.add_listener."""
         self._applied.add_listener(callback)
 
     async def propose(self, command: bytes, timeout_s: float | None = None) -> Proposal:
-        """See MetadataQuorum.propose."""
         return await self._now.propose(command, timeout_s)
 
     async def read_barrier(self, timeout_s: float | None = None) -> int:
-        """See MetadataQuorum.read_barrier."""
         return await self._now.read_barrier(timeout_s)
 
     async def read_index(self, timeout_s: float | None = None) -> int:
-        """See MetadataQuorum.read_index."""
         return await self._now.read_index(timeout_s)
 
     async def wait_applied(self, index: int, timeout_s: float) -> None:
-        """See MetadataQuorum.wait_applied."""
         await self._applied.wait(index, timeout_s)
 
     async def change_voters(self, wanted: VoterSet, timeout_s: float | None = None) -> Proposal:
-        """See MetadataQuorum.change_voters."""
         now = self._now
         return await now.change_voters(wanted, timeout_s) if isinstance(now, MetadataQuorum) else failed("NOT_LEADER")
 
     def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
-        """See MetadataQuorum.teach."""
         if isinstance(self._now, MetadataQuorum):
             self._now.teach(learners)
 
     def behind(self, node_id: int) -> int | None:
-        """See MetadataQuorum.behind."""
         return self._now.behind(node_id) if isinstance(self._now, MetadataQuorum) else None
 
     def hears(self, node_id: int) -> bool:
-        """See MetadataQuorum.hears."""
         return isinstance(self._now, MetadataQuorum) and self._now.hears(node_id)
 
     def found(self, voters: VoterSet) -> None:
@@ -298,56 +288,45 @@ class QuorumRole:
             self._now.found(voters)
 
     def address_of(self, node_id: int) -> VoterEndpoint | None:
-        """See MetadataQuorum.address_of."""
         return self._now.address_of(node_id)
 
     def hand_over(self) -> bool:
-        """See MetadataQuorum.hand_over."""
         return isinstance(self._now, MetadataQuorum) and self._now.hand_over()
 
     @property
     def is_leader(self) -> bool:
-        """See MetadataQuorum.is_leader."""
         return self._now.is_leader
 
     @property
     def is_active(self) -> bool:
-        """See MetadataQuorum.is_active."""
         return self._now.is_active
 
     @property
     def leader_id(self) -> int | None:
-        """See MetadataQuorum.leader_id."""
         return self._now.leader_id
 
     @property
     def term(self) -> int:
-        """See MetadataQuorum.term."""
         return self._now.term
 
     @property
     def commit_index(self) -> int:
-        """See MetadataQuorum.commit_index."""
         return self._now.commit_index
 
     @property
     def applied_index(self) -> int:
-        """See MetadataQuorum.applied_index."""
         return self._now.applied_index
 
     @property
     def last_index(self) -> int:
-        """See MetadataQuorum.last_index."""
         return self._now.last_index
 
     @property
     def snapshots_installed(self) -> int:
-        """See MetadataQuorum.snapshots_installed."""
         return self._now.snapshots_installed
 
     @property
     def voters(self) -> VoterSet:
-        """See MetadataQuorum.voters."""
         return self._now.voters
 
 

@@ -58,15 +58,12 @@ class RecoverableMetadata:
         self._machine = MetadataStateMachine(empty_image(cluster_id, founded_level))
 
     def restore(self, state: bytes) -> None:
-        """See RecoverableState.restore."""
         self._machine.restore(decode_image(state))
 
     def apply(self, index: int, term: int, command: bytes) -> object:
-        """See RecoverableState.apply."""
         return self._machine.apply(index, term, command)
 
     def renumbered(self, index: int) -> Captured:
-        """See RecoverableState.renumbered."""
         image = recovered_image(self._machine.image, index)
         return Captured(image.feature_level, lambda: encode_image(image))
 
@@ -85,8 +82,8 @@ def begin_generation(
 ) -> RecoveredQuorum:
     """Make the node of this directory, at ``endpoint``, the only voter of the generation after ``old``.
 
-    Nothing else may use the directory's log meanwhile. ``tag`` is random. Blocks. Raises GenerationSuperseded, WalDamaged,
-    SnapshotDamaged and OSError; then nothing has changed.
+    Nothing else may use the directory's log meanwhile. ``tag`` is random. Blocks. Raises GenerationSuperseded,
+    WalDamaged, SnapshotDamaged and OSError; then nothing has changed.
     """
     storage, identity = directory.storage, directory.identity
     if identity.generation != old:
@@ -278,7 +275,10 @@ async def ask_survivor(
     rng: RandomSource,
     begin: BeginRecovery | None = None,
 ) -> Survivor:
-    """Return what a node has, and let it begin a new quorum before that if asked. Raises SurvivorUnreachable, RecoveryRefused."""
+    """Return what a node has, and let it begin a new quorum before that if asked.
+
+    Raises SurvivorUnreachable, RecoveryRefused.
+    """
     nonce = rng.token_bytes(16).hex()
     body = msgspec.json.encode(_Ask(nonce, begin))
     headers = {PROOF_HEADER: prove(secret, "recovery-request", body)}

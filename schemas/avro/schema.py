@@ -453,14 +453,12 @@ class _Comparison:
 
 
 def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
-    """See formats.Format."""
     kind, defined = _parsed(text, strict)
     written = to_text(kind, defined, normalize=normalize, nested=not level_2)
     return StoredSchema(written, written)
 
 
 def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:
-    """See formats.Format."""
     return type_breaks(_parsed(reader, False)[0], _parsed(writer, False)[0], direction)
 
 

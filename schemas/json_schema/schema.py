@@ -9,7 +9,6 @@ from .documents import SchemaDocument, loaded, read
 
 
 def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
-    """See formats.Format."""
     if strict:
         _read(text, strict)
     written = json.dumps(loaded(text.schema), ensure_ascii=False, separators=(",", ":"), sort_keys=normalize)
@@ -17,7 +16,6 @@ def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, le
 
 
 def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:
-    """See formats.Format."""
     return breaks_between(_read(reader, False), _read(writer, False), direction)
 
 

@@ -30,7 +30,6 @@ def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, le
 
 
 def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:
-    """See formats.Format."""
     return breaks_between(_compiled(reader).files, _compiled(writer).files, direction)
 
 

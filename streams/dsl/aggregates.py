@@ -119,15 +119,12 @@ class Count(Aggregate):
     initial = 0
 
     def add(self, state: int, value: Any) -> int:
-        """See Aggregate.add."""
         return state + 1
 
     def merge(self, state: int, other: int) -> int:
-        """See Aggregate.merge."""
         return state + other
 
     def bound(self, state: int) -> int:
-        """See Aggregate.bound."""
         return NUMBER_BYTES
 
 
@@ -137,18 +134,15 @@ class Sum(Aggregate):
     initial = 0
 
     def add(self, state: Any, value: Any) -> Any:
-        """See Aggregate.add."""
         found = self.of(value)
         if type(found) is type(state):  # the fast path
             return state + found
         return state if found is None else _plus(state, found)
 
     def merge(self, state: Any, other: Any) -> Any:
-        """See Aggregate.merge."""
         return _plus(state, other)
 
     def unpacked(self, packed: Any) -> Any:
-        """See Aggregate.unpacked."""
         return _total(packed)
 
 
@@ -158,28 +152,22 @@ class Mean(Aggregate):
     initial = (0, 0)
 
     def add(self, state: tuple[Any, int], value: Any) -> tuple[Any, int]:
-        """See Aggregate.add."""
         found = self.of(value)
         return state if found is None else (_plus(state[0], found), state[1] + 1)
 
     def merge(self, state: tuple[Any, int], other: tuple[Any, int]) -> tuple[Any, int]:
-        """See Aggregate.merge."""
         return _plus(state[0], other[0]), state[1] + other[1]
 
     def result(self, state: tuple[Any, int]) -> float | None:
-        """See Aggregate.result."""
         return state[0] / state[1] if state[1] else None
 
     def packed(self, state: tuple[Any, int]) -> list[Any]:
-        """See Aggregate.packed."""
         return list(state)
 
     def unpacked(self, packed: list[Any]) -> tuple[Any, int]:
-        """See Aggregate.unpacked."""
         return _total(packed[0]), packed[1]
 
     def bound(self, state: tuple[Any, int]) -> int | None:
-        """See Aggregate.bound."""
         return _both(_size(state[0]), NUMBER_BYTES) if is_immutable(state[0]) else None
 
 
@@ -187,13 +175,11 @@ class _Chosen(Aggregate):
     """One of the values."""
 
     def add(self, state: Any, value: Any) -> Any:
-        """See Aggregate.add."""
         found = self.of(value)
         chosen = found if state is None else self.choose(state, found)
         return copied(chosen) if chosen is found else chosen
 
     def merge(self, state: Any, other: Any) -> Any:
-        """See Aggregate.merge."""
         return other if state is None else state if other is None else self.choose(state, other)
 
     @abstractmethod
@@ -219,7 +205,6 @@ class Min(_Chosen):
     """The smallest value."""
 
     def choose(self, earlier: Any, later: Any) -> Any:
-        """See _Chosen.choose."""
         if type(earlier) in _NUMBERS and type(later) in _NUMBERS:  # the fast path; only NaN differs from itself
             return later if later < earlier or earlier != earlier else earlier
         return earlier if later is None else min(_comparable(earlier, later), key=_rank)
@@ -229,7 +214,6 @@ class Max(_Chosen):
     """The largest value."""
 
     def choose(self, earlier: Any, later: Any) -> Any:
-        """See _Chosen.choose."""
         if type(earlier) in _NUMBERS and type(later) in _NUMBERS:  # the fast path; only NaN differs from itself
             return later if later > earlier or later != later else earlier
         return earlier if later is None else max(_comparable(earlier, later), key=_rank)
@@ -239,7 +223,6 @@ class First(_Chosen):
     """The first value that is not None."""
 
     def choose(self, earlier: Any, later: Any) -> Any:
-        """See _Chosen.choose."""
         return earlier
 
 
@@ -247,7 +230,6 @@ class Last(_Chosen):
     """The value that came last."""
 
     def choose(self, earlier: Any, later: Any) -> Any:
-        """See _Chosen.choose."""
         return later
 
 
@@ -298,7 +280,6 @@ class Distinct(Aggregate):
     initial = _Prefix({}, 0)
 
     def add(self, state: _Prefix, value: Any) -> _Prefix:
-        """See Aggregate.add."""
         found = _distinct(self.of(value))
         if state.values.get(found, state.count) < state.count:
             return state
@@ -307,24 +288,19 @@ class Distinct(Aggregate):
         return _Prefix(values, _both(state.size, _size(found)))
 
     def merge(self, state: _Prefix, other: _Prefix) -> _Prefix:
-        """See Aggregate.merge."""
         return _Prefix(_positions(state.listed() + other.listed()), _both(state.size, other.size))
 
     def result(self, state: _Prefix) -> int:
-        """See Aggregate.result."""
         return state.count
 
     def packed(self, state: _Prefix) -> list[Any]:
-        """See Aggregate.packed."""
         return sorted(state.listed(), key=repr)
 
     def unpacked(self, packed: list[Any]) -> _Prefix:
-        """See Aggregate.unpacked."""
         values = _positions(map(_stored_distinct, packed))
         return _Prefix(values, _size(list(values)))
 
     def bound(self, state: _Prefix) -> int | None:
-        """See Aggregate.bound."""
         return state.size
 
 
@@ -334,30 +310,24 @@ class Collect(Aggregate):
     initial = _Prefix([], 0)
 
     def add(self, state: _Prefix, value: Any) -> _Prefix:
-        """See Aggregate.add."""
         found = copied(self.of(value))
         values = state.values if state.is_newest else state.listed()
         values.append(found)
         return _Prefix(values, _both(state.size, _size(found)))
 
     def merge(self, state: _Prefix, other: _Prefix) -> _Prefix:
-        """See Aggregate.merge."""
         return _Prefix(state.listed() + other.listed(), _both(state.size, other.size))
 
     def result(self, state: _Prefix) -> list[Any]:
-        """See Aggregate.result."""
         return list(copied_all(state.listed()))
 
     def packed(self, state: _Prefix) -> list[Any]:
-        """See Aggregate.packed."""
         return state.listed()
 
     def unpacked(self, packed: list[Any]) -> _Prefix:
-        """See Aggregate.unpacked."""
         return _Prefix(packed, _size(packed))
 
     def bound(self, state: _Prefix) -> int | None:
-        """See Aggregate.bound."""
         return state.size
 
 
@@ -386,16 +356,13 @@ class Top(Aggregate):
         return (*found[: self._n], *tied)
 
     def add(self, state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
-        """See Aggregate.add."""
         found = self.of(value)
         return self.largest((*state, (found if self._by is None else self._by.of(value), found)))
 
     def merge(self, state: tuple[Any, ...], other: tuple[Any, ...]) -> tuple[Any, ...]:
-        """See Aggregate.merge."""
         return self.largest((*state, *other))
 
     def result(self, state: tuple[Any, ...]) -> list[Any]:
-        """See Aggregate.result."""
         return [copied(value) for _, value in state]
 
 

@@ -44,7 +44,6 @@ class TopicCodec:
         return codec.encode(given)
 
     def decode(self, data: bytes, /) -> Any:
-        """See Codec.decode."""
         return self.plain.decode(data) if self._bound is None else self._bound.decode(data)
 
 

@@ -130,7 +130,6 @@ class ReversibleSum(Aggregate):
         self._figure = figure
 
     def add(self, state: Total, value: Any) -> Total:
-        """See Aggregate.add."""
         return self._with(state, value, 1)
 
     def subtract(self, state: Total, value: Any) -> Total:
@@ -145,24 +144,20 @@ class ReversibleSum(Aggregate):
         return self.merge(state, (sign * term, {kind: sign}))
 
     def merge(self, state: Total, other: Total) -> Total:
-        """See Aggregate.merge."""
         counts = state[1] | {kind: state[1].get(kind, 0) + count for kind, count in other[1].items()}
         total = state[0] + other[0]
         return int(total) if total.denominator == 1 else total, {kind: n for kind, n in counts.items() if n}
 
     def result(self, state: Total) -> Any:
-        """See Aggregate.result."""
         if isinstance(self._figure, Sum):
             return _quotient(state, None)
         count = sum(state[1].values())
         return _quotient(state, count) if count else None
 
     def packed(self, state: Total) -> list[Any]:
-        """See Aggregate.packed."""
         return list(state)
 
     def unpacked(self, packed: list[Any]) -> Total:
-        """See Aggregate.unpacked."""
         return packed[0], packed[1]
 
 
@@ -233,7 +228,6 @@ class GroupStep(PlainStep):
         self._states = parts.store(grouping.states)
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         changes, rows = self._results(list(zip(rows.keys, rows.values, strict=True)), rows)
         self.pass_on(rows._replace(values=changes).only([change is not None for change in changes]))

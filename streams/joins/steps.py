@@ -101,7 +101,6 @@ class TableStep(PlainStep):
         return TableChange(before, value)
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
         self.pass_on(rows._replace(values=results))
@@ -130,7 +129,6 @@ class VersionedTableStep(TableStep):
         return TableChange(before, value, is_newest)
 
     def on_time(self) -> None:
-        """See Step.on_time."""
         while self._gone and self._gone[0][0] <= self._horizon.time_ms:
             self._view.forget(heappop(self._gone)[2])
 
@@ -157,15 +155,12 @@ class ExpiringTableStep(TableStep):
 
     @property
     def due_time_ms(self) -> int | None:
-        """See Step.due_time_ms."""
         return self._expiry.due_time_ms
 
     def next_result_ms(self, output: Step) -> int | None:
-        """See Step.next_result_ms."""
         return self._expiry.due_time_ms
 
     def next_due_ms(self, time_ms: int) -> int:
-        """See Step.next_due_ms."""
         return self._expiry.next_due_ms(time_ms)
 
     def on_time(self) -> None:
@@ -195,7 +190,6 @@ class TableMapStep(PlainStep):
         super().__init__(name, parts, MAP, mapped, on_error)
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         results, rows = self._results(rows.values, rows)
         kept = [change.before is not None or change.after is not None for change in results]
@@ -244,7 +238,6 @@ class LookUpStep(PlainStep):
         return self._has_history
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         rows = with_values(self, rows)
         results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
@@ -264,7 +257,6 @@ class Side(Step):
         self._is_first = is_first
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         for step in self.outputs:
             assert isinstance(step, TableJoinStep)
             step.feed_side(rows, is_first=self._is_first)
@@ -317,7 +309,6 @@ class TableJoinStep(PlainStep):
         return joined, False
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         raise NotImplementedError("rows come from the two sides")
 
     def feed_side(self, rows: Rows, *, is_first: bool) -> None:
@@ -373,7 +364,6 @@ class ForeignKeyStep(PlainStep):
         )
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._join(rows, is_record=True)
 
     def _join(self, rows: Rows, *, is_record: bool) -> None:

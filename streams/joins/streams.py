@@ -105,7 +105,6 @@ class StreamSide(Step):
         self._side = side
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         for step in self.outputs:
             assert isinstance(step, StreamJoinStep)
             step.feed_side(rows, self._side)
@@ -143,7 +142,6 @@ class StreamJoinStep(PlainStep):
         return self._spec.span(time_ms)[1] + self._spec.grace_ms
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         raise NotImplementedError("rows come from the two sides")
 
     def feed_side(self, rows: Rows, side: int) -> None:
@@ -194,7 +192,6 @@ class StreamJoinStep(PlainStep):
 
     @property
     def due_time_ms(self) -> int | None:
-        """See Step.due_time_ms."""
         return self._due[0][0] if self._due else None
 
     def on_time(self) -> None:

@@ -126,7 +126,6 @@ class JoinedView(NamedTuple):
     keeps_all: bool
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See TableView.get."""
         value = self.first.get(key, time_ms)
         return None if value is None else self.combined(value, self.partner(key, value, time_ms))
 
@@ -148,7 +147,6 @@ class MappedView(NamedTuple):
     function: Callable[[Any], Any]
 
     def get(self, key: Any, time_ms: int) -> Any:
-        """See TableView.get."""
         return self.of(self.source.get(key, time_ms))
 
     def of(self, value: Any) -> Any:

@@ -29,7 +29,6 @@ class GroupInputs:
         self._columns = consumer.columns(RECORDS_AT_ONCE)
 
     async def read(self) -> Sequence[InputBatch]:
-        """See Inputs.read."""
         if self._read is None:
             self._read = InputBatch._make(await anext(self._columns))
         await learn(self._codecs, (self._read,))
@@ -37,21 +36,17 @@ class GroupInputs:
         return (batch,)
 
     def is_at_end(self, place: TopicPartitionKey) -> bool:
-        """See Ledger.is_at_end."""
         return is_at_end(self._consumer, *place)
 
     def pause(self, place: TopicPartitionKey) -> None:
-        """See Inputs.pause."""
         if place in self._consumer.assignment:
             self._consumer.pause(place)
 
     def resume(self, place: TopicPartitionKey) -> None:
-        """See Inputs.resume."""
         if place in self._consumer.assignment:
             self._consumer.resume(place)
 
     async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
-        """See Inputs.commit."""
         await self._consumer.commit(offsets)
 
 
@@ -64,7 +59,6 @@ class ProducerOutputs:
         self._sent: list[asyncio.Future[None]] = []  # not known to be acknowledged
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
-        """See Outputs.send."""
         keys, values, times, headers = encoded[:4]
         self._waiting.append(
             partial(self._producer.send_columns_nowait, topic, values, keys, headers, partition, times)
@@ -80,14 +74,12 @@ class ProducerOutputs:
             self._waiting.popleft()
 
     async def room(self) -> None:
-        """See AcknowledgedOutputs.room."""
         self._push()
         while self._waiting:
             await self._producer.flush()
             self._push()
 
     async def stored(self) -> None:
-        """See AcknowledgedOutputs.stored."""
         await self.room()
         sent = list(self._sent)
         await self._producer.flush()
@@ -123,17 +115,14 @@ class ClusterTransactionalIO(GroupInputs):
 
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[ClusterTransactionOutputs]:
-        """See Ledger.begin."""
         transaction = self._client.transaction(self._transactional_id, consumer=self._consumer, timeout_s=TRANSACTION_S)
         async with transaction as opened:
             yield ClusterTransactionOutputs(opened)
 
     async def partitions(self) -> Mapping[str, int]:
-        """See Ledger.partitions."""
         return await self._partitions()
 
     async def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
-        """See Ledger.follow."""
         async with self._client.consumer(topic) as consumer:
             present: list[ConsumerRecord[bytes, bytes]] = []
             async for record in consumer.read_to_end():

@@ -49,7 +49,8 @@ from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead
 PART_BYTES = 256 * 1024
 
 ChannelRow = tuple[Any, ...]
-"""A record: its key for the merge, its channel's rank, the five columns of a InputBatch, and the three of a TimedBatch."""
+"""A record: its key for the merge, its channel's rank, the five columns of a InputBatch, and the three of a TimedBatch.
+"""
 KEY, RANK, OFFSET, TIME, WATERMARK, WRITTEN = 0, 1, 2, 3, 7, 9
 by_key, by_offset = itemgetter(KEY), itemgetter(OFFSET)
 

@@ -231,7 +231,6 @@ class SimulatedGroup:
 
     @property
     def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:
-        """See LocalTasks.tasks."""
         engines = (member.engine for member in self.members)
         return {
             place: task
@@ -244,8 +243,7 @@ class SimulatedGroup:
         """See RemoteTasks.ask. All tasks are local."""
         return []
 
-    def silent(self, unit: str, partitions: Iterable[int]) -> None:
-        """See RemoteTasks.silent."""
+    def silent(self, unit: str, partitions: Iterable[int]) -> None: ...
 
 
 # --- virtual time -----------------------------------------------------------------------------------------------------

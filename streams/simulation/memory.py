@@ -143,7 +143,6 @@ class MemoryInputs:
         return [place for place, at in self._positions.items() if place not in self._paused and at < len(logs[place])]
 
     async def read(self) -> Sequence[InputBatch]:
-        """See Inputs.read."""
         topics = self._topics
         while not (ready := self._ready()):
             await topics.appended.wait()
@@ -156,20 +155,16 @@ class MemoryInputs:
         return batches_of(records)
 
     def is_at_end(self, place: TopicPartitionKey) -> bool:
-        """See Ledger.is_at_end."""
         return self._positions.get(place) == len(self._topics.logs[place])
 
     def pause(self, place: TopicPartitionKey) -> None:
-        """See Inputs.pause."""
         self._paused.add(place)
 
     def resume(self, place: TopicPartitionKey) -> None:
-        """See Inputs.resume."""
         self._paused.discard(place)
         self._topics.wake()
 
     async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
-        """See Inputs.commit."""
         if not self.is_cut:
             self._topics.committed.update(offsets)
             self._on_commit()
@@ -183,7 +178,6 @@ class MemoryOutputs:
         self.is_cut = False
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
-        """See Outputs.send."""
         if not self.is_cut:
             self._topics.check(topic, encoded, partition)
             self.store(topic, encoded, rows, partition)
@@ -196,11 +190,9 @@ class MemoryOutputs:
             stored = self._topics.append(topic, key, value, headers, time_ms, partition)
             self._topics.kinds[stored[:3]] = type(plain_key), type(plain_value)
 
-    async def room(self) -> None:
-        """See AcknowledgedOutputs.room."""
+    async def room(self) -> None: ...
 
-    async def stored(self) -> None:
-        """See AcknowledgedOutputs.stored."""
+    async def stored(self) -> None: ...
 
 
 class MemoryTransactionalIO(MemoryInputs):
@@ -214,24 +206,19 @@ class MemoryTransactionalIO(MemoryInputs):
         self._up_to: Mapping[TopicPartitionKey, int] = {}
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
-        """See Outputs.send."""
         self._topics.check(topic, encoded, partition)
         self._sent.append((topic, encoded, rows, partition))
 
-    async def room(self) -> None:
-        """See TransactionOutputs.room."""
+    async def room(self) -> None: ...
 
     async def partitions(self) -> Mapping[str, int]:
-        """See Ledger.partitions."""
         return dict.fromkeys(self._names, self._topics.partitions)
 
     def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
-        """See TransactionOutputs.consumed_up_to."""
         self._up_to = positions
 
     @asynccontextmanager
     async def begin(self) -> "AsyncIterator[MemoryTransactionalIO]":
-        """See Ledger.begin."""
         self._sent.clear()
         try:
             yield self
@@ -253,7 +240,6 @@ class MemoryTransactionalIO(MemoryInputs):
         await asyncio.sleep(0)  # the worker may crash before it knows
 
     async def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
-        """See Ledger.follow."""
         read = dict.fromkeys(range(self._topics.partitions), 0)
         is_first = True
         while not self.is_cut:
@@ -276,13 +262,11 @@ class MemoryChangelogs:
         self._topics = topics
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
-        """See Changelogs.bounds."""
         return ChangelogBounds(topic, 0, len(self._topics.logs[topic, partition]))
 
     async def read(
         self, topic: str, partition: int, begin: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
-        """See Changelogs.read."""
         while begin < end:
             await asyncio.sleep(0)
             until = min(end, begin + self._topics.rng.randint(1, 100))

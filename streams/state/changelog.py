@@ -38,7 +38,6 @@ class ClusterChangelogs:
         return self._topic_ids[topic]
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
-        """See Changelogs.bounds."""
         only, at_end = [partition], "latest"  # so that nothing is fetched
         everything = self._client.consumer(topic, partitions=only, start=at_end, isolation="read_uncommitted")
         async with everything as consumer:
@@ -60,7 +59,6 @@ class ClusterChangelogs:
     async def read(
         self, topic: str, partition: int, begin: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
-        """See Changelogs.read."""
         some: list[EntryChange] = []
         if begin < end:
             async with self._client.consumer(topic, partitions=[partition], start=begin) as consumer:

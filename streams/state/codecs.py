@@ -92,7 +92,6 @@ class ExactCodec:
         self._kind = kind if isinstance(kind, type) and kind not in (Any, UnionType, typing.Annotated) else object
 
     def encode(self, value: Any, /) -> bytes:
-        """See Codec.encode."""
         if not isinstance(value, self._kind) and not fits(value, self._declared):
             raise TypeError(f"{value!r:.100} is not of type {getattr(self._declared, '__name__', self._declared)}")
         data = written = b""
@@ -126,7 +125,6 @@ class ExactCodec:
         return None
 
     def decode(self, data: bytes, /) -> Any:
-        """See Codec.decode."""
         begin = data.find(MARK) + 1 if self._is_key else data.startswith(MARK)
         if not begin:
             return self._read(data)

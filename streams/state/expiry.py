@@ -76,7 +76,6 @@ class Expiry:
         return self._heap[0][0] + self._ttl_ms if self._heap else None
 
     def next_due_ms(self, time_ms: int) -> int:
-        """See Step.next_due_ms."""
         due_ms, first_new_ms = self.due_time_ms, time_ms + self._ttl_ms
         return max(time_ms + 1, first_new_ms if due_ms is None else min(due_ms, first_new_ms))
 
@@ -120,13 +119,10 @@ class ExpiryStep(Step):
         assert expiry is not None
         self._expiry = expiry
 
-    def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
+    def feed(self, rows: Rows) -> None: ...
 
     def next_due_ms(self, time_ms: int) -> int:
-        """See Step.next_due_ms."""
         return self._expiry.next_due_ms(time_ms)
 
     def on_time(self) -> None:
-        """See Step.on_time."""
         self._expiry.expire(self.time_ms)

@@ -102,7 +102,6 @@ class FoldStep(PlainStep):
         super().__init__(name, parts, MAP, update, on_error)
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         self._store.prefetch(rows.keys)
         self._atomically(self._handle, rows)
@@ -129,7 +128,6 @@ class ProcessStep(PlainStep):
         super().__init__(name, parts, PROCESS, lambda record: function(record, *stores), on_error)
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._atomically(super().feed, rows)
 
 
@@ -146,7 +144,6 @@ class KeyEncodeStep(PlainStep):
         self._codec = codec
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         whole, rows = self._results(rows.keys, rows)
         keys = [key and plain_key(self._codec, key) for key in whole]
@@ -166,7 +163,6 @@ class KeyRestoreStep(PlainStep):
         self._codec = codec
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         if any(rows.headers):
             super().feed(rows)
         else:

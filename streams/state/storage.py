@@ -56,32 +56,24 @@ class MemoryStorage:
 
     failure: OttlaError | None = None
 
-    def open(self) -> None:
-        """See TaskStorage.open."""
+    def open(self) -> None: ...
 
     def layer(self, spec: StoreSpec) -> CommittedEntries:
-        """See TaskStorage.layer."""
         return MemoryEntries()
 
     def begin(self, topic: str, bounds: ChangelogBounds) -> int:
-        """See TaskStorage.begin."""
         return bounds.start
 
-    def note(self, topic: str, position: int, times: bytes | None) -> None:
-        """See TaskStorage.note."""
+    def note(self, topic: str, position: int, times: bytes | None) -> None: ...
 
     def times(self, topic: str) -> bytes | None:
-        """See TaskStorage.times."""
         return None
 
-    def save(self) -> None:
-        """See TaskStorage.save."""
+    def save(self) -> None: ...
 
-    def write(self) -> None:
-        """See TaskStorage.write."""
+    def write(self) -> None: ...
 
-    def close(self) -> None:
-        """See TaskStorage.close."""
+    def close(self) -> None: ...
 
 
 def in_memory(unit: str, number: int) -> TaskStorage:

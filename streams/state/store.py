@@ -67,11 +67,9 @@ class MemoryEntries:
         self._order: list[bytes] | None = None  # the sorted keys, until one comes or goes
 
     def get(self, key: bytes) -> bytes | None:
-        """See CommittedEntries.get."""
         return self._data.get(key)
 
-    def prefetch(self, keys: Iterable[bytes]) -> None:
-        """See CommittedEntries.prefetch."""
+    def prefetch(self, keys: Iterable[bytes]) -> None: ...
 
     def _sorted(self) -> list[bytes]:
         if self._order is None:
@@ -85,7 +83,6 @@ class MemoryEntries:
         return len(self._data)
 
     def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """See CommittedEntries.read."""
         if end == begin + b"\0":  # a single key
             return [(begin, self._data[begin])] if begin in self._data else []
         keys = self._sorted()
@@ -93,7 +90,6 @@ class MemoryEntries:
         return [(key, self._data[key]) for key in keys[first : first + limit] if end is None or key < end]
 
     def load(self, records: Iterable[EntryChange]) -> None:
-        """See CommittedEntries.load."""
         for key, value in records:
             if key is None:
                 continue
@@ -121,16 +117,13 @@ class Grouped(Protocol):
     """
 
     @property
-    def what(self) -> str:
-        """See above."""
+    def what(self) -> str: ...
 
     @property
-    def key(self) -> Codec[Any] | None:
-        """See above."""
+    def key(self) -> Codec[Any] | None: ...
 
     @property
-    def has_events(self) -> bool:
-        """See above."""
+    def has_events(self) -> bool: ...
 
     def span(self, key: bytes, begin_ms: int, end_ms: int) -> tuple[bytes, bytes]:
         """Return the first encoded key of the entries that matter between two times, and the first one behind them."""

@@ -92,7 +92,6 @@ class DiskEntries:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> bytes | None:
-        """See Committed.get."""
         value: bytes | None = self._young.get(key, _UNKNOWN)
         if value is _UNKNOWN:
             value = self._old.get(key, _UNKNOWN)
@@ -109,7 +108,6 @@ class DiskEntries:
         return found[0][0] if found else None
 
     def prefetch(self, keys: Iterable[bytes]) -> None:
-        """See Committed.prefetch."""
         missing = [key for key in keys if key not in self._young and key not in self._old]
         for begin in range(0, len(missing), PAGE):
             some = missing[begin : begin + PAGE]
@@ -133,7 +131,6 @@ class DiskEntries:
         return int(self._file.run(f"SELECT count(*) FROM {self._table}")[0][0])
 
     def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """See Committed.read."""
         if end == begin + b"\0":  # a single key
             data = self._read(begin)
             return [] if data is None else [(begin, data)]
@@ -146,13 +143,11 @@ class DiskEntries:
     # --- writing -----------------------------------------------------------------------------------------------------
 
     def load(self, records: Iterable[EntryChange]) -> None:
-        """See Committed.load."""
         self._young.clear()
         self._old.clear()
         self._fall_behind(list(records))
 
     def commit(self, records: Sequence[EntryChange]) -> None:
-        """See Committed.commit."""
         before = len(self._young)
         self._young.update(records)
         self._memory.use((len(self._young) - before) * self.entry_bytes)
@@ -243,7 +238,6 @@ class TaskFile:
     # --- the file ----------------------------------------------------------------------------------------------------
 
     def open(self) -> None:
-        """See Storage.open."""
         self.close()
         try:
             self.path.parent.mkdir(0o700, exist_ok=True)
@@ -331,7 +325,6 @@ class TaskFile:
         other.replace(self.path)
 
     def close(self) -> None:
-        """See Storage.close."""
         self._memory.files.discard(self)
         self._readers = 0
         if self._db is not None:
@@ -369,13 +362,11 @@ class TaskFile:
     # --- for the task ------------------------------------------------------------------------------------------------
 
     def layer(self, spec: StoreSpec) -> CommittedEntries:
-        """See Storage.layer."""
         layer = DiskEntries(self, _table(spec.changelog), self._memory)
         self.layers.append(layer)
         return layer
 
     def begin(self, topic: str, bounds: ChangelogBounds) -> int:
-        """See Storage.begin."""
         self._topic_ids[topic] = bounds.topic_id
         for topic_id, position, noted_ms in self.run(
             "SELECT id, position, noted_ms FROM changelogs WHERE topic = ?", (topic,)
@@ -389,22 +380,18 @@ class TaskFile:
         return bounds.start
 
     def note(self, topic: str, position: int, times: bytes | None) -> None:
-        """See Storage.note."""
         self._notes[topic] = position, times
 
     def times(self, topic: str) -> bytes | None:
-        """See Storage.times."""
         if topic in self._notes:
             return self._notes[topic][1]
         found = self.run("SELECT times FROM changelogs WHERE topic = ?", (topic,))
         return found[0][0] if found else None
 
     def save(self) -> None:
-        """See Storage.save."""
         self._memory.save()
 
     def write(self) -> None:
-        """See Storage.write."""
         if self.failure is not None or not (self._notes or any(layer.is_behind for layer in self.layers)):
             return
         now_ms = self._now_ms()

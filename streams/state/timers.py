@@ -88,7 +88,6 @@ class TimedProcess(PlainStep):
             self._names.setdefault(self._order((EVENT, ("", key[1][1]))), set()).add(key[1][0])
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         failures = self._parts.failures
         for place, own_ms in enumerate(self._parts.own_watermarks(rows)):
@@ -134,11 +133,9 @@ class TimedProcess(PlainStep):
 
     @property
     def due_time_ms(self) -> int | None:
-        """See Step.due_time_ms."""
         return self._due[EVENT][0].due_ms if self._due[EVENT] else None
 
     def next_result_ms(self, output: Step) -> int | None:
-        """See Step.next_result_ms."""
         heap = self._due[EVENT]
         while heap and self._timers.get(heap[0].key, (None,))[0] != heap[0].due_ms:
             heappop(heap)
@@ -146,15 +143,12 @@ class TimedProcess(PlainStep):
 
     @property
     def due_ms(self) -> int | None:
-        """See Step.due_ms."""
         return self._due[WALL][0].due_ms if self._due[WALL] else None
 
     def on_time(self) -> None:
-        """See Step.on_time."""
         self._fire_until(EVENT, self.time_ms)
 
     def tick(self) -> None:
-        """See Step.tick."""
         self._fire_until(WALL, self._parts.now_ms())
 
     def _fire_until(self, clock: int, now_ms: int) -> None:
@@ -204,17 +198,14 @@ class TimerView:
         self.key = key
 
     def span(self, key: bytes, begin_ms: int, end_ms: int) -> tuple[bytes, bytes]:
-        """See Grouped.span."""
         first = ARRAY_OF_3 + msgspec.msgpack.encode(key)
         return first, first + b"\xff"
 
     def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[WaitingTimer]:
-        """See Grouped.shown."""
         found = [WaitingTimer(key[1][1], value[2], value[0], key[1][0], key[0] == WALL) for key, value in entries]
         return [timer for timer in found if begin_ms <= timer.due_ms < end_ms]
 
     def changed(self, key: Any, value: Any) -> dict[str, Any]:
-        """See Grouped.changed."""
         clock, (name, plain) = key
         if value is None:  # it was due, or removed
             return {"key": plain, "value": None, "due_ms": None, "name": name, "wall": clock == WALL}

@@ -61,7 +61,6 @@ class CallStep(Step):
         self._times: deque[tuple[int, int]] = deque()  # event times, and how many rows came before each
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._fed += len(rows.values)
         arguments = rows.records() if self._operation.whole else rows.values
         self._waiting.extend(map(_Call, zip(*rows[:5], strict=True), arguments, repeat(rows.batch)))
@@ -69,17 +68,14 @@ class CallStep(Step):
 
     @property
     def oldest(self) -> int | None:
-        """See Step.oldest."""
         first = self._begun or self._waiting
         return first[0].batch.offsets[first[0].row[-1]] if first else None
 
     @property
     def is_full(self) -> bool:
-        """See Step.is_full."""
         return len(self._waiting) >= self._concurrency
 
     def drop(self) -> None:
-        """See Step.drop."""
         self._waiting.clear()
         self._begun.clear()
         self._times.clear()

@@ -77,7 +77,10 @@ class RecordFailed(Exception):
 
 
 class Undoing(Enum):
-    """When ``FailureHandler.handle`` raises RecordFailed. AT_ONCE is for records that are then handled again, one by one."""
+    """When ``FailureHandler.handle`` raises RecordFailed.
+
+    AT_ONCE is for records that are then handled again, one by one.
+    """
 
     AFTER_ON_ERROR = auto()
     AT_ONCE = auto()

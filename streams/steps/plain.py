@@ -127,7 +127,6 @@ class PlainStep(Step):
         self._function = function if finish is None else lambda given: finish(function(given))
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         results, rows = self._results(rows.records() if self._operation.whole else rows.values, rows)
         self.pass_on(self._operation.combine(results, rows))
@@ -176,7 +175,6 @@ class PlainStep(Step):
 
     @property
     def survives_errors(self) -> bool:
-        """See Step.survives_errors."""
         return self._on_error != "stop"
 
     @cached_property

@@ -78,7 +78,6 @@ class DeferredOutputs:
         self.sent: list[tuple[str, Rows, Rows, int | None]] = []
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
-        """See Outputs.send."""
         self.sent.append((topic, encoded, rows, partition))
 
     def flush(self, outputs: Outputs) -> None:

@@ -39,7 +39,6 @@ class SendStep(PlainStep):
         self._value = value
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         keys, rows = self._encoded(self._key, rows.keys, rows)
         places = range(len(keys))
@@ -124,7 +123,6 @@ class PassageStep(SendStep):
             parts.marks[topic] = NEVER
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         if self._is_ordered:
             self._parts.sent.add(self.topic)
             rows = rows._replace(headers=self._with_order(rows))
@@ -151,7 +149,6 @@ class PassageStep(SendStep):
         return self._is_ordered and not self.is_direct
 
     def pass_time(self, time_ms: int) -> None:
-        """See Step.pass_time."""
         self._parts.marks[self.topic] = time_ms
 
     def _accepts_all(self, encoded: Rows, limits: RecordLimits, now_ms: int) -> bool:

@@ -61,7 +61,6 @@ class SourceStep(PlainStep):
             )
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         for function, operation, column in self._decoders:
             given: Sequence[Any] = rows[column]

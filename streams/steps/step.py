@@ -229,7 +229,6 @@ class Junction(Step):
     is_undoable = is_repeatable = True
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self.pass_on(rows)
 
 

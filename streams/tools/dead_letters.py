@@ -165,7 +165,6 @@ class _OncePerLetter(Step):
         self.refusal: ConfigError | None = None
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         for record in map(rows.origin, range(len(rows.values))):
             self._letters[record.offset] -= 1
             if self._letters[record.offset] < 0 and self.refusal is None:

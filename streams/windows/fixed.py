@@ -77,7 +77,6 @@ class FixedWindows(_KnownEnds):
         return self._kind.end_of(time_ms)
 
     def next_due_ms(self, time_ms: int) -> int:
-        """See Step.next_due_ms."""
         if time_ms < self._grace_ms:
             return time_ms + 1
         return min(map(self._end_of, self._kind.starts_of(time_ms - self._grace_ms))) + self._grace_ms

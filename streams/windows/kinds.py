@@ -53,16 +53,13 @@ class Calendar(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See FixedKind.meaning."""
         first = f" from {WEEKDAYS[self.weekday]}" if self.unit == "week" else ""
         return f"calendar {self.unit}s{first} in {self.zone}"
 
     def starts_of(self, time_ms: int) -> Sequence[int]:
-        """See FixedKind.starts_of."""
         return self._bounds_of(time_ms)[:1]
 
     def end_of(self, start_ms: int) -> int:
-        """See FixedKind.end_of."""
         return self._bounds_of(start_ms)[1]
 
     def _bounds_of(self, time_ms: int) -> tuple[int, int]:
@@ -98,7 +95,6 @@ class Until(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See FixedKind.meaning."""
         return "windows until a deadline"
 
 
@@ -111,7 +107,6 @@ class SessionKind(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See FixedKind.meaning."""
         return f"sessions with a gap of {self.gap_ms} ms"
 
 
@@ -124,7 +119,6 @@ class Sliding(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See FixedKind.meaning."""
         return "sliding windows"
 
 
@@ -135,7 +129,6 @@ class CountedKind(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """See FixedKind.meaning."""
         return f"windows of {self.records} records"
 
 

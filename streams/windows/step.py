@@ -64,7 +64,6 @@ class WindowOutput(Step):
         self._times: list[int] = []
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         self.pass_on(rows)
 
@@ -133,11 +132,9 @@ class PeriodicChangeOutput(WindowOutput):
 
     @property
     def due_ms(self) -> int | None:
-        """See Step.due_ms."""
         return self._next_ms if self._pending else None
 
     def tick(self) -> None:
-        """See Step.tick."""
         now_ms, step = self._parts.now_ms(), self._step
         if not self._pending or now_ms < self._next_ms:
             return
@@ -150,7 +147,6 @@ class PeriodicChangeOutput(WindowOutput):
         self.pass_time(self._received_ms)
 
     def pass_time(self, time_ms: int) -> None:
-        """See Step.pass_time."""
         self._received_ms = time_ms
         if self._oldest_ms is not None:
             time_ms = min(time_ms, self._oldest_ms)
@@ -284,7 +280,6 @@ class WindowStep(PlainStep):
     # --- records -----------------------------------------------------------------------------------------------------
 
     def feed(self, rows: Rows) -> None:
-        """See Step.feed."""
         self._counts.records += len(rows.values)
         self._parts.times[self._store.spec.name] = self.time_ms
         rows = rows._replace(keys=copied_all(rows.keys))  # the indexes keep them
@@ -424,12 +419,10 @@ class WindowStep(PlainStep):
 
     @property
     def due_time_ms(self) -> int | None:
-        """See Step.due_time_ms."""
         end_ms = self._next_end_ms
         return None if end_ms is None else end_ms + self._grace_ms
 
     def next_result_ms(self, output: Step) -> int | None:
-        """See Step.next_result_ms."""
         end_ms = self._next_end_ms
         return end_ms - 1 if end_ms is not None and output in self._ports.final else None
 
@@ -465,7 +458,6 @@ class WindowView:
         self.has_events = not isinstance(kind, Sliding)  # there, a window is made of several entries
 
     def span(self, key: bytes, begin_ms: int, end_ms: int) -> tuple[bytes, bytes]:
-        """See Grouped.span."""
         match self._kind:
             case FixedKind() | Sliding():
                 begin_ms = max(0, begin_ms - self._kind.size_ms)
@@ -480,7 +472,6 @@ class WindowView:
         return place_of(key, begin_ms), place_of(key, end_ms)
 
     def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[WindowResult]:
-        """See Grouped.shown."""
         if isinstance(self._kind, Sliding):
             return self._sliding(entries, self._kind.size_ms, begin_ms, end_ms)
         results = (self._result(*entry) for entry in entries)
@@ -516,7 +507,6 @@ class WindowView:
         return found
 
     def changed(self, key: Any, value: Any) -> dict[str, Any]:
-        """See Grouped.changed."""
         if value is None:  # it is over, or part of another one
             return {"key": key[1], "value": None, "end_ms" if isinstance(self._kind, Until) else "start_ms": key[0]}
         return self._result(key, value)._asdict()

@@ -199,8 +199,8 @@ class SecurityModeHandler:
     async def set(self, request: SetModeRequest) -> ConfigsAltered:
         """Set the mode.
 
-        Raises ApiError: INVALID_REQUEST if there is no super user, if the nodes prove no secret, or if one cannot answer
-        TLS, which mode ``on`` demands from other machines.
+        Raises ApiError: INVALID_REQUEST if there is no super user, if the nodes prove no secret, or if one cannot
+        answer TLS, which mode ``on`` demands from other machines.
         """
         if request.mode != "open" and not self._has_secret:
             raise ApiError(ErrorCode.INVALID_REQUEST, NO_SECRET)

@@ -63,21 +63,17 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
 
     @staticmethod
     def encode(records: list[GroupRecord], now_ms: int) -> bytes:
-        """See CoordinatorContext.encode."""
         return make_batch(records, now_ms)
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[GroupRecord | Marker, int]], Offset]:
-        """See CoordinatorContext.decode."""
         return decode_batches(data)
 
     def refusal(self, request: OneGroupRequest, error: ErrorCode, message: str) -> GroupResponse:
-        """See CoordinatorContext.refusal."""
         return refusal(request, error, message)
 
     @staticmethod
     def append_error(error: ErrorCode) -> ErrorCode:
-        """See CoordinatorContext.append_error."""
         return coordinator_error(error)
 
     # --- transactions ------------------------------------------------------------------------------------------------
@@ -105,12 +101,10 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
                     await self._changed.wait()
 
     def close(self) -> None:
-        """See CoordinatorContext.close."""
         super().close()
         self._note_change()
 
     def report_loaded(self, records: int, seconds: float) -> None:
-        """See CoordinatorContext.report_loaded."""
         log.info(
             "groups.loaded",
             partition=str(self.replica.name),
@@ -373,7 +367,6 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
                 self.initializer.begin(shard, group_id)
 
     async def stop(self) -> None:
-        """See CoordinatorRuntime.stop."""
         await self.initializer.stop()
         await super().stop()
 

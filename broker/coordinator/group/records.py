@@ -299,11 +299,11 @@ def decode_record(key: bytes, value: bytes | None) -> GroupRecord | None:
     reader = RecordCursor(key)
     version = reader.i16()
     if version in (0, OFFSET_COMMIT):
-        parsed: GroupRecordKey = OffsetCommitKey(reader.string(), reader.string(), reader.i32())
+        parsed: GroupRecordKey = OffsetCommitKey(reader.text(), reader.text(), reader.i32())
     elif version in _OF_MEMBERS:
-        parsed = MemberKey(version, reader.string(), reader.string())
+        parsed = MemberKey(version, reader.text(), reader.text())
     elif version in _VALUES:
-        parsed = GroupKey(version, reader.string())
+        parsed = GroupKey(version, reader.text())
     else:
         return None
     return GroupRecord(parsed, None if value is None else _VALUES[version](RecordCursor(value)))
@@ -314,9 +314,9 @@ def _read_offset(reader: RecordCursor) -> CommittedOffset:
     if version not in (3, 4):
         raise BadCoordinatorRecord(f"OffsetCommitValue {version} is not supported")
     offset, epoch = Offset(reader.i64()), reader.i32()
-    metadata = reader.compact() if version == 4 else reader.string()
+    metadata = reader.compact() if version == 4 else reader.text()
     timestamp_ms = reader.i64()
-    topic = reader.tags().get(0) if version == 4 else None
+    topic = reader.tagged_fields().get(0) if version == 4 else None
     topic_id = None if topic is None else RecordCursor(topic).uuid()
     return CommittedOffset(offset, None if epoch < 0 else LeaderEpoch(epoch), metadata, timestamp_ms, topic_id)
 
@@ -324,15 +324,15 @@ def _read_offset(reader: RecordCursor) -> CommittedOffset:
 def _read_classic(reader: RecordCursor) -> ClassicGroupValue:
     if (version := reader.i16()) != 3:
         raise BadCoordinatorRecord(f"GroupMetadataValue {version}")
-    protocol_type, generation = reader.string(), reader.i32()
-    protocol, leader, timestamp_ms = reader.nullable_string(), reader.nullable_string(), reader.i64()
+    protocol_type, generation = reader.text(), reader.i32()
+    protocol, leader, timestamp_ms = reader.nullable_text(), reader.nullable_text(), reader.i64()
     members = reader.array(lambda: _read_classic_member(reader))
     return ClassicGroupValue(protocol_type, generation, protocol, leader, timestamp_ms, tuple(members))
 
 
 def _read_classic_member(reader: RecordCursor) -> ClassicMemberValue:
-    member_id, instance_id, client_id = reader.string(), reader.nullable_string(), reader.string()
-    host, rebalance, session = reader.string(), reader.i32(), reader.i32()
+    member_id, instance_id, client_id = reader.text(), reader.nullable_text(), reader.text()
+    host, rebalance, session = reader.text(), reader.i32(), reader.i32()
     subscription, assignment = reader.octets(), reader.octets()
     return ClassicMemberValue(member_id, instance_id, client_id, rebalance, session, subscription, assignment, host)
 
@@ -340,7 +340,7 @@ def _read_classic_member(reader: RecordCursor) -> ClassicMemberValue:
 def _read_group(reader: RecordCursor) -> ConsumerGroupValue:
     reader.i16()
     epoch = reader.i32()
-    hashed = reader.tags().get(0)
+    hashed = reader.tagged_fields().get(0)
     return ConsumerGroupValue(epoch, 0 if hashed is None else RecordCursor(hashed).i64())
 
 
@@ -350,7 +350,7 @@ def _read_member(reader: RecordCursor) -> MemberValue:
     client_host = reader.compact()
     topics, regex = reader.compact_array(reader.compact), reader.nullable_compact()
     rebalance_timeout_ms, assignor = reader.i32(), reader.nullable_compact()
-    tagged = reader.tags().get(0)
+    tagged = reader.tagged_fields().get(0)
     classic = None if tagged is None else _read_classic_metadata(RecordCursor(tagged))
     return MemberValue(
         instance_id, rack_id, client_id, tuple(topics), rebalance_timeout_ms, assignor, regex, classic, client_host
@@ -363,7 +363,7 @@ def _read_classic_metadata(reader: RecordCursor) -> ClassicMetadata | None:
 
     def protocol() -> tuple[str, bytes]:
         name, metadata = reader.compact(), reader.compact_octets()
-        reader.tags()
+        reader.tagged_fields()
         return name, metadata
 
     return ClassicMetadata(reader.i32(), tuple(reader.compact_array(protocol)))
@@ -389,7 +389,7 @@ def _read_partitions(reader: RecordCursor) -> AssignedPartitions:
     def topic() -> list[TopicIdPartition]:
         topic_id = reader.uuid()
         numbers = reader.compact_array(reader.i32)
-        reader.tags()
+        reader.tagged_fields()
         return [TopicIdPartition(topic_id, number) for number in numbers]
 
     return frozenset(partition for topics in reader.compact_array(topic) for partition in topics)

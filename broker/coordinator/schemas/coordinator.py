@@ -46,7 +46,6 @@ class SchemaCoordinatorContext(CoordinatorContext[SchemaTable, RegistryRecord, S
 
     @staticmethod
     def encode(records: list[RegistryRecord], now_ms: int) -> bytes:
-        """See CoordinatorContext.encode."""
         builder = BatchBuilder()
         for record in records:
             builder.append(encode_key(record), encode_value(record), timestamp_ms=now_ms)
@@ -54,12 +53,10 @@ class SchemaCoordinatorContext(CoordinatorContext[SchemaTable, RegistryRecord, S
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[RegistryRecord, int]], Offset]:
-        """See CoordinatorContext.decode."""
         found, end = read_records(data, decode_record, "schemas.bad_record")
         return [(record, time_ms) for record, _, time_ms in found], end
 
     def refusal(self, request: SchemasRequest, error: ErrorCode, message: str) -> SchemasResponse:
-        """See CoordinatorContext.refusal."""
         timed_out = error is ErrorCode.COORDINATOR_NOT_AVAILABLE
         return refused(RegistryError(TIMED_OUT if timed_out else UNAVAILABLE, message, "Try again."))
 

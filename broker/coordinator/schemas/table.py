@@ -119,7 +119,6 @@ class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def identity(self) -> str:
-        """See SchemaVersion.identity."""
         return identity(self.md5, self.metadata, self.rule_set)
 
     def whole(self, *, deleted: bool) -> SchemaVersion:
@@ -172,7 +171,6 @@ class SchemaTable:
         self._modes: dict[str, str] = {}
 
     def replay(self, record: RegistryRecord, written_ms: int) -> None:
-        """See coordinator.hosted.State."""
         self.changes += 1
         match record.value:
             case SchemaVersion():  # first, since nearly all records are versions
@@ -226,7 +224,6 @@ class SchemaTable:
         """See coordinator.hosted.State. The registry has no timeouts."""
 
     def expire(self, key: str, now_s: float, now_ms: int) -> CoordinatorResult:  # type: ignore[type-arg]
-        """See coordinator.hosted.State."""
         raise AssertionError("the registry has no timeouts")
 
     # --- schemas -----------------------------------------------------------------------------------------------------

@@ -48,7 +48,6 @@ class ShareCoordinatorContext(
 
     @staticmethod
     def encode(records: list[StateRecord], now_ms: int) -> bytes:
-        """See CoordinatorContext.encode."""
         builder = BatchBuilder()
         for record in records:
             key, value = encode_record(record)
@@ -62,7 +61,6 @@ class ShareCoordinatorContext(
         return [((record, offset), time_ms) for record, offset, time_ms in found], end
 
     def refusal(self, request: tuple[StateOperation, ...], error: ErrorCode, message: str) -> tuple[StateResult, ...]:
-        """See CoordinatorContext.refusal."""
         return (StateResult(error, message),) * len(request)
 
     def _append(self, records: list[StateRecord]) -> None:

@@ -126,7 +126,6 @@ class RemotePersister:
     # --- for the coordinator of a group ------------------------------------------------------------------------------
 
     async def initialize(self, key: SharePartitionKey, state_epoch: int, start: ShareStartPosition) -> None:
-        """See Persister.initialize."""
         if not isinstance(start, int):
             start = await self._find_start(key, start)
         made = await self.patiently(InitializeState(key, state_epoch, start))
@@ -135,13 +134,11 @@ class RemotePersister:
             await self.forget(UnloadPartitionRequest(key, state_epoch, made.leader_epoch))
 
     async def delete(self, key: SharePartitionKey, state_epoch: int) -> None:
-        """See Persister.delete."""
         dropped = await self.patiently(DeleteState(key, state_epoch))
         _check(dropped)
         await self.forget(UnloadPartitionRequest(key, state_epoch + 1, dropped.leader_epoch))
 
     async def summary(self, key: SharePartitionKey) -> ShareSummary | None:
-        """See Persister.summary."""
         result = await self.patiently(ReadStateSummary(key))
         if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
@@ -161,7 +158,6 @@ class RemotePersister:
         return await self.carry_out(operation)
 
     async def end(self, key: SharePartitionKey) -> Offset:
-        """See Persister.end."""
         return await self._find_start(key, "latest")
 
     async def stop(self) -> None:

@@ -17,6 +17,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from ...peers.share_messages import merged
 from ottla.log.model import LeaderEpoch, Offset
 
 from ...peers.share_messages import StateBatch, StoredState
@@ -110,7 +111,7 @@ def decode_record(key: bytes, value: bytes | None) -> StateRecord | None:
     kind = reader.i16()
     if kind not in (_SNAPSHOT, _UPDATE):
         return None
-    name = SharePartitionKey(reader.string(), reader.uuid(), reader.i32())
+    name = SharePartitionKey(reader.text(), reader.uuid(), reader.i32())
     if value is None:
         return StateRecord(name, None)
     body = RecordCursor(value)
@@ -124,7 +125,7 @@ def _decode_snapshot(reader: RecordCursor) -> ShareSnapshot:
     snapshot_epoch, state_epoch, leader_epoch = reader.i32(), reader.i32(), LeaderEpoch(reader.i32())
     start, made_ms, written_ms = Offset(reader.i64()), reader.i64(), reader.i64()
     jobs = tuple(reader.compact_array(lambda: _decode_range(reader)))
-    tagged = reader.tags()
+    tagged = reader.tagged_fields()
     written = LeaderEpoch(_number(tagged, _WRITTEN)) if _WRITTEN in tagged else leader_epoch
     return ShareSnapshot(
         snapshot_epoch,
@@ -143,7 +144,7 @@ def _decode_snapshot(reader: RecordCursor) -> ShareSnapshot:
 def _decode_update(reader: RecordCursor) -> ShareUpdate:
     snapshot_epoch, leader_epoch, start = reader.i32(), LeaderEpoch(reader.i32()), reader.i64()
     jobs = tuple(reader.compact_array(lambda: _decode_range(reader)))
-    tagged = reader.tags()
+    tagged = reader.tagged_fields()
     finished, number = _number(tagged, _FINISHED), _number(tagged, _NUMBER)
     return ShareUpdate(snapshot_epoch, leader_epoch, None if start < 0 else Offset(start), jobs, finished, number)
 
@@ -152,7 +153,7 @@ def _decode_range(reader: RecordCursor) -> StateBatch:
     first, last, state, acquisition = Offset(reader.i64()), Offset(reader.i64()), reader.i8(), reader.i16()
     if state not in set(StoredState) or last < first:
         raise BadCoordinatorRecord(f"jobs {first} to {last} have the unknown state {state}")
-    tagged = reader.tags()
+    tagged = reader.tagged_fields()
     held, not_before_ms, uncounted = (_number(tagged, tag) for tag in (_HELD, _NOT_BEFORE, _UNCOUNTED))
     return StateBatch(first, last, StoredState(state), acquisition, bool(held), not_before_ms, uncounted)
 
@@ -210,17 +211,3 @@ class StateBatches:
 
 def _last(jobs: StateBatch) -> Offset:
     return jobs.last
-
-
-def merged(ranges: Iterable[StateBatch]) -> list[StateBatch]:
-    """Return sorted ranges with equal neighbours joined."""
-    joined: list[StateBatch] = []
-    for each in ranges:
-        if joined and each.continues(joined[-1]):
-            before = joined[-1]
-            joined[-1] = StateBatch(
-                before.first, each.last, each.state, each.taking, each.held, each.not_before_ms, each.uncounted
-            )
-        else:
-            joined.append(each)
-    return joined

@@ -126,11 +126,9 @@ class ShareCoordinatorShard:
         if isinstance(record.value, ShareSnapshot) and record.key in self.states:
             self.states[record.key].snapshot_at = offset
 
-    def loaded(self, now_s: float, now_ms: int) -> None:
-        """See coordinator.hosted.State."""
+    def loaded(self, now_s: float, now_ms: int) -> None: ...
 
     def expire(self, key: Any, now_s: float, now_ms: int) -> ShareResult:
-        """See coordinator.hosted.State."""
         return state_machine.CoordinatorResult()
 
     @property

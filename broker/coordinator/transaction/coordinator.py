@@ -73,7 +73,6 @@ class TransactionCoordinatorContext(
 
     @staticmethod
     def encode(records: list[TransactionRecord], now_ms: int) -> bytes:
-        """See CoordinatorContext.encode."""
         builder = BatchBuilder()
         for name, transaction in records:
             value = None if transaction is None else encode_value(transaction)
@@ -87,7 +86,6 @@ class TransactionCoordinatorContext(
         return [(record, time_ms) for record, _, time_ms in found], end
 
     def refusal(self, request: TransactionRequest, error: ErrorCode, message: str) -> TransactionResponse:
-        """See CoordinatorContext.refusal."""
         return TransactionResponse(error, message=message)
 
     async def load(self, run_blocking: RunBlocking) -> bool:
@@ -175,7 +173,6 @@ class TransactionCoordinatorContext(
                 log.warning("transactions.not_swept", problem=str(refused))
 
     def close(self) -> None:
-        """See CoordinatorContext.close."""
         super().close()
         for task in list(self._ending.values()):
             task.cancel()
@@ -315,7 +312,6 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         yield "ottla_transactions_aborted", "Transactions aborted by this node since it started", aborted
 
     async def stop(self) -> None:
-        """See CoordinatorRuntime.stop."""
         if self._refilling is not None:
             self._refilling.cancel()
         await super().stop()

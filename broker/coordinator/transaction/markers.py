@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import structlog
 
+from ottla.log.environment.backoff import Backoff
 from ottla.log.batch.markers import Marker
 from ottla.log.model import BrokerId, Offset, ProducerEpoch, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -54,11 +55,10 @@ class MarkerSender:
         commits = transaction.state is TransactionState.PREPARE_COMMIT
         marker = Marker(transaction.producer_id, ProducerEpoch(transaction.epoch), commits, coordinator_epoch)
         raises = transaction.version == RAISES_EPOCH
-        left, pause_s, rounds = set(transaction.partitions), PAUSE_FIRST_S, 0
+        left, backoff, rounds = set(transaction.partitions), Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
         while left:
             if rounds:
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+                await asyncio.sleep(backoff.next_s())
             if not leads():
                 return False
             errors = await self._write(sorted(left), marker, raises)

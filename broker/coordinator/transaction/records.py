@@ -135,7 +135,7 @@ def decode_record(key: bytes, value: bytes | None) -> TransactionRecord | None:
     reader = RecordCursor(key)
     if reader.i16() != KEY_VERSION:
         return None
-    transactional_id = reader.string()
+    transactional_id = reader.text()
     return TransactionRecord(transactional_id, None if value is None else _decode_value(value))
 
 
@@ -151,12 +151,12 @@ def _decode_value(value: bytes) -> TransactionMetadata:
     def topic() -> list[TopicPartition]:
         name = reader.compact()
         partitions = [TopicPartition(name, number) for number in reader.compact_array(reader.i32)]
-        reader.tags()
+        reader.tagged_fields()
         return partitions
 
     partitions = frozenset(each for some in reader.compact_array(topic) for each in some)
     updated_ms, started_ms = reader.i64(), reader.i64()
-    tagged = reader.tags()
+    tagged = reader.tagged_fields()
 
     def number(tag: int, default: int) -> int:
         return int.from_bytes(tagged[tag], "big", signed=True) if tag in tagged else default

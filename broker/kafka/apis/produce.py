@@ -86,9 +86,9 @@ def begin_produce(
 ) -> Awaitable[ResponseBuffers | None] | None:
     """Append all batches that can be appended now, in order. Returns an awaitable for the response.
 
-    With acks=0 there is none. If a batch fails then, the awaitable raises CloseConnection: when the connection closes, the
-    client looks for the leader again, as with Kafka. Raises Malformed, and Postponed if this broker may soon lead a new
-    partition.
+    With acks=0 there is none. If a batch fails then, the awaitable raises CloseConnection: when the connection closes,
+    the client looks for the leader again, as with Kafka. Raises Malformed, and Postponed if this broker may soon lead a
+    new partition.
     """
     asked = decode_produce(frame, header.body_at, header.version)
     pause_ms = charge(view, caller, PRODUCE, len(frame)) if view.api.meter.is_set else 0

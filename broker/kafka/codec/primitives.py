@@ -1,4 +1,4 @@
-"""Primitive types of Kafka's protocol, for the hand-written codecs of frequent requests.
+"""Primitive types of Kafka's protocol, for requests, the records of coordinators, and subscriptions.
 
 string   i16 length and bytes, -1 for null          compact: uvarint length + 1 and bytes, 0 for null
 bytes    i32 length and bytes, -1 for null          compact: uvarint length + 1 and bytes, 0 for null
@@ -36,7 +36,7 @@ def with_errors(body: bytes, errors: Sequence[int]) -> bytes:
 
 
 class Malformed(ValueError):
-    """The bytes are not a valid request of this type and version. The connection must be closed."""
+    """The bytes are not a valid message of this type and version. If it is a request, its connection must be closed."""
 
 
 class TooLarge(Malformed):
@@ -44,7 +44,9 @@ class TooLarge(Malformed):
 
 
 class Cursor:
-    """Reads one request from start to end. Every method raises Malformed if the request is too short."""
+    """Reads one message from start to end. Every method raises Malformed if the message is too short."""
+
+    what = "request"
 
     def __init__(self, data: memoryview, position: int = 0) -> None:
         self._data = data
@@ -60,7 +62,7 @@ class Cursor:
         return start
 
     def _too_short(self, size: int) -> Malformed:
-        return Malformed(f"{size} bytes at {self.position} do not fit a request of {self._size}")
+        return Malformed(f"{size} bytes at {self.position} do not fit a {self.what} of {self._size}")
 
     def fields(self, layout: struct.Struct) -> tuple[Any, ...]:
         """Read several fields of fixed size."""

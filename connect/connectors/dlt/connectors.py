@@ -39,12 +39,10 @@ class DltSource(Source):
     """A run that writes nothing for so many seconds has failed."""
 
     async def open(self) -> None:
-        """See Connector.open."""
         self._command = _program("tap")
         self._due_s = 0.0  # the time of the next run
 
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Any]:
-        """See Source.read."""
         loop = asyncio.get_running_loop()
         if self._due_s:  # the last run has read everything
             yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
@@ -78,14 +76,12 @@ class DltSink(Sink):
     """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
 
     async def open(self) -> None:
-        """See Connector.open."""
         self._command = _program("target")
         self._streams: set[str] = set()
         self._refused: dict[tuple[Origin, bytes], str] = {}  # a run takes seconds, so it names all such records
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, 64_000_000
 
     async def write(self, batch: Batch) -> None:
-        """See Sink.write."""
         self._raise_refused(batch)
         lines = list(self.describe(batch))
         self._streams |= {record.topic for record in batch}
@@ -117,9 +113,7 @@ class DltSink(Sink):
                 raise Bad(record, reason)
 
     def identity_fields(self, record: Record) -> Sequence[str]:
-        """See Sink.identity_fields."""
         return self.keys
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        """See Sink.describe."""
         return messages(batch, self.keys, skips_tombstones=self.tombstones == "skip")

@@ -43,7 +43,6 @@ class FileSink(Sink):
     checks_topic_ids = refills_destination = only_appends = True
 
     def open(self) -> None:  # type: ignore[override]
-        """See Connector.open."""
         self._directory = Path(self.directory)
         self._complete: dict[str, list[Any]] = {}
         self._ends: dict[tuple[str, int], int] = {}  # as this process has last read or written them
@@ -82,7 +81,6 @@ class FileSink(Sink):
         return f"{quote(topic, safe='')}-{partition}.{self.suffix}"
 
     def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
-        """See Sink.offsets."""
         places = list(partitions)
         with self._locked():
             found = self._stored(places)
@@ -98,7 +96,6 @@ class FileSink(Sink):
         return found
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
-        """See Sink.write."""
         with self._locked():
             stored = self._stored(batch.ends)  # the previous owner of a partition may have written after ``offsets``
             ahead = {place: end for place, end in stored.items() if end > self._ends.get(place, end)}

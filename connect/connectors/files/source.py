@@ -76,7 +76,6 @@ class FileSource(Source):
     """How long a file must be unchanged until a line without an end is read. By default 5, or 300 if it has grown."""
 
     def open(self) -> None:  # type: ignore[override]
-        """See Connector.open."""
         self._check_settings()
         self._finder = FileFinder(self.files)
         self._count: int | None = None  # of the units
@@ -109,7 +108,6 @@ class FileSource(Source):
             raise ConfigError(f"record_start is not a regular expression: {error}.") from None
 
     def units(self) -> list[str]:  # type: ignore[override]
-        """See Source.units."""
         if self._count is None:
             self._finder.restore(self.stored_positions)
         found = self._finder.look()
@@ -119,13 +117,11 @@ class FileSource(Source):
         return found
 
     def sample(self, unit: str) -> Iterator[Any]:  # type: ignore[override]
-        """See Source.sample."""
         if self._notes is None:
             self.sample_notes = self._notes = []
         return self.read(unit, None)
 
     def read(self, unit: str, position: Any) -> Iterator[Any]:  # type: ignore[override]
-        """See Source.read."""
         yield from self._read_file(unit, position)
         if unit in self._unread and time.monotonic() - self._unread[unit][0] >= REFUSED_S:
             yield Waiting(f"a readable file: {self._unread[unit][1]}")

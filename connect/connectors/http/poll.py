@@ -82,7 +82,6 @@ class HttpPollSource(Source):
     """Further headers of each request, such as ``["X-Api-Key: ${env:KEY}"]``."""
 
     async def open(self) -> None:
-        """See Connector.open."""
         check_url(self.url)
         if (CURSOR in self.url) != bool(self.cursor):
             raise ConfigError("cursor and {cursor} in url need each other.")
@@ -96,12 +95,10 @@ class HttpPollSource(Source):
         self._due_s = 0.0  # the time of the next request
 
     async def close(self) -> None:
-        """See Connector.close."""
         if hasattr(self, "_session"):
             await self._session.close()
 
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Items]:
-        """See Source.read."""
         if (pause_s := PAUSES.get((self.connector_name, self.url), Pause()).until_s - time.monotonic()) > 0:
             yield Waiting("the end of the server's Retry-After")
             await asyncio.sleep(pause_s)

@@ -67,7 +67,6 @@ class HttpSink(Sink):
     identifies_by_offset = True  # in Idempotency-Key
 
     async def open(self) -> None:
-        """See Connector.open."""
         check_url(self.url)
         if "{key}" in urlsplit(self.url).fragment:
             raise ConfigError("url has {key} after #, which is not sent.", hint="Write %23 for a # in the path.")
@@ -83,12 +82,10 @@ class HttpSink(Sink):
         self._sent = self._pause.sent  # of a batch that failed, so that its parts do not send them again
 
     async def close(self) -> None:
-        """See Connector.close."""
         if hasattr(self, "_session"):
             await self._session.close()
 
     async def write(self, batch: Batch) -> None:
-        """See Sink.write."""
         chains: defaultdict[object, list[Record]] = defaultdict(list)
         for record in batch:
             chains[record.topic, record.partition if record.key is None else record.key].append(record)
@@ -152,7 +149,6 @@ class HttpSink(Sink):
         return Bad(record, str(error)) if status < 500 and status not in BUSY | AMBIGUOUS else error
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        """See Sink.describe."""
         for record in batch:
             try:
                 method, url = self._request(record)

@@ -77,11 +77,9 @@ class HttpSource(Source):
     _client: Client | None = None
 
     def attach(self, client: Client) -> None:
-        """See Connector.attach."""
         self._client = client
 
     async def open(self) -> None:
-        """See Connector.open."""
         host, _, port = self.listen.rpartition(":")
         if not host or not port.isdecimal():
             raise ConfigError(f"listen is {self.listen!r}.", hint='Write HOST:PORT, such as "127.0.0.1:8090".')
@@ -107,7 +105,6 @@ class HttpSource(Source):
         await web.TCPSite(self._runner, host.strip("[]"), int(port)).start()
 
     async def close(self) -> None:
-        """See Connector.close."""
         if not hasattr(self, "_runner"):
             return
         self._is_reading = False
@@ -185,7 +182,6 @@ class HttpSource(Source):
         return any(name == "v1" and hmac.compare_digest(_raw(value), expected.encode()) for name, _, value in parts)
 
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | CaughtUp]:
-        """See Source.read."""
         if self._client is not None:
             await self._client.cluster.topic(self.topic, auto_create=True)
             config = await config_if_allowed(self._client, self.topic, "read max.message.bytes") or {}
@@ -208,7 +204,6 @@ class HttpSource(Source):
             yield record
 
     async def confirm(self, unit: Any, position: Any) -> None:
-        """See Source.confirm."""
         while self._unconfirmed and self._unconfirmed[0][0] <= position:
             _, request = self._unconfirmed.popleft()
             self._pending_bytes -= len(request.record.value)

@@ -71,7 +71,6 @@ class KafkaSource(Source):
     errors_tolerance = "none"
 
     def attach(self, client: Client) -> None:
-        """See Connector.attach."""
         self._client = client
 
     def settings(self) -> dict[str, Any]:
@@ -109,7 +108,6 @@ class KafkaSource(Source):
         return admin
 
     async def open(self) -> None:
-        """See Connector.open."""
         await asyncio.to_thread(self.reader().close)  # checks the options
         self._admin = await self.admin()
 
@@ -126,7 +124,6 @@ class KafkaSource(Source):
             await asyncio.to_thread(consumer.close)
 
     async def sample(self, unit: Any) -> AsyncIterator[Items]:
-        """See Source.sample."""
         async with aclosing(self.read(unit, None)) as items:
             async for item in items:
                 if isinstance(item, CaughtUp) or (isinstance(item, Waiting) and item.reason):

@@ -51,7 +51,6 @@ class MqttSource(Source):
     """The client id, for which the broker keeps messages. If it is not set, a new source adds its own name."""
 
     async def open(self) -> None:
-        """See Connector.open."""
         address = urlsplit(self.url.reveal())
         if address.scheme not in PORTS or not address.hostname:
             raise ConfigError("url is not the address of an MQTT broker.", hint="It has the form mqtt://HOST:1883.")
@@ -91,7 +90,6 @@ class MqttSource(Source):
         self._mqtt.loop_start()
 
     async def close(self) -> None:
-        """See Connector.close."""
         if hasattr(self, "_mqtt"):
             with self._room:
                 self._is_closed = True
@@ -225,7 +223,6 @@ class MqttSource(Source):
             yield Position(position)
 
     async def confirm(self, unit: Any, position: Any) -> None:
-        """See Source.confirm."""
         while self._unconfirmed and self._unconfirmed[0][0] <= position["number"]:
             _, message = self._unconfirmed.popleft()
             self._mqtt.ack(message.mid, message.qos)

@@ -151,7 +151,6 @@ class ObjectSink(Sink):
     merges_partitions = False
 
     async def open(self) -> None:
-        """See Connector.open."""
         for part in ("{partition}", "{offset}", "{topic}"):
             if part not in self.name:
                 raise ConfigError(f"name needs {part}, so that no two objects have the same one.")
@@ -168,7 +167,6 @@ class ObjectSink(Sink):
         self._ends: dict[TopicPartitionKey, int] = {}
 
     async def write(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
-        """See Sink.write."""
         written: dict[TopicPartitionKey, int] = {}
         prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
         for (topic, partition, offsets, times_ms, *_), lines in prepared:
@@ -303,7 +301,6 @@ class ObjectSink(Sink):
         return name
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        """See Sink.describe."""
         for record in batch:
             name = self._name(record.topic, record.partition or 0, record.offset or 0, record.timestamp_ms or 0)
             yield f"{name} {self._line(record).decode('utf-8', 'backslashreplace').rstrip()}"

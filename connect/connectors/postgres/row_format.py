@@ -30,8 +30,6 @@ class EncodedRows(NamedTuple):
 
 
 class RowFormat:
-    """See RecordFormat."""
-
     def __init__(self, table: TableSchema, key_names: tuple[str, ...]) -> None:
         self.key_names = key_names
         self._topic = table.topic

@@ -40,7 +40,6 @@ class PostgresSink(TableSink):
     batch_records = 20_000
 
     async def open(self) -> None:
-        """See Connector.open."""
         if not hasattr(self, "_writer"):
             self._writer = DatabaseWriter(self, table_name(self.table))
         self._lock = asyncio.Lock()
@@ -77,7 +76,6 @@ class PostgresSink(TableSink):
             timer.cancel()
 
     async def close(self) -> None:
-        """See Connector.close."""
         if hasattr(self, "_retrying"):
             self._retrying.cancel()
             await asyncio.wait([self._retrying])
@@ -85,13 +83,11 @@ class PostgresSink(TableSink):
             await self._database.close()
 
     async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
-        """See Sink.offsets."""
         async with self._lock:
             with self._timeout():
                 return await self._writer.offsets(partitions)
 
     async def write(self, batch: Batch) -> None:
-        """See Sink.write."""
         async with self._lock:
             with self._timeout():
                 await self._writer.write(batch)

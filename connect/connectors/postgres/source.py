@@ -94,7 +94,6 @@ class PostgresSource(Source):
     _replication: Replication | None = None
 
     def attach(self, client: Client) -> None:
-        """See Connector.attach."""
         self._client = client
 
     async def open(self) -> None:
@@ -118,7 +117,6 @@ class PostgresSource(Source):
             raise ConfigError("failover needs PostgreSQL 17.")
 
     async def close(self) -> None:
-        """See Connector.close."""
         if self._replication is not None:
             await self._replication.close()
         if self._session is not None:
@@ -126,7 +124,6 @@ class PostgresSource(Source):
         self._replication = self._session = None
 
     async def confirm(self, unit: Any, position: Any) -> None:
-        """See Source.confirm."""
         if self._replication is not None:
             self._replication.confirm(position_of(position["lsn"]))
 
@@ -142,7 +139,6 @@ class PostgresSource(Source):
         return True
 
     async def held_back(self) -> int | None:
-        """See Source.held_back."""
         async with aclosing(await self._connect()) as session:
             origin = await self._known_origin(session)
             namesake = await server.read_publication(session, self._given_slot, self._comment)

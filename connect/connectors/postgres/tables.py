@@ -118,7 +118,6 @@ class PostgresTables:
             self._depth -= 1
 
     async def query(self, statement: str, *arguments: Any) -> list[Any]:
-        """See Database.query."""
         with self._errors():
             cursor = await self._connection.execute(statement.replace("?", "%s").encode(), arguments)
             return await cursor.fetchall() if cursor.description else []
@@ -145,12 +144,10 @@ class PostgresTables:
         return found
 
     async def lock(self, name: TableName, *, is_exclusive: bool) -> None:
-        """See Database.lock."""
         number = int.from_bytes(hashlib.blake2b(f"ottla {name}".encode(), digest_size=7).digest())
         await self.query(f"SELECT pg_advisory_xact_lock{'' if is_exclusive else '_shared'}(?::bigint)", number)
 
     async def describe(self, name: TableName) -> DestinationTable | None:
-        """See Database.describe."""
         _check_lengths(*name)
         found = await self.query(TABLE, qualified(name))
         if not found:
@@ -170,11 +167,9 @@ class PostgresTables:
         return table
 
     def column_type(self, declared: str, dialect: str) -> str | None:
-        """See Database.column_type."""
         return postgres_type(declared, dialect)
 
     def inferred_type(self, value: bytes, *, is_key: bool) -> str:
-        """See Database.inferred_type."""
         return {b'"': "text", b"t": "boolean", b"f": "boolean", b"{": "jsonb", b"[": "jsonb"}.get(value[:1], "numeric")
 
     def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
@@ -182,11 +177,9 @@ class PostgresTables:
         return None if dialect == "sqlite" else widened(column.type, declared)
 
     def key_type(self, column: Column) -> str:
-        """See Database.key_type."""
         return column.type
 
     def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
-        """See Database.converter."""
         declared, is_sqlite = shape.types.get(name, ""), shape.dialect == "sqlite"
         if shape.has_bytes(name, is_binary=column.type == "bytea"):
             return lambda value: b'"\\\\x%b"' % msgspec.json.decode(value, type=bytes).hex().encode()
@@ -212,7 +205,6 @@ class PostgresTables:
         return checked
 
     async def create(self, name: TableName, types: dict[str, str], key: Sequence[str]) -> None:
-        """See Database.create."""
         _check_lengths(*types)
         if not await self.query("SELECT 1 FROM pg_namespace WHERE nspname = ?", name.schema):
             await self.lock(TableName(name.schema, ""), is_exclusive=True)
@@ -224,31 +216,25 @@ class PostgresTables:
         await self._run(f"ALTER TABLE {qualified(table.name)} {action}")
 
     async def add_column(self, table: DestinationTable, name: str, kind: str) -> None:
-        """See Database.add_column."""
         _check_lengths(name)
         await self._alter(table, f"ADD COLUMN {quoted(name)} {kind}")
 
     async def set_type(self, table: DestinationTable, name: str, kind: str) -> None:
-        """See Database.set_type."""
         await self._alter(table, f"ALTER COLUMN {quoted(name)} TYPE {kind} USING {quoted(name)}::{kind}")
 
     async def allow_null(self, table: DestinationTable, name: str) -> None:
-        """See Database.allow_null."""
         await self._alter(table, f"ALTER COLUMN {quoted(name)} DROP NOT NULL")
 
     async def set_primary_key(self, table: DestinationTable, key: Sequence[str]) -> None:
-        """See Database.set_primary_key."""
         select = "SELECT conname FROM pg_constraint WHERE conrelid = ?::bigint::oid AND contype = 'p'"
         drops = "".join(f"DROP CONSTRAINT {quoted(name)}, " for (name,) in await self.query(select, table.id))
         await self._alter(table, f"{drops}ADD PRIMARY KEY ({', '.join(map(quoted, key))})")
 
     async def rename_column(self, table: DestinationTable, old: str, new: str) -> None:
-        """See Database.rename_column."""
         _check_lengths(new)
         await self._alter(table, f"RENAME COLUMN {quoted(old)} TO {quoted(new)}")
 
     async def is_empty(self, table: DestinationTable) -> bool:
-        """See Database.is_empty."""
         return not await self._run(f"SELECT 1 FROM {qualified(table.name)} LIMIT 1")
 
     async def delete_all(self, table: DestinationTable) -> None:
@@ -278,11 +264,9 @@ class PostgresTables:
                 raise ConflictError(f"rows of {child} refer to a row of an earlier generation, by {constraint}")
 
     async def keys(self, table: DestinationTable, names: Sequence[str]) -> list[Sequence[str]]:
-        """See Database.keys."""
         return await self._run(f"SELECT {_texts(names)} FROM {qualified(table.name)} t")
 
     async def delete(self, table: DestinationTable, changes: Sequence[KeyChange]) -> None:
-        """See Database.delete."""
         rows = _Rows(table, [change.key for change in changes])
         if changes[0].is_restricted:
             await self._restrict(table, rows, rows.match(changes[0]))
@@ -297,7 +281,6 @@ class PostgresTables:
                 raise _no_policy(rows.table, command)
 
     async def write(self, table: DestinationTable, changes: Sequence[KeyChange]) -> list[KeyChange]:
-        """See Database.write."""
         first = changes[0]
         names = list(first.row or ())
         identities = [name for name in names if table.columns[name].is_identity and name not in first.key]
@@ -368,7 +351,6 @@ class PostgresTables:
     async def copy(
         self, table: DestinationTable, runs: Sequence[RecordRun], delete: Callable[[list[bytes]], list[KeyChange]]
     ) -> bool:
-        """See Database.copy."""
         rows = None if table.has_children else self.copied.rows_of(table, runs)
         if rows is None:
             return False

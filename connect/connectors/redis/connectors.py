@@ -58,19 +58,16 @@ class RedisSource(Source):
     """The field that becomes the value. An entry without it is a dead letter. By default the value has all fields."""
 
     async def open(self) -> None:
-        """See Connector.open."""
         self._redis = connected(self.url)
         self._redis.set_response_callback("XREAD", _entries)
         self._redis.set_response_callback("XRANGE", lambda response, **_options: response)
         await self._redis.ping()
 
     async def close(self) -> None:
-        """See Connector.close."""
         if hasattr(self, "_redis"):
             await self._redis.aclose()
 
     async def units(self) -> list[str]:
-        """See Source.units."""
         return self.streams
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[list[Any] | CaughtUp]:
@@ -195,14 +192,12 @@ class RedisSink(Sink):
     merges_partitions = False
 
     async def open(self) -> None:
-        """See Connector.open."""
         if "{partition}" not in self.stream:
             raise ConfigError("stream needs {partition}: each partition has a stream.")
         self._redis = connected(self.url)
         await self._redis.ping()
 
     async def close(self) -> None:
-        """See Connector.close."""
         if hasattr(self, "_redis"):
             await self._redis.aclose()
 
@@ -210,7 +205,6 @@ class RedisSink(Sink):
         return self.stream.replace("{partition}", str(partition)).replace("{topic}", topic)
 
     async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
-        """See Sink.offsets."""
         found = {}
         for place in partitions:
             name = self._name(*place)
@@ -224,7 +218,6 @@ class RedisSink(Sink):
         return int((await self._redis.xinfo_stream(stream))["last-generated-id"].partition(b"-")[0])
 
     async def write(self, batch: Batch) -> None:
-        """See Sink.write."""
         names = [self._name(record.topic, record.partition or 0) for record in batch]
         trim = ("MAXLEN", "~", self.length) if self.length else ()
         async with self._redis.pipeline(transaction=True) as pipeline:
@@ -244,7 +237,6 @@ class RedisSink(Sink):
                 raise DestinationError(FOREIGN.format(name))
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        """See Sink.describe."""
         for record in batch:
             name = self._name(record.topic, record.partition or 0)
             fields = ", ".join(f"{field!r}: {value!r}" for field, value in _fields(record))

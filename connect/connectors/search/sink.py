@@ -60,22 +60,18 @@ class SearchSink(Sink):
     _client: Client | None = None
 
     def attach(self, client: Client) -> None:
-        """See Connector.attach."""
         self._client = client
 
     async def open(self) -> None:
-        """See Connector.open."""
         check_url(self.url)
         self._session: ClientSession = session(self.authorization)
         self._write_indexes: dict[str, str] = {}  # by alias, as last seen
 
     async def close(self) -> None:
-        """See Connector.close."""
         if hasattr(self, "_session"):
             await self._session.close()
 
     async def write(self, batch: Batch) -> None:
-        """See Sink.write."""
         records = list(batch)
         if batch.read is not None:  # the parts of a record have one version, so only the last of a document is sent
             records = list({(each.topic, _identity(each), each.place[:3]): each for each in batch}.values())
@@ -170,7 +166,6 @@ class SearchSink(Sink):
             raise Bad(record, f"the value is no JSON: {error}") from None
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        """See Sink.describe."""
         for record in batch:
             yield " ".join(
                 line.decode("utf-8", "backslashreplace") for line in self._lines(record, (record.offset or 0) + 1)

@@ -31,7 +31,6 @@ class SingerTap(Source):
     """A tap that writes nothing for so many seconds has failed."""
 
     async def open(self) -> None:
-        """See Connector.open."""
         self._files = {"config": settings_of(self.config)}
         if path := file_of(self.config):  # a tap may store new tokens in it
             self._files["config"] = path
@@ -40,7 +39,6 @@ class SingerTap(Source):
         self._due_s = 0.0  # the time of the next run
 
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Any]:
-        """See Source.read."""
         loop = asyncio.get_running_loop()
         if self._due_s:  # the last run has read everything
             yield CaughtUp(max(0.0, self._due_s - loop.time()) + SLOW_S)
@@ -76,19 +74,15 @@ class SingerTarget(Sink):
     """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
 
     async def open(self) -> None:
-        """See Connector.open."""
         self._config = settings_of(self.config)
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, 64_000_000
 
     async def write(self, batch: Batch) -> None:
-        """See Sink.write."""
         await run_target(shlex.split(self.command), self._config, list(self.describe(batch)), self.timeout_s)
         note_tombstones(self, batch)
 
     def identity_fields(self, record: Record) -> Sequence[str]:
-        """See Sink.identity_fields."""
         return self.keys
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        """See Sink.describe."""
         return messages(batch, self.keys, skips_tombstones=self.tombstones == "skip")

@@ -164,8 +164,6 @@ def explained(table: DestinationTable | None = None) -> Iterator[None]:
 
 
 class SqliteTables:
-    """See Database."""
-
     dialect = "sqlite"
 
     def __init__(self, connection: sqlite3.Connection) -> None:
@@ -177,7 +175,6 @@ class SqliteTables:
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        """See Database.transaction."""
         is_nested = self._connection.in_transaction
         self._run("SAVEPOINT ottla" if is_nested else "BEGIN IMMEDIATE")
         try:
@@ -192,7 +189,6 @@ class SqliteTables:
             raise
 
     async def query(self, statement: str, *arguments: Any) -> list[Any]:
-        """See Database.query."""
         return self._run(statement, *arguments)
 
     async def own_table(self, name: str, definition: str = "") -> int | None:
@@ -205,7 +201,6 @@ class SqliteTables:
         """See Database.lock. A transaction has locked the whole file already."""
 
     async def describe(self, name: TableName) -> DestinationTable | None:
-        """See Database.describe."""
         select = "SELECT name, type, sql FROM sqlite_master WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE"
         found = self._run(select, name.table)
         if not found:
@@ -248,7 +243,6 @@ class SqliteTables:
         return number
 
     def column_type(self, declared: str, dialect: str) -> str | None:
-        """See Database.column_type."""
         return sqlite_type(declared, dialect)
 
     def inferred_type(self, value: bytes, *, is_key: bool) -> str:
@@ -256,7 +250,6 @@ class SqliteTables:
         return "" if not is_key else "INT" if value.lstrip(b"-").isdigit() else "TEXT"
 
     def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
-        """See Database.changed_type."""
         present, wanted, kind = affinity(column.type), sqlite_type(declared, dialect), parse_type(declared)
         if present not in NUMERIC or (present == wanted and not column.is_identity):
             return None
@@ -268,7 +261,6 @@ class SqliteTables:
         return "INT" if is_narrow else None
 
     def key_type(self, column: Column) -> str:
-        """See Database.key_type."""
         declared = column.type.upper()
         for part, kind in (("BOOL", "boolean"), ("TIMESTAMP", TIMESTAMPTZ), ("DATETIME", TIMESTAMPTZ)):
             if part in declared:
@@ -276,7 +268,6 @@ class SqliteTables:
         return "numeric" if affinity(declared) in NUMERIC[:2] else "text"
 
     def converter(self, column: Column, name: str, shape: RecordShape) -> Converter:
-        """See Database.converter."""
         declared, kind, is_sqlite = shape.types.get(name, ""), affinity(column.type), shape.dialect == "sqlite"
         has_bytes = shape.has_bytes(name, is_binary=kind == "BLOB")
         if name not in shape.blobs:
@@ -316,12 +307,10 @@ class SqliteTables:
         return convert
 
     async def create(self, name: TableName, types: dict[str, str], key: Sequence[str]) -> None:
-        """See Database.create."""
         columns = ", ".join(f"{quoted(column)} {kind}".strip() for column, kind in types.items())
         self._run(f"CREATE TABLE {quoted(name.table)} ({columns}, PRIMARY KEY ({', '.join(map(quoted, key))}))")
 
     async def add_column(self, table: DestinationTable, name: str, kind: str) -> None:
-        """See Database.add_column."""
         self._run(f"ALTER TABLE {quoted(table.name.table)} ADD COLUMN {quoted(name)} {kind}")
 
     @contextmanager
@@ -343,34 +332,27 @@ class SqliteTables:
             self._run("PRAGMA legacy_alter_table = OFF")
 
     async def set_type(self, table: DestinationTable, name: str, kind: str) -> None:
-        """See Database.set_type."""
         with self._rebuilt(table) as definition:
             definition.set_type(name, kind)
 
     async def allow_null(self, table: DestinationTable, name: str) -> None:
-        """See Database.allow_null."""
         with self._rebuilt(table) as definition:
             definition.allow_null(name)
 
     async def set_primary_key(self, table: DestinationTable, key: Sequence[str]) -> None:
-        """See Database.set_primary_key."""
         with self._rebuilt(table) as definition:
             definition.set_primary_key(key)
 
     async def rename_column(self, table: DestinationTable, old: str, new: str) -> None:
-        """See Database.rename_column."""
         self._run(f"ALTER TABLE {quoted(table.name.table)} RENAME COLUMN {quoted(old)} TO {quoted(new)}")
 
     async def is_empty(self, table: DestinationTable) -> bool:
-        """See Database.is_empty."""
         return not self._run(f"SELECT 1 FROM {quoted(table.name.table)} LIMIT 1")
 
     async def delete_all(self, table: DestinationTable) -> None:
-        """See Database.delete_all."""
         self._run(f"DELETE FROM {quoted(table.name.table)}", rows_of=table)
 
     async def keys(self, table: DestinationTable, names: Sequence[str]) -> list[Sequence[str]]:
-        """See Database.keys."""
         texts = ", ".join(f"CAST({quoted(name)} AS TEXT)" for name in names)
         return self._run(f"SELECT {texts} FROM {quoted(table.name.table)}")
 
@@ -508,7 +490,6 @@ class SqliteSink(TableSink):
     """Such as ``orders`` or ``{schema}_{table}``. ``{topic}``, ``{schema}`` and ``{table}`` are replaced."""
 
     def open(self) -> None:  # type: ignore[override]
-        """See Connector.open."""
         if not hasattr(self, "_writer"):
             self._writer = DatabaseWriter(self, TableName("", self.table), ignores_case=True)
         if self.create and not Path(self.file).exists():
@@ -519,16 +500,13 @@ class SqliteSink(TableSink):
         _finished(self._writer.open(SqliteTables(self._database)))
 
     def close(self) -> None:  # type: ignore[override]
-        """See Connector.close."""
         if hasattr(self, "_database"):
             self._database.close()
 
     def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
-        """See Sink.offsets."""
         return _finished(self._writer.offsets(partitions))
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
-        """See Sink.write."""
         if not Path(self.file).exists() or Path(self.file).stat().st_ino != self._inode:
             raise TableError(f"{self.file} was removed or replaced.", hint="The sink restarts from its positions.")
         _finished(self._writer.write(batch))

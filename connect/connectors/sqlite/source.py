@@ -281,7 +281,6 @@ class SqliteSource(Source):
     """A column that grows with each change, such as ``updated_at``. A view needs one."""
 
     def open(self) -> None:  # type: ignore[override]
-        """See Connector.open."""
         self._count_at_s: dict[str, float] = {}
         self._warned_s: dict[str, float] = {}
         self._key_types: dict[tuple[str, str], set[type]] = {}
@@ -290,7 +289,6 @@ class SqliteSource(Source):
                 self._place(database, table)
 
     def units(self) -> list[str]:  # type: ignore[override]
-        """See Source.units."""
         return self.tables
 
     def read(self, unit: str, position: Any) -> Iterator[list[Record] | Position]:  # type: ignore[override]

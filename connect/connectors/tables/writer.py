@@ -91,11 +91,9 @@ class TableSink(Sink):
     """The columns by which the rows of each topic were last identified."""
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        """See Sink.describe."""
         return described(batch, self.table)
 
     def identity_fields(self, record: Record) -> Sequence[str] | None:
-        """See Sink.identity_fields."""
         if self.key_columns:
             return self.key_columns
         if record.key is not None and any(name == KEY for name, _ in record.headers):
@@ -182,7 +180,6 @@ class DatabaseWriter:
         return found
 
     async def write(self, batch: Batch) -> None:
-        """See Sink.write."""
         try:
             tables: dict[TableName, list[RecordRun]] = {}
             for records in batch.columns:

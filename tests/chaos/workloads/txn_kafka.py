@@ -30,7 +30,6 @@ class KafkaWorker(TransactionalWorker):
             await super()._send()
 
     async def read_all(self) -> None:
-        """See Worker.read_all."""
         await super().read_all()
         for owner in range(self._stage.clients):
             await self._read_offset(owner)
@@ -85,7 +84,6 @@ class KafkaWorker(TransactionalWorker):
         return self._producers[owner]
 
     async def close(self) -> None:
-        """See Worker.close."""
         producers, self._producers = self._producers, {}
         for producer in producers.values():
             producer.close()

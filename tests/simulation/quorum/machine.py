@@ -97,12 +97,10 @@ class Machine:
         return msgspec.msgpack.encode(result), True
 
     def capture(self) -> Captured:
-        """See StateHooks.snapshot."""
         data = msgspec.msgpack.encode(self._state)
         return Captured(1, lambda: data)
 
     def restore(self, data: bytes) -> Callable[[], None]:
-        """See StateHooks.restore."""
         try:
             state: Any = msgspec.msgpack.decode(data, type=_State)
         except msgspec.MsgspecError as error:

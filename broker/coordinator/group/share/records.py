@@ -102,8 +102,8 @@ ShareValue: TypeAlias = ShareMemberValue | ShareGroupValue | ShareCurrentValue |
 #     partitions: compact array of | topic id | name | numbers: compact array of i32 | tags: 1000, 1001 |
 #     topics:     compact array of | topic id | name | tags: 1000 |
 #
-# 1000 has the state epochs (compact array of i32), and 1001 where the partitions begin (compact array of i64; -1 latest,
-# -2 earliest, and -3 - T the first record from the time T on, in ms).
+# 1000 has the state epochs (compact array of i32), and 1001 where the partitions begin (compact array of i64; -1
+# latest, -2 earliest, and -3 - T the first record from the time T on, in ms).
 
 T = TypeVar("T")
 
@@ -184,7 +184,7 @@ def _read_current(reader: RecordCursor) -> ShareCurrentValue:
 
     def topic() -> list[TopicIdPartition]:
         topic_id, numbers = reader.uuid(), reader.compact_array(reader.i32)
-        reader.tags()
+        reader.tagged_fields()
         return [TopicIdPartition(topic_id, number) for number in numbers]
 
     assigned = frozenset(partition for topics in reader.compact_array(topic) for partition in topics)
@@ -200,7 +200,7 @@ def _read_progress(reader: RecordCursor) -> ProgressValue:
     def partitions(*, made: bool) -> None:
         topic_id = reader.uuid()
         names[topic_id] = reader.compact()
-        numbers, more = reader.compact_array(reader.i32), reader.tags()
+        numbers, more = reader.compact_array(reader.i32), reader.tagged_fields()
         epochs.setdefault(topic_id, {}).update(_pairs(numbers, _tagged(more, _EPOCHS, RecordCursor.i32)))
         if not made:
             starts = map(_read_start, _tagged(more, _STARTS, RecordCursor.i64))
@@ -215,7 +215,7 @@ def _read_progress(reader: RecordCursor) -> ProgressValue:
 
     def deleted() -> None:
         topic_id, name = reader.uuid(), reader.compact()
-        topics[topic_id] = TopicProgress(name, tuple(_tagged(reader.tags(), _EPOCHS, RecordCursor.i32)), deleting=True)
+        topics[topic_id] = TopicProgress(name, tuple(_tagged(reader.tagged_fields(), _EPOCHS, RecordCursor.i32)), deleting=True)
 
     reader.compact_array(deleted)
     return ProgressValue(topics)

@@ -245,7 +245,7 @@ def _copartition_group(value: CopartitionGroup) -> bytes:
 
 def _read_group(reader: RecordCursor) -> StreamsGroupValue:
     reader.i16()
-    epoch, metadata_hash, more = reader.i32(), reader.i64(), reader.tags()
+    epoch, metadata_hash, more = reader.i32(), reader.i64(), reader.tagged_fields()
     ready = RecordCursor(more[0]).i32() if 0 in more else -1
     configs = _read_pairs(RecordCursor(more[1])) if 1 in more else ()
     return StreamsGroupValue(epoch, metadata_hash, None if ready < 0 else ready, configs)
@@ -254,7 +254,7 @@ def _read_group(reader: RecordCursor) -> StreamsGroupValue:
 def _read_pairs(reader: RecordCursor) -> StringPairs:
     def pair() -> tuple[str, str]:
         found = reader.compact(), reader.compact()
-        reader.tags()
+        reader.tagged_fields()
         return found
 
     return tuple(reader.compact_array(pair))
@@ -268,7 +268,7 @@ def _read_member(reader: RecordCursor) -> StreamsMemberValue:
     endpoint = None
     if reader.i8() >= 0:
         endpoint = reader.compact(), int(struct.unpack(">H", reader.take(2))[0])
-        reader.tags()
+        reader.tagged_fields()
     return StreamsMemberValue(
         instance_id,
         rack_id,
@@ -303,7 +303,7 @@ def _read_task_ids(reader: RecordCursor, since: dict[TaskId, int]) -> TaskSet:
     def one() -> list[TaskId]:
         subtopology = reader.compact()
         tasks = [TaskId(subtopology, number) for number in reader.compact_array(reader.i32)]
-        more = reader.tags()
+        more = reader.tagged_fields()
         if 0 in more:
             epochs = RecordCursor(more[0])
             since.update(zip(tasks, epochs.compact_array(epochs.i32), strict=False))
@@ -324,7 +324,7 @@ def _read_subtopology(reader: RecordCursor) -> Subtopology:
     sinks = reader.compact_array(reader.compact)
     repartition = reader.compact_array(lambda: _read_topic(reader))
     groups = reader.compact_array(lambda: _read_copartition_group(reader))
-    reader.tags()
+    reader.tagged_fields()
     return Subtopology(
         subtopology_id, tuple(sources), tuple(sinks), tuple(repartition), tuple(changelogs), tuple(groups)
     )
@@ -332,13 +332,13 @@ def _read_subtopology(reader: RecordCursor) -> Subtopology:
 
 def _read_topic(reader: RecordCursor) -> StreamsTopic:
     found = StreamsTopic(reader.compact(), reader.i32(), reader.i16(), _read_pairs(reader))
-    reader.tags()
+    reader.tagged_fields()
     return found
 
 
 def _read_copartition_group(reader: RecordCursor) -> CopartitionGroup:
     sources, _, repartition = (tuple(reader.compact_array(reader.i16)) for _ in range(3))
-    reader.tags()
+    reader.tagged_fields()
     return CopartitionGroup(sources, repartition)
 
 
