@@ -13,6 +13,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ottla.protocol.errors import OttlaError
+from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.nodes import PlainClient
 from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
 from ottla.raft.consensus.transport import RAFT_PATH
@@ -40,7 +41,6 @@ from .http.worker_certificates import WorkerCertificates
 from .metrics.clients import OpenConnection
 from .metrics.node_metrics import CONTENT_TYPE, Metrics
 from .network.http_listener import HttpListener, note_speech
-from .network.sdk_connection import STREAM_PATH
 from .network.sdk_handshake import SdkAcceptor
 from .peers.node_streams import CLIENT_PATH, CONTROL_PATH, REPLICA_PATH, TRANSACTION_PATH
 from .resources.file_budget import Budgets

@@ -30,6 +30,10 @@ FrameT = TypeVar("FrameT", "RequestFrame", "ResponseFrame")
 PartT = TypeVar("PartT", bound=Sized)
 
 
+STREAM_PATH = "/v1/stream"
+"""The path of the SDK's WebSocket."""
+
+
 class BadFrame(ValueError):
     """The other side sent bytes that are not a valid frame.
 

@@ -8,12 +8,12 @@ Subscription, version 2, and Assignment, version 0; strings are | length: i16 | 
 | version: i16 | [topic: string, partitions: [i32]] | user data: bytes, -1 |
 """
 
-import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from ottla.broker.kafka.codec.primitives import INT16, INT32, Cursor, Malformed, string
 from ottla.log.model import TopicPartition
+
+from .primitives import INT16, INT32, Cursor, Malformed, string
 
 VERSION = 2
 OWNED_SINCE, GENERATION_SINCE = 1, 2

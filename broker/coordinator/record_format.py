@@ -4,20 +4,15 @@ Keys and older values have lengths of fixed size. Newer values are "flexible" (K
 one larger than the length so that 0 means null, and tagged fields end every struct.
 """
 
-import base64
 import struct
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from ottla.broker.kafka.codec.primitives import INT64, Cursor, topic_id_of, uvarint
 from ottla.log.model import TopicId
+from ottla.protocol.primitives import INT64, Cursor, topic_id_of, uvarint
 
 T = TypeVar("T")
 _INT8 = struct.Struct(">b")
-
-
-class BadCoordinatorRecord(ValueError):
-    pass
 
 
 def i8(value: int) -> bytes:
@@ -63,9 +58,6 @@ def compact_octets(data: bytes) -> bytes:
 def compact_array(items: Sequence[T], encode: Callable[[T], bytes]) -> bytes:
     """Encode a flexible array."""
     return uvarint(len(items) + 1) + b"".join(map(encode, items))
-
-
-NO_TAGS = b"\0"
 
 
 def tags(fields: dict[int, bytes]) -> bytes:
@@ -126,7 +118,3 @@ class RecordCursor(Cursor):
     def tagged_fields(self) -> dict[int, bytes]:
         """Read tagged fields, by number."""
         return {self.uvarint(): self.take(self.uvarint()) for _ in range(self.uvarint())}
-
-
-varint = 0
-uuid = 0

@@ -16,12 +16,12 @@ from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import LogError
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.primitives import Malformed
 from ottla.raft.metadata.image import Partition, Topic
 
 from ..errors import ApiError
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
-from .record_format import BadCoordinatorRecord
 from .state_machine import CoordinatorResult, Timers
 
 log = structlog.get_logger(__name__)
@@ -531,7 +531,7 @@ def read_records(
         for record in batch.records() if not batch.is_control else ():
             try:
                 parsed = parse(record.key or b"", record.value)
-            except BadCoordinatorRecord as error:
+            except Malformed as error:
                 log.error(bad, offset=record.offset, problem=str(error))
                 continue
             if parsed is not None:

@@ -13,6 +13,7 @@ from aiohttp.typedefs import Handler
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.errors import OttlaError
+from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.security.refusals import refusal_text
 from ottla.protocol.security.requests import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
@@ -22,7 +23,6 @@ from ottla.wire.tls import certified_user
 from ..api.security.authorization import ERRORS
 from ..metrics.clients import OpenConnection
 from ..metrics.request_metrics import current_timing
-from ..network.sdk_connection import STREAM_PATH
 from ..security.access import ANONYMOUS, SDK, Caller
 from ..security.accounts import LoginFailed
 from ..security.http_logins import HINT, HttpLogins

@@ -6,11 +6,11 @@ from contextlib import suppress
 
 import structlog
 
-from ottla.log.environment.backoff import Backoff
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.client.producer import Producer
 from ottla.log.batch.batch_format import Record
+from ottla.log.environment.backoff import Backoff
 from ottla.log.model import Offset
 from ottla.protocol.jobs import DEAD_LETTER_HEADER, TAKING_HEADER
 

@@ -18,6 +18,7 @@ from typing import Protocol, cast
 
 import structlog
 
+from ottla.protocol.primitives import INT32, Malformed, WithErrors
 from ottla.raft.metadata.image import KAFKA
 from ottla.wire.frames import SpareBuffer
 from ottla.wire.tls import certified_user, has_tls
@@ -31,7 +32,6 @@ from ..resources.memory_budget import ArrivingMessage, MemoryBudget
 from ..security.accounts import certified_login
 from .apis.produce import is_unacknowledged
 from .codec.frames import SMALLEST_REQUEST, HttpRequestDetected, RequestFrameReader, RequestHeader, read_header
-from .codec.primitives import INT32, Malformed, WithErrors
 from .request_context import CloseConnection, ConnectionLimits, FinalResponse, KafkaClient, Postponed, ResponseBuffers
 from .versions import OF_LOGINS, ApiKey
 

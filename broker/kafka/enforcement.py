@@ -5,13 +5,14 @@ from dataclasses import replace
 from typing import Any
 
 from ottla.broker.errors import ApiError
+from ottla.broker.security.authorizer import Filtered
 from ottla.raft.metadata.security.decisions import CLUSTER
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from .apis.configs import GROUP, TOPIC
 from .codec.errors import refused_element
 from .codec.messages import HandlerResponse, KafkaMessage, ResponseFields, id_of
-from .permissions import ERRORS, Filtered, KafkaPermission, PerElement, PerRequest
+from .permissions import ERRORS, KafkaPermission, PerElement, PerRequest
 from .request_context import BrokerView, KafkaClient
 from .versions import ApiKey
 
@@ -100,7 +101,7 @@ def complete(
         return (lambda: _joined(build(), refused)) if refused else response
     for need in needs:
         if isinstance(need, Filtered) and not (need.or_cluster and caller.may(need.operation, "cluster", CLUSTER)):
-            response = {**response, need.answered: list(_visible(caller, response[need.answered], need))}
+            response = {**response, need.array: list(_visible(caller, response[need.array], need))}
     return _joined(response, refused) if refused else response
 
 

@@ -9,6 +9,7 @@ import struct
 from collections.abc import Callable
 
 from ottla.log.environment.file_piece import Content
+from ottla.protocol.primitives import topic_id_of, uvarint
 from ottla.protocol.produce import ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse
 from ottla.raft.metadata.security.state import Operation
 
@@ -17,7 +18,6 @@ from ..api.produce import DelayedProduce
 from .apis.fetch import FULL_FETCH_EPOCHS, READ_COMMITTED, TOPIC_IDS_SINCE
 from .apis.produce import CODEC_AT, OFFSET_0, encode_response
 from .codec.frames import RequestHeader
-from .codec.primitives import topic_id_of, uvarint
 from .request_context import BrokerView, KafkaClient, ResponseBuffers
 from .versions import SUPPORTED_VERSIONS, ApiKey
 

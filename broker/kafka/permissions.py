@@ -7,6 +7,7 @@ not use Kafka's schemas.
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 
+from ottla.broker.security.authorizer import CheckedByHandler, Filtered, NoPermission
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.security.state import Operation, ResourceType
 
@@ -46,27 +47,6 @@ class PerElement(NamedTuple):
     answered: str
     field: str = "name"
     or_cluster: bool = False
-
-
-class Filtered(NamedTuple):
-    """Elements of the response that need the permission, and are left out without it."""
-
-    operation: Operation
-    resource: ResourceType
-    answered: str
-    field: str
-    or_cluster: bool = False
-
-
-class CheckedByHandler(NamedTuple):
-    """The handler itself checks this for each resource that the request names."""
-
-    operation: Operation
-    resource: ResourceType
-
-
-class NoPermission(NamedTuple):
-    """Every client may send the request."""
 
 
 KafkaPermission = PerRequest | PerElement | Filtered | CheckedByHandler | NoPermission

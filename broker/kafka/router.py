@@ -8,6 +8,7 @@ import structlog
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.primitives import Malformed, TooLarge
 
 from .codec.errors import encode_error
 from .codec.frames import RequestHeader, response_header
@@ -23,7 +24,6 @@ from .codec.messages import (
     is_loaded,
     load,
 )
-from .codec.primitives import Malformed, TooLarge
 from .codec.schema_reader import GROUP_ELEMENTS_MAX
 from .request_context import BrokerView, CloseConnection, KafkaClient, ResponseBuffers
 from .versions import ApiKey

@@ -19,6 +19,7 @@ from ottla.log.environment.scheduling import next_tick
 from ottla.log.errors import LogError
 from ottla.protocol.errors import OttlaError
 from ottla.protocol.nodes import PlainClient
+from ottla.protocol.primitives import TooLarge
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Listener
 from ottla.raft.metadata.security.state import REQUESTS
 from ottla.wire.frames import SpareBuffer
@@ -41,7 +42,6 @@ from .apis.metadata import MetadataHandler
 from .apis.produce import begin_produce
 from .authentication import SaslAuthenticator
 from .codec.frames import SHARED_BYTES, RequestHeader, response_header
-from .codec.primitives import TooLarge
 from .connection import KafkaConnection
 from .fast_path import begin_fast_produce, handle_fast_fetch
 from .request_context import BrokerView, KafkaClient, ResponseBuffers, limits_of

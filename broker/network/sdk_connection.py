@@ -18,7 +18,14 @@ from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
-from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode_frame, frame_parts, split_batches
+from ottla.protocol.frames import (
+    BadFrame,
+    RequestFrame,
+    decode_request,
+    encode_frame,
+    frame_parts,
+    split_batches,
+)
 from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
 from ottla.protocol.requests import ErrorResponse
 from ottla.wire.frames import CloseCode, Payload
@@ -87,7 +94,7 @@ WRITE_BUFFER_BYTES = 16 << 10
 UNCOUNTED_TASKS, TASK_BYTES = 4, 4 << 10
 """The task of each further waiting request counts with this size."""
 
-STREAM_PATH = "/v1/stream"
+
 UNREAD_S_MAX = 2.0
 """A client without answers (acks=0) that is over its quota is not read for so long. Its heartbeats may come the same
 way, and it gives up a stream on which no ping is answered."""

@@ -1,11 +1,11 @@
 """Messages between the leader of a partition, which hands out its jobs, and the keeper of a share group's progress."""
 
+from collections.abc import Iterable
 from enum import IntEnum
 from typing import Annotated, NamedTuple
 
 import msgspec
 
-from collections.abc import Iterable
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 

@@ -119,3 +119,30 @@ class Authorizer:
     def _is_covered(self, resource_type: ResourceType, name: str) -> bool:
         entries = None if self._of_all is None else self._of_all.get(resource_type)
         return entries is not None and any(True for _ in entries.covering(name))
+
+
+# --- rows of the permission tables of both protocols ------------------------------------------------------------------
+
+
+class Filtered(NamedTuple):
+    """Elements of the response that need the permission, and are left out without it.
+
+    ``array`` is the field of the response with the elements, and ``field`` that of the name in an element.
+    """
+
+    operation: Operation
+    resource: ResourceType
+    array: str
+    field: str
+    or_cluster: bool = False
+
+
+class CheckedByHandler(NamedTuple):
+    """The handler checks this permission itself, for each resource that the request names."""
+
+    operation: Operation
+    resource: ResourceType
+
+
+class NoPermission(NamedTuple):
+    """Every client that has logged in may send the request."""

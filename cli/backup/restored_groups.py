@@ -6,7 +6,6 @@ from typing import NamedTuple
 from ottla.broker.coordinator.group.coordinator import decode_batches
 from ottla.broker.coordinator.group.offsets import OffsetMetadataManager
 from ottla.broker.coordinator.group.records import CommittedOffset, OffsetCommitKey
-from ottla.broker.coordinator.record_format import BadCoordinatorRecord
 from ottla.broker.coordinator.share.coordinator import ShareCoordinatorContext
 from ottla.broker.coordinator.share.records import StateRecord, encode_record
 from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
@@ -21,6 +20,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 from ottla.protocol.offsets import EARLIEST
+from ottla.protocol.primitives import Malformed
 
 from .contents import Backup, BackupDamaged
 from .locations import BackupLocation, read_stored
@@ -60,7 +60,7 @@ async def read_progress(place: BackupLocation, backup: Backup) -> BackedUpGroups
                 value = encode_record(StateRecord(key, state.snapshot(backup.made_ms)))[1]
                 assert value is not None
                 queues[key] = value
-    except BadCoordinatorRecord as error:
+    except Malformed as error:
         raise BackupDamaged(f"the progress of groups cannot be read: {error}.") from error
     return BackedUpGroups({group: dict(offsets.of(group)) for group in offsets.groups()}, queues)
 

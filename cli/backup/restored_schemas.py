@@ -5,7 +5,6 @@ Records name their schema by id, so they are decoded correctly only if each id h
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
-from ottla.broker.coordinator.record_format import BadCoordinatorRecord
 from ottla.broker.coordinator.schemas.records import SchemaVersion, decode_record
 from ottla.client.errors import OttlaError
 from ottla.log.batch.batch_format import Record
@@ -15,6 +14,7 @@ from ottla.log.errors import CorruptBatch
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.backups import LogRead, ReadLogRequest
 from ottla.protocol.message import SCHEMA_TOPIC
+from ottla.protocol.primitives import Malformed
 from ottla.protocol.schemas import context_of, id_in, in_context
 from ottla.raft.metadata.config_tables import BY_BOTH, BY_RECORD, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
@@ -143,7 +143,7 @@ def _versions(records: Iterable[Record]) -> VersionsBySubject:
     for each in records:
         try:
             record = decode_record(each.key or b"", each.value)
-        except BadCoordinatorRecord as error:
+        except Malformed as error:
             raise OttlaError(f"the record at offset {each.offset} of {SCHEMA_TOPIC} is invalid: {error}.") from error
         if record is not None and isinstance(record.value, SchemaVersion):
             versions[record.subject, record.version] = record.value

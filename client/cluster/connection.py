@@ -16,6 +16,7 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.frames import (
     JOINED_BYTES_MAX,
     RESPONSE_FRAME_BYTES_MAX,
+    STREAM_PATH,
     BadFrame,
     Buffer,
     decode_response,
@@ -57,7 +58,7 @@ PROGRAM = program(sys.argv)
 
 # --- connection -------------------------------------------------------------------------------------------------------
 
-STREAM_PATH = "/v1/stream"
+
 CONNECT_TIMEOUT_S = 2.0
 PING_INTERVAL_S = PONG_WAIT_S = 5.0
 """After 5 s of silence the SDK pings a node, and gives the connection up after another 5 s. A host that lost power

@@ -7,8 +7,8 @@ import traceback
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
 
-from ottla.client.cluster.backoff import Backoff
 from ottla.client import ConfigError
+from ottla.client.cluster.backoff import Backoff
 
 from ..model import DestinationError
 from ..secrets import hide

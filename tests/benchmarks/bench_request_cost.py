@@ -23,12 +23,12 @@ from uuid import UUID
 
 import aiohttp
 
-from ottla.broker.kafka.codec.primitives import topic_id_bytes
 from ottla.client.client import connect
 from ottla.client.cluster.connection import Connection
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.environment.randomness import SystemRandomSource
 from ottla.protocol.fetch import FetchPartition, FetchRequest
+from ottla.protocol.primitives import topic_id_bytes
 from ottla.protocol.produce import ProducePartition, ProduceRequest
 from tests.broker.kafka.node import Raw
 from tests.broker.kafka.test_usual_requests import fetch, produce

@@ -4,9 +4,9 @@ from uuid import UUID
 
 import pytest
 
-from ottla.broker.kafka.codec.primitives import topic_id_bytes
 from ottla.client import sync
 from ottla.client.testing import cluster
+from ottla.protocol.primitives import topic_id_bytes
 
 from .login import secret_in
 from .refusals import PASSWORD, REFUSALS, TOPICS, USERS, ask_all, recorded

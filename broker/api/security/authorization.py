@@ -7,6 +7,7 @@ from typing import NamedTuple, get_args
 
 from msgspec.structs import replace
 
+from ottla.broker.security.authorizer import Filtered
 from ottla.log.environment.file_piece import Content
 from ottla.log.model import TopicId
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
@@ -29,7 +30,7 @@ from ottla.raft.metadata.security.state import Operation, ResourceType
 
 from ...errors import ApiError
 from ...security.access import ANONYMOUS, Caller
-from .permissions import PERMISSIONS, Filtered, PerRequest, is_change
+from .permissions import PERMISSIONS, PerName, is_change
 from .schema_access import SchemaAccess
 
 AuthorizedResponse = tuple[Response, Sequence[Content]]
@@ -174,7 +175,7 @@ class RequestAuthorizer:
         if row is None:  # a bug, which must not open a door
             raise self._refusal("all", "cluster", CLUSTER)
         for need in row:
-            if isinstance(need, PerRequest):
+            if isinstance(need, PerName):
                 for name in need.names(request, image):
                     if name is None:
                         raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
@@ -216,9 +217,11 @@ class RequestAuthorizer:
         may = self.caller.may
         for need in PERMISSIONS[type(request)]:
             if isinstance(need, Filtered) and not (need.or_cluster and may(need.operation, "cluster", CLUSTER)):
-                elements = getattr(response, need.answered)
-                shown = tuple(each for each in elements if may(need.operation, need.resource, getattr(each, need.name)))
-                response = replace(response, **{need.answered: shown})
+                elements = getattr(response, need.array)
+                shown = tuple(
+                    each for each in elements if may(need.operation, need.resource, getattr(each, need.field))
+                )
+                response = replace(response, **{need.array: shown})
         return response
 
     # --- metadata ----------------------------------------------------------------------------------------------------

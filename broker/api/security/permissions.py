@@ -6,6 +6,7 @@ Only clusters in mode ``on`` check this. A request without a row is refused.
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, get_args
 
+from ottla.broker.security.authorizer import CheckedByHandler, Filtered, NoPermission
 from ottla.protocol import dry_runs, jobs, nodes, replicas, schemas, transactions, transactions as hanging
 from ottla.protocol.admin import (
     AlterConfigsRequest,
@@ -56,7 +57,7 @@ ResourceNames = Callable[[Any, MetadataImage], Iterable[str | None]]
 """Returns the names of the resources in a request. None stands for a topic id that this node does not know."""
 
 
-class PerRequest(NamedTuple):
+class PerName(NamedTuple):
     """The whole request is refused without this permission for each of the names.
 
     With ``or_cluster``, the same permission for the cluster is enough.
@@ -66,30 +67,6 @@ class PerRequest(NamedTuple):
     resource: ResourceType
     names: ResourceNames
     or_cluster: bool = False
-
-
-class Filtered(NamedTuple):
-    """Elements of the response that need the permission, and are left out without it.
-
-    ``answered`` is the field with the elements, and ``name`` that of the name in an element.
-    """
-
-    operation: Operation
-    resource: ResourceType
-    answered: str
-    name: str
-    or_cluster: bool = False
-
-
-class CheckedByHandler(NamedTuple):
-    """The module ``checks`` applies this permission by itself, for example to each partition."""
-
-    operation: Operation
-    resource: ResourceType
-
-
-class NoPermission(NamedTuple):
-    """Everybody who has logged in may send the request."""
 
 
 def _field(name: str) -> ResourceNames:
@@ -205,57 +182,55 @@ def _schemas_read(request: Any, image: MetadataImage) -> Iterable[str]:
     return () if is_open else (schema_topic(_subject(path)),)
 
 
-_READ_GROUP = PerRequest("read", "group", _field("group_id"))
-_DELETE_GROUP = PerRequest("delete", "group", _field("group_id"))
-_DESCRIBE_GROUP, _DESCRIBE_GROUPS = (
-    PerRequest("describe", "group", _field(name)) for name in ("group_id", "group_ids")
-)
+_READ_GROUP = PerName("read", "group", _field("group_id"))
+_DELETE_GROUP = PerName("delete", "group", _field("group_id"))
+_DESCRIBE_GROUP, _DESCRIBE_GROUPS = (PerName("describe", "group", _field(name)) for name in ("group_id", "group_ids"))
 _READ_TOPICS, _DESCRIBE_TOPICS = (
-    PerRequest(operation, "topic", _each("partitions")) for operation in ("read", "describe")
+    PerName(operation, "topic", _each("partitions")) for operation in ("read", "describe")
 )
-_DESCRIBE_TOPICS_BY_ID = PerRequest("describe", "topic", _topics_by_id())
+_DESCRIBE_TOPICS_BY_ID = PerName("describe", "topic", _topics_by_id())
 _READ_QUEUE, _DESCRIBE_QUEUE = (
-    PerRequest(operation, "topic", _topics_by_id("topic_id")) for operation in ("read", "describe")
+    PerName(operation, "topic", _topics_by_id("topic_id")) for operation in ("read", "describe")
 )
-_SUBSCRIBE = PerRequest("describe", "topic", _field("subscribed_topic_names"))
-_WRITE_TRANSACTION = PerRequest("write", "transactional-id", _field("transactional_id"))
-_DESCRIBE_CLUSTER, _ALTER_CLUSTER = (PerRequest(operation, "cluster", _cluster) for operation in ("describe", "alter"))
+_SUBSCRIBE = PerName("describe", "topic", _field("subscribed_topic_names"))
+_WRITE_TRANSACTION = PerName("write", "transactional-id", _field("transactional_id"))
+_DESCRIBE_CLUSTER, _ALTER_CLUSTER = (PerName(operation, "cluster", _cluster) for operation in ("describe", "alter"))
 
-SdkPermissions = tuple[PerRequest | Filtered | CheckedByHandler | NoPermission, ...]
+SdkPermissions = tuple[PerName | Filtered | CheckedByHandler | NoPermission, ...]
 
 _ROWS: Mapping[type, SdkPermissions] = {
     # records
     MetadataRequest: (CheckedByHandler("describe", "topic"), CheckedByHandler("create", "topic")),
     ProduceRequest: (CheckedByHandler("write", "topic"), CheckedByHandler("write", "transactional-id")),
     FetchRequest: (CheckedByHandler("read", "topic"),),
-    ReplicaFetchRequest: (PerRequest("cluster-action", "cluster", _cluster),),
+    ReplicaFetchRequest: (PerName("cluster-action", "cluster", _cluster),),
     ListOffsetsRequest: (_DESCRIBE_TOPICS_BY_ID,),
-    DeleteRecordsRequest: (PerRequest("delete", "topic", _topics_by_id()),),
+    DeleteRecordsRequest: (PerName("delete", "topic", _topics_by_id()),),
     InitProducerIdRequest: (
         CheckedByHandler("idempotent-write", "cluster"),
         CheckedByHandler("write", "topic"),
     ),
     replicas.OffsetForLeaderEpochRequest: (_DESCRIBE_TOPICS_BY_ID,),
-    replicas.DescribeProducersRequest: (PerRequest("read", "topic", _topics_by_id()),),
+    replicas.DescribeProducersRequest: (PerName("read", "topic", _topics_by_id()),),
     # topics and settings
-    CreateTopicRequest: (PerRequest("create", "topic", _field("name"), or_cluster=True),),
-    DeleteTopicRequest: (PerRequest("delete", "topic", _field("name")),),
-    CreatePartitionsRequest: (PerRequest("alter", "topic", _field("name")),),
+    CreateTopicRequest: (PerName("create", "topic", _field("name"), or_cluster=True),),
+    DeleteTopicRequest: (PerName("delete", "topic", _field("name")),),
+    CreatePartitionsRequest: (PerName("alter", "topic", _field("name")),),
     DescribeReplicasRequest: (_DESCRIBE_TOPICS_BY_ID,),
     AlterConfigsRequest: (
-        PerRequest("alter-configs", "topic", _field("topic")),
-        PerRequest("alter-configs", "group", _field("group")),
-        PerRequest("alter-configs", "cluster", _without_owner),
+        PerName("alter-configs", "topic", _field("topic")),
+        PerName("alter-configs", "group", _field("group")),
+        PerName("alter-configs", "cluster", _without_owner),
     ),
     DescribeConfigsRequest: (
-        PerRequest("describe-configs", "topic", _field("topic")),
-        PerRequest("describe-configs", "group", _field("group")),
-        PerRequest("describe-configs", "cluster", _without_owner),
+        PerName("describe-configs", "topic", _field("topic")),
+        PerName("describe-configs", "group", _field("group")),
+        PerName("describe-configs", "cluster", _without_owner),
     ),
     # members of groups, and their offsets
     FindCoordinatorRequest: (
-        PerRequest("describe", "group", _unless_transactions),
-        PerRequest("describe", "transactional-id", _if_transactions),
+        PerName("describe", "group", _unless_transactions),
+        PerName("describe", "transactional-id", _if_transactions),
     ),
     JoinGroupRequest: (_READ_GROUP,),
     SyncGroupRequest: (_READ_GROUP,),
@@ -265,13 +240,13 @@ _ROWS: Mapping[type, SdkPermissions] = {
     ShareGroupHeartbeatRequest: (_READ_GROUP, _SUBSCRIBE),
     StreamsGroupHeartbeatRequest: (
         _READ_GROUP,
-        PerRequest("describe", "topic", _read_by_application),
-        PerRequest("create", "topic", _made_by_application, or_cluster=True),
+        PerName("describe", "topic", _read_by_application),
+        PerName("create", "topic", _made_by_application, or_cluster=True),
     ),
     OffsetCommitRequest: (
         _READ_GROUP,
         _READ_TOPICS,
-        PerRequest("write", "transactional-id", _of_transaction),
+        PerName("write", "transactional-id", _of_transaction),
     ),
     OffsetFetchRequest: (
         _DESCRIBE_GROUP,
@@ -284,7 +259,7 @@ _ROWS: Mapping[type, SdkPermissions] = {
     ConsumerGroupDescribeRequest: (_DESCRIBE_GROUPS,),
     ShareGroupDescribeRequest: (_DESCRIBE_GROUPS,),
     StreamsGroupDescribeRequest: (_DESCRIBE_GROUPS,),
-    DeleteGroupsRequest: (PerRequest("delete", "group", _field("group_ids")),),
+    DeleteGroupsRequest: (PerName("delete", "group", _field("group_ids")),),
     OffsetDeleteRequest: (_DELETE_GROUP, _READ_TOPICS),
     DescribeShareOffsetsRequest: (
         _DESCRIBE_GROUP,
@@ -292,9 +267,9 @@ _ROWS: Mapping[type, SdkPermissions] = {
         Filtered("describe", "topic", "partitions", "topic"),
     ),
     AlterShareOffsetsRequest: (_READ_GROUP, _READ_TOPICS),
-    DeleteShareOffsetsRequest: (_DELETE_GROUP, PerRequest("read", "topic", _field("topics"))),
+    DeleteShareOffsetsRequest: (_DELETE_GROUP, PerName("read", "topic", _field("topics"))),
     # queues
-    jobs.OpenQueueRequest: (_READ_GROUP, PerRequest("read", "topic", _field("topics"))),
+    jobs.OpenQueueRequest: (_READ_GROUP, PerName("read", "topic", _field("topics"))),
     jobs.TakeJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.SettleJobsRequest: (_READ_GROUP, _READ_QUEUE),
     jobs.ReviveJobsRequest: (_READ_GROUP, _READ_QUEUE),
@@ -304,7 +279,7 @@ _ROWS: Mapping[type, SdkPermissions] = {
     transactions.InitTransactionsRequest: (_WRITE_TRANSACTION,),
     transactions.AddToTransactionRequest: (
         _WRITE_TRANSACTION,
-        PerRequest("write", "topic", lambda request, image: {topic for topic, _ in request.partitions}),
+        PerName("write", "topic", lambda request, image: {topic for topic, _ in request.partitions}),
     ),
     transactions.EndTransactionRequest: (_WRITE_TRANSACTION,),
     transactions.ListTransactionsRequest: (
@@ -317,8 +292,8 @@ _ROWS: Mapping[type, SdkPermissions] = {
     DescribeNodeRequest: (_DESCRIBE_CLUSTER,),
     KafkaMetricsRequest: (_DESCRIBE_CLUSTER,),
     HistoryRequest: (
-        PerRequest("describe", "cluster", _of_node),
-        PerRequest("describe", "topic", _of_topic),
+        PerName("describe", "cluster", _of_node),
+        PerName("describe", "topic", _of_topic),
     ),
     nodes.ListClientsRequest: (_DESCRIBE_CLUSTER,),
     nodes.ClientMetricsRequest: (_DESCRIBE_CLUSTER,),
@@ -332,12 +307,12 @@ _ROWS: Mapping[type, SdkPermissions] = {
     RetireNodeRequest: (_ALTER_CLUSTER,),
     # schemas
     schemas.SchemasRequest: (
-        PerRequest("describe", "topic", _schemas_read),
-        PerRequest("write", "topic", _registered),
-        PerRequest("alter", "topic", _registry_altered),
+        PerName("describe", "topic", _schemas_read),
+        PerName("write", "topic", _registered),
+        PerName("alter", "topic", _registry_altered),
     ),
     # backups, which have all records and the keys that check passwords
-    **dict.fromkeys(get_args(BackupRequest), (PerRequest("cluster-action", "cluster", _cluster),)),
+    **dict.fromkeys(get_args(BackupRequest), (PerName("cluster-action", "cluster", _cluster),)),
     # users
     requests.ListUsersRequest: (_DESCRIBE_CLUSTER,),
     requests.AlterUsersRequest: (_ALTER_CLUSTER,),
@@ -350,9 +325,9 @@ _ROWS: Mapping[type, SdkPermissions] = {
     requests.ListTokensRequest: (_DESCRIBE_CLUSTER,),
     requests.AddTokenRequest: (_ALTER_CLUSTER,),
     requests.RemoveTokensRequest: (_ALTER_CLUSTER,),
-    requests.AlterQuotasRequest: (PerRequest("alter-configs", "cluster", _cluster),),
-    requests.ListQuotasRequest: (PerRequest("describe-configs", "cluster", _cluster),),
-    requests.ListRefusalsRequest: (_DESCRIBE_CLUSTER, PerRequest("alter", "cluster", _if_forgotten)),
+    requests.AlterQuotasRequest: (PerName("alter-configs", "cluster", _cluster),),
+    requests.ListQuotasRequest: (PerName("describe-configs", "cluster", _cluster),),
+    requests.ListRefusalsRequest: (_DESCRIBE_CLUSTER, PerName("alter", "cluster", _if_forgotten)),
 }
 
 PERMISSIONS: Mapping[type, SdkPermissions] = {

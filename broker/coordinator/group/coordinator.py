@@ -22,13 +22,13 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import GROUP_ID_BYTES_MAX
+from ottla.protocol.primitives import Malformed
 from ottla.protocol.subscriptions import decode_assignment
 from ottla.raft.metadata.image import MetadataImage
 
 from ...errors import ApiError
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
-from ..record_format import BadCoordinatorRecord
 from ..runtime import CoordinatorContext, CoordinatorRuntime
 from ..share.interface import Persister, SharePartitionKey
 from .classic_state import CONSUMERS, ClassicGroup
@@ -177,7 +177,7 @@ def _decode_batch(batch: RecordBatch) -> Iterator[tuple[GroupRecord, int]]:
     for record in batch.records():
         try:
             parsed = decode_record(record.key or b"", record.value)
-        except BadCoordinatorRecord as error:
+        except Malformed as error:
             log.error("groups.bad_record", offset=record.offset, problem=str(error))
             continue
         if parsed is not None:

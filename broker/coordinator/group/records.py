@@ -10,10 +10,9 @@ from typing import TypeAlias
 import msgspec
 
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition
+from ottla.protocol.primitives import NO_TAGS, Malformed, topic_id_bytes
 
 from ..record_format import (
-    NO_TAGS,
-    BadCoordinatorRecord,
     RecordCursor,
     compact,
     compact_array,
@@ -25,7 +24,6 @@ from ..record_format import (
     octets,
     string,
     tags,
-    uuid,
 )
 from .share import records as share
 from .share.records import READERS as SHARE_READERS, ShareValue, encode_share_value
@@ -245,7 +243,7 @@ def _offset(value: CommittedOffset) -> bytes:
     epoch = i32(-1 if value.leader_epoch is None else value.leader_epoch)
     if value.topic_id is None:
         return i16(3) + i64(value.offset) + epoch + string(value.metadata) + i64(value.timestamp_ms)
-    end = i64(value.timestamp_ms) + tags({0: uuid(value.topic_id)})
+    end = i64(value.timestamp_ms) + tags({0: topic_id_bytes(value.topic_id)})
     return i16(4) + i64(value.offset) + epoch + compact(value.metadata) + end
 
 
@@ -288,14 +286,14 @@ def _classic_metadata(value: ClassicMetadata) -> bytes:
 
 def _partitions(partitions: AssignedPartitions) -> bytes:
     topics = sorted(by_topic(partitions).items())
-    return compact_array(topics, lambda topic: uuid(topic[0]) + compact_array(topic[1], i32) + NO_TAGS)
+    return compact_array(topics, lambda topic: topic_id_bytes(topic[0]) + compact_array(topic[1], i32) + NO_TAGS)
 
 
 # --- decoding --------------------------------------------------------------------------------------------------------
 
 
 def decode_record(key: bytes, value: bytes | None) -> GroupRecord | None:
-    """Decode a record. Returns None for types of records that Ottla does not use. Raises BadCoordinatorRecord."""
+    """Decode a record. Returns None for types of records that Ottla does not use. Raises Malformed."""
     reader = RecordCursor(key)
     version = reader.i16()
     if version in (0, OFFSET_COMMIT):
@@ -312,7 +310,7 @@ def decode_record(key: bytes, value: bytes | None) -> GroupRecord | None:
 def _read_offset(reader: RecordCursor) -> CommittedOffset:
     version = reader.i16()
     if version not in (3, 4):
-        raise BadCoordinatorRecord(f"OffsetCommitValue {version} is not supported")
+        raise Malformed(f"OffsetCommitValue {version} is not supported")
     offset, epoch = Offset(reader.i64()), reader.i32()
     metadata = reader.compact() if version == 4 else reader.text()
     timestamp_ms = reader.i64()
@@ -323,7 +321,7 @@ def _read_offset(reader: RecordCursor) -> CommittedOffset:
 
 def _read_classic(reader: RecordCursor) -> ClassicGroupValue:
     if (version := reader.i16()) != 3:
-        raise BadCoordinatorRecord(f"GroupMetadataValue {version}")
+        raise Malformed(f"GroupMetadataValue {version}")
     protocol_type, generation = reader.text(), reader.i32()
     protocol, leader, timestamp_ms = reader.nullable_text(), reader.nullable_text(), reader.i64()
     members = reader.array(lambda: _read_classic_member(reader))

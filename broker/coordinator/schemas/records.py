@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ..record_format import BadCoordinatorRecord
+from ottla.protocol.primitives import Malformed
 
 # --- refusals ---------------------------------------------------------------------------------------------------------
 # The errors that clients of the registry know.
@@ -239,12 +239,12 @@ def encode_value(record: RegistryRecord) -> bytes | None:
 
 
 def decode_record(key: bytes, value: bytes | None) -> RegistryRecord | None:
-    """Return a record, or None if this release does not know its kind. Raises BadCoordinatorRecord."""
+    """Return a record, or None if this release does not know its kind. Raises Malformed."""
     try:
         found = msgspec.json.decode(key, type=_Key)
         if found.keytype not in _VALUES or (found.keytype == "NOOP" and value is None):
             return None
         decoded = None if value is None else msgspec.json.decode(value, type=_VALUES[found.keytype])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise BadCoordinatorRecord(str(error)) from error
+        raise Malformed(str(error)) from error
     return RegistryRecord(found.keytype, found.subject, found.version, decoded)

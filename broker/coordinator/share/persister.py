@@ -6,6 +6,7 @@ from functools import lru_cache
 
 from ottla.log.model import BrokerId, LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.primitives import Malformed
 
 from ...errors import ApiError
 from ...peers.controller_channel import LinkLost
@@ -22,7 +23,6 @@ from ...peers.share_messages import (
     UnloadPartitionRequest,
     WriteState,
 )
-from ..record_format import BadCoordinatorRecord
 from ..runtime import partition_of
 from .coordinator import ShareCoordinator
 from .interface import ShareStartPosition, ShareSummary, SinceTimestamp
@@ -192,7 +192,7 @@ async def restore_progress(
     """
     try:
         record = decode_record(encode_record(StateRecord(key, None))[0], progress)
-    except (BadCoordinatorRecord, ValueError) as error:
+    except (Malformed, ValueError) as error:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the progress of {key.group} cannot be read: {error}") from error
     assert record is not None
     assert isinstance(record.value, ShareSnapshot)

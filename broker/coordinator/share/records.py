@@ -17,11 +17,11 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from ...peers.share_messages import merged
 from ottla.log.model import LeaderEpoch, Offset
+from ottla.protocol.primitives import Malformed, topic_id_bytes
 
-from ...peers.share_messages import StateBatch, StoredState
-from ..record_format import BadCoordinatorRecord, RecordCursor, compact_array, i8, i16, i32, i64, string, tags, uuid
+from ...peers.share_messages import StateBatch, StoredState, merged
+from ..record_format import RecordCursor, compact_array, i8, i16, i32, i64, string, tags
 from .interface import SharePartitionKey
 
 _SNAPSHOT, _UPDATE = 0, 1
@@ -74,7 +74,7 @@ def encode_record(record: StateRecord) -> tuple[bytes, bytes | None]:
     """Return a record's key and value."""
     group, topic_id, partition = record.key
     kind = _UPDATE if isinstance(record.value, ShareUpdate) else _SNAPSHOT
-    key = i16(kind) + string(group) + uuid(topic_id) + i32(partition)
+    key = i16(kind) + string(group) + topic_id_bytes(topic_id) + i32(partition)
     return key, None if record.value is None else _encode_value(record.value)
 
 
@@ -106,7 +106,7 @@ def _encode_range(jobs: StateBatch) -> bytes:
 
 
 def decode_record(key: bytes, value: bytes | None) -> StateRecord | None:
-    """Return the record, or None if a later release has written it. Raises BadCoordinatorRecord."""
+    """Return the record, or None if a later release has written it. Raises Malformed."""
     reader = RecordCursor(key)
     kind = reader.i16()
     if kind not in (_SNAPSHOT, _UPDATE):
@@ -117,7 +117,7 @@ def decode_record(key: bytes, value: bytes | None) -> StateRecord | None:
     body = RecordCursor(value)
     version = body.i16()
     if version != _VERSION:
-        raise BadCoordinatorRecord(f"the state of a share partition has version {version}, not {_VERSION}")
+        raise Malformed(f"the state of a share partition has version {version}, not {_VERSION}")
     return StateRecord(name, _decode_snapshot(body) if kind == _SNAPSHOT else _decode_update(body))
 
 
@@ -152,7 +152,7 @@ def _decode_update(reader: RecordCursor) -> ShareUpdate:
 def _decode_range(reader: RecordCursor) -> StateBatch:
     first, last, state, acquisition = Offset(reader.i64()), Offset(reader.i64()), reader.i8(), reader.i16()
     if state not in set(StoredState) or last < first:
-        raise BadCoordinatorRecord(f"jobs {first} to {last} have the unknown state {state}")
+        raise Malformed(f"jobs {first} to {last} have the unknown state {state}")
     tagged = reader.tagged_fields()
     held, not_before_ms, uncounted = (_number(tagged, tag) for tag in (_HELD, _NOT_BEFORE, _UNCOUNTED))
     return StateBatch(first, last, StoredState(state), acquisition, bool(held), not_before_ms, uncounted)

@@ -16,9 +16,9 @@ from itertools import groupby
 from typing import NamedTuple
 
 from ottla.log.model import ProducerId, TopicPartition
+from ottla.protocol.primitives import Malformed, uvarint
 
 from ..record_format import (
-    BadCoordinatorRecord,
     RecordCursor,
     compact,
     compact_array,
@@ -28,7 +28,6 @@ from ..record_format import (
     i64,
     string,
     tags,
-    varint,
 )
 
 NO_PRODUCER = ProducerId(-1)
@@ -124,14 +123,14 @@ def encode_value(transaction: TransactionMetadata) -> bytes:
 
 def _encode_topics(transaction: TransactionMetadata) -> bytes:
     if transaction.state is TransactionState.EMPTY:
-        return varint(0)
+        return uvarint(0)
     by_topic = groupby(sorted(transaction.partitions), key=lambda each: each.topic)
     topics = [(topic, [each.partition for each in partitions]) for topic, partitions in by_topic]
     return compact_array(topics, lambda each: compact(each[0]) + compact_array(each[1], i32) + tags({}))
 
 
 def decode_record(key: bytes, value: bytes | None) -> TransactionRecord | None:
-    """Return the record, or None if a later release has written it. Raises BadCoordinatorRecord."""
+    """Return the record, or None if a later release has written it. Raises Malformed."""
     reader = RecordCursor(key)
     if reader.i16() != KEY_VERSION:
         return None
@@ -143,10 +142,10 @@ def _decode_value(value: bytes) -> TransactionMetadata:
     reader = RecordCursor(value)
     version = reader.i16()
     if version != VALUE_VERSION:
-        raise BadCoordinatorRecord(f"a transaction has version {version}, not {VALUE_VERSION}")
+        raise Malformed(f"a transaction has version {version}, not {VALUE_VERSION}")
     producer_id, epoch, timeout_ms, state = ProducerId(reader.i64()), reader.i16(), reader.i32(), reader.i8()
     if state not in set(TransactionState):
-        raise BadCoordinatorRecord(f"a transaction has the unknown state {state}")
+        raise Malformed(f"a transaction has the unknown state {state}")
 
     def topic() -> list[TopicPartition]:
         name = reader.compact()

@@ -15,11 +15,22 @@ import structlog
 
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.primitives import (
+    INT16,
+    INT32,
+    INT64,
+    NO_TAGS,
+    Cursor,
+    Malformed,
+    count,
+    string,
+    uvarint,
+    with_errors,
+)
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
 
 from ..codec.frames import RequestHeader, response_header
-from ..codec.primitives import INT16, INT32, INT64, NO_TAGS, Cursor, Malformed, count, string, uvarint, with_errors
 from ..request_context import BrokerView, KafkaClient, ResponseBuffers
 from ..versions import OF_TELEMETRY, SINCE_LEVEL_2, SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
 

@@ -20,15 +20,7 @@ from ottla.log.environment.file_piece import Content
 from ottla.log.model import Offset, TopicId, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import AbortedRange, FetchPartition, FetchRequest, FetchResponse, FetchResult
-from ottla.raft.metadata.image import MetadataImage, Topic
-from ottla.raft.metadata.security.state import CONSUME
-
-from ...api.fetch import LongPolls
-from ...replication.replica_session import RESPONSE_BYTES_MAX
-from ..codec.errors import current_leader, node_endpoints
-from ..codec.frames import RequestHeader, response_header
-from ..codec.messages import LARGE_REQUEST_BYTES, RunInExecutor
-from ..codec.primitives import (
+from ottla.protocol.primitives import (
     INT16,
     INT32,
     INT64,
@@ -42,6 +34,14 @@ from ..codec.primitives import (
     uvarint,
     with_errors,
 )
+from ottla.raft.metadata.image import MetadataImage, Topic
+from ottla.raft.metadata.security.state import CONSUME
+
+from ...api.fetch import LongPolls
+from ...replication.replica_session import RESPONSE_BYTES_MAX
+from ..codec.errors import current_leader, node_endpoints
+from ..codec.frames import RequestHeader, response_header
+from ..codec.messages import LARGE_REQUEST_BYTES, RunInExecutor
 from ..codec.schema_reader import BoundedCursor
 from ..request_context import BrokerView, KafkaClient, ResponseBuffers
 from ..throttling import charge

@@ -20,12 +20,7 @@ from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
-from ottla.raft.metadata.image import MetadataImage
-from ottla.raft.metadata.security.decisions import CLUSTER
-
-from ...errors import ApiError
-from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, RunInExecutor
-from ..codec.primitives import (
+from ottla.protocol.primitives import (
     INT16,
     INT32,
     NO_TAGS,
@@ -39,6 +34,11 @@ from ..codec.primitives import (
     topic_id_of,
     with_errors,
 )
+from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.security.decisions import CLUSTER
+
+from ...errors import ApiError
+from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, RunInExecutor
 from ..codec.schema_reader import BoundedCursor
 from ..hidden_parts import allowed_operations
 from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, told_controller

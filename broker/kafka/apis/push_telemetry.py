@@ -8,11 +8,11 @@ from functools import partial
 from uuid import uuid4
 
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.primitives import Malformed
 
 from ...metrics.clients import POINTS_MAX, ClientTelemetry, DataPoint, Reporter
 from ..codec.frames import RequestHeader
 from ..codec.messages import KafkaMessage, ResponseFields, duration
-from ..codec.primitives import Malformed
 from ..request_context import BrokerView, KafkaClient
 from ..versions import ApiKey
 from .api_versions import wants_telemetry

@@ -12,11 +12,11 @@ from typing import Any, get_args, get_origin
 
 from ottla.log.model import BrokerId, LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.primitives import INT32, NO_TAGS, nullable_string, string, uvarint
 
 from ..request_context import BrokerView, KafkaClient
 from ..versions import ApiKey
 from .messages import NOT_THROTTLED, KafkaMessage, ResponseFields, encode
-from .primitives import INT32, NO_TAGS, nullable_string, string, uvarint
 
 _EMPTY: ResponseFields = {
     "string": "",

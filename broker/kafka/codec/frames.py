@@ -9,11 +9,11 @@ import struct
 from typing import NamedTuple
 
 from ottla.log.model import new_tuple
+from ottla.protocol.primitives import INT32, NO_TAGS, Cursor, Malformed
 from ottla.wire.frames import TIGHT_READ_BYTES, MessageMemory, SpareBuffer
 
 from ..versions import SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
 from .oversized_produce import REQUEST_BYTES_MAX, OversizedProduce
-from .primitives import INT32, NO_TAGS, Cursor, Malformed
 
 SHARED_BYTES = 256 << 10
 GROWN_FROM_BYTES = 64 << 10

@@ -14,9 +14,9 @@ from typing import Any, Protocol, TypeVar
 from uuid import UUID
 
 from ottla.log.model import TopicId
+from ottla.protocol.primitives import NO_TOPIC_ID, Malformed, TooLarge, topic_id_bytes, topic_id_of, with_errors
 
 from ..versions import OF_WHOLE_GROUPS, ApiKey
-from .primitives import NO_TOPIC_ID, Malformed, TooLarge, topic_id_bytes, topic_id_of, with_errors
 from .schema_reader import ELEMENTS_MAX, GROUP_ELEMENTS_MAX, BoundedCursor, FieldReader, reader_of
 from .schema_writer import EncodedResponse, FieldWriter, writer_of
 

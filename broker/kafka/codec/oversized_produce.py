@@ -11,8 +11,9 @@ import struct
 from collections.abc import Generator
 from typing import TypeAlias, TypeVar
 
+from ottla.protocol.primitives import INT32, Malformed, size
+
 from ..versions import SUPPORTED_VERSIONS, ApiKey
-from .primitives import INT32, Malformed, size
 
 REQUEST_BYTES_MAX = 1 << 30
 """A larger length is not that of a Kafka request: no client allows such a one."""

@@ -9,8 +9,20 @@ SaslAuthenticate   request  | message: bytes | tags (2+) |
 
 from collections.abc import Sequence
 
+from ottla.protocol.primitives import (
+    INT16,
+    INT64,
+    NO_TAGS,
+    Cursor,
+    Malformed,
+    count,
+    nullable_string,
+    size,
+    string,
+    with_errors,
+)
+
 from ..versions import ApiKey, is_flexible
-from .primitives import INT16, INT64, NO_TAGS, Cursor, Malformed, count, nullable_string, size, string, with_errors
 
 
 def decode_handshake(frame: memoryview, position: int) -> str:

@@ -13,7 +13,7 @@ from types import NoneType, UnionType
 from typing import Any, get_args, get_origin
 from uuid import UUID
 
-from .primitives import NO_TOPIC_ID, Cursor, Malformed, TooLarge
+from ottla.protocol.primitives import NO_TOPIC_ID, Cursor, Malformed, TooLarge
 
 ELEMENTS_MAX = 30_000
 """Limit of the elements in all arrays of one request together."""

@@ -12,7 +12,7 @@ from types import NoneType, UnionType
 from typing import Any, get_args, get_origin
 from uuid import UUID
 
-from .primitives import INT16, NO_TAGS, NO_TOPIC_ID, count, nullable_string, size, uvarint
+from ottla.protocol.primitives import INT16, NO_TAGS, NO_TOPIC_ID, count, nullable_string, size, uvarint
 
 
 class EncodedResponse(bytearray):

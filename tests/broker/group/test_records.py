@@ -29,9 +29,9 @@ from ottla.broker.coordinator.group.records import (
     encode_key,
     encode_value,
 )
-from ottla.broker.coordinator.record_format import BadCoordinatorRecord
 from ottla.broker.coordinator.runtime import partition_of
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
+from ottla.protocol.primitives import Malformed
 
 from .share_records import SHARE_RECORDS
 from .streams_records import STREAMS_RECORDS
@@ -116,7 +116,7 @@ def test_what_is_written_of_share_and_streams_groups_is_read_back(record: GroupR
 
 @given(st.binary(max_size=60), st.binary(max_size=60))
 def test_any_bytes_are_a_record_or_refused(key: bytes, value: bytes) -> None:
-    with contextlib.suppress(BadCoordinatorRecord):
+    with contextlib.suppress(Malformed):
         decode_record(key, value)
 
 
@@ -141,7 +141,7 @@ def test_progress_of_which_something_is_missing_is_refused() -> None:
     """Kafka writes progress without state epochs, and for single partitions."""
     key, topic = bytes.fromhex("000f 0001 67"), "69a69a69a69a69a69a69a69a69a69a68 02 61"
     for made in (f"02 {topic} 02 00000000 00", f"02 {topic} 02 00000001 01 e807 05 02 00000007"):
-        with pytest.raises(BadCoordinatorRecord):
+        with pytest.raises(Malformed):
             decode_record(key, bytes.fromhex(f"0000 01 {made} 01 00"))
 
 

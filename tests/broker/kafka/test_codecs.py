@@ -19,15 +19,6 @@ from ottla.broker.kafka.apis.fetch import decode_fetch, encode_fetch
 from ottla.broker.kafka.apis.metadata import AuthorizedOperations, _encode_refusal, decode_metadata, encode_metadata
 from ottla.broker.kafka.apis.produce import decode_produce, encode_produce
 from ottla.broker.kafka.codec.messages import decode, duration, encode, milliseconds
-from ottla.broker.kafka.codec.primitives import (
-    NO_TAGS,
-    Cursor,
-    Malformed,
-    nullable_string,
-    string,
-    topic_id_bytes,
-    topic_id_of,
-)
 from ottla.broker.kafka.request_context import AdvertisedAddress
 from ottla.broker.kafka.router import _handlers
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
@@ -35,6 +26,7 @@ from ottla.log.model import BrokerId, LeaderEpoch, Offset, PartitionEpoch, Topic
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import DivergingEpoch, FetchResponse, FetchResult
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse, PartitionMetadata, TopicMetadata
+from ottla.protocol.primitives import NO_TAGS, Cursor, Malformed, nullable_string, string, topic_id_bytes, topic_id_of
 from ottla.protocol.produce import ProduceResult
 
 from ...examples import examples

@@ -10,8 +10,8 @@ from ottla.broker.config import load_settings
 from ottla.broker.kafka.apis.produce import decode_produce
 from ottla.broker.kafka.codec.frames import GROWN_FROM_BYTES, RequestFrameReader, read_header
 from ottla.broker.kafka.codec.oversized_produce import omitted_size
-from ottla.broker.kafka.codec.primitives import Malformed
 from ottla.broker.kafka.versions import ApiKey
+from ottla.protocol.primitives import Malformed
 
 from .kio_bytes import frame_of, inner, on_the_wire, request_class
 

@@ -16,9 +16,9 @@ from ottla.broker.kafka.apis.fetch import decode_fetch
 from ottla.broker.kafka.apis.produce import decode_produce
 from ottla.broker.kafka.codec.frames import RequestFrameReader, read_header
 from ottla.broker.kafka.codec.messages import decode
-from ottla.broker.kafka.codec.primitives import Malformed
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client.testing import cluster
+from ottla.protocol.primitives import Malformed
 
 from ...examples import examples
 from .examples import example

@@ -9,11 +9,12 @@ from uuid import UUID
 
 import pytest
 
-from ottla.broker.kafka.codec.primitives import topic_id_bytes
-from ottla.broker.kafka.permissions import PERMISSIONS, Filtered, NoPermission
+from ottla.broker.kafka.permissions import PERMISSIONS
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
+from ottla.broker.security.authorizer import Filtered, NoPermission
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from ottla.protocol.primitives import topic_id_bytes
 from tests.log.builders import batch
 
 from .examples import TOPIC, example

@@ -10,12 +10,12 @@ import pytest
 
 from ottla.broker.kafka.apis import push_telemetry
 from ottla.broker.kafka.apis.push_telemetry import read_metrics
-from ottla.broker.kafka.codec.primitives import Malformed, uvarint
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics import clients
 from ottla.broker.metrics.clients import ClientTelemetry, DataPoint, Reporter
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from ottla.protocol.primitives import Malformed, uvarint
 from tests.broker.http.rest.test_api import ask
 from tests.connect.workers.running import until
 

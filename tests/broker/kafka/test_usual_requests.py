@@ -17,7 +17,6 @@ from ottla.broker.kafka import fast_path, server
 from ottla.broker.kafka.apis.produce import decode_produce
 from ottla.broker.kafka.codec import frames as header_module
 from ottla.broker.kafka.codec.frames import read_header
-from ottla.broker.kafka.codec.primitives import Malformed, topic_id_bytes
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.metrics.topic_traffic import TopicStats
 from ottla.broker.resources.memory_budget import MemoryBudget
@@ -25,6 +24,7 @@ from ottla.broker.security.audit import Audit
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.batch.batch_builder import BatchBuilder
+from ottla.protocol.primitives import Malformed, topic_id_bytes
 
 from ..small_quorum import a_batch
 from .kio_bytes import frame_of, inner, on_the_wire, read_response, request_class, split_header

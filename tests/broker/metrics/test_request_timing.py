@@ -13,7 +13,6 @@ from structlog.testing import capture_logs
 
 from ottla.broker import node as node_module
 from ottla.broker.http.permissions import ROUTES
-from ottla.broker.kafka.codec.primitives import topic_id_of
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.metrics import request_metrics
 from ottla.broker.metrics.kafka_names import WINDOW_S, MetricsPage, RequestLines
@@ -35,6 +34,7 @@ from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitReques
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse
 from ottla.protocol.frames import encode_frame
+from ottla.protocol.primitives import topic_id_of
 from ottla.protocol.produce import ProduceResponse
 from ottla.protocol.requests import Request
 from tests.log.builders import batch

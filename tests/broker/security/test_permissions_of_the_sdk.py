@@ -10,9 +10,10 @@ import pytest
 from msgspec import inspect
 
 from ottla.broker.api.security.authorization import RequestAuthorizer
-from ottla.broker.api.security.permissions import PERMISSIONS, Filtered, NoPermission, PerRequest
+from ottla.broker.api.security.permissions import PERMISSIONS, PerName
 from ottla.broker.security.access import AccessControl, Caller, own_transactions
 from ottla.broker.security.accounts import Authentication
+from ottla.broker.security.authorizer import Filtered, NoPermission
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
@@ -210,7 +211,7 @@ def test_the_ids_of_transactions_over_http_belong_to_their_user() -> None:
 
 def test_every_row_says_something() -> None:
     assert all(PERMISSIONS.values())
-    assert any(isinstance(need, PerRequest) for row in PERMISSIONS.values() for need in row)
+    assert any(isinstance(need, PerName) for row in PERMISSIONS.values() for need in row)
 
 
 def test_who_may_write_to_a_topic_may_register_its_schemas_in_any_context() -> None:

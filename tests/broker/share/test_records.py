@@ -2,10 +2,10 @@
 
 import pytest
 
-from ottla.broker.coordinator.record_format import BadCoordinatorRecord
 from ottla.broker.coordinator.share.interface import SharePartitionKey
 from ottla.broker.coordinator.share.records import ShareSnapshot, ShareUpdate, StateRecord, decode_record, encode_record
 from ottla.broker.peers.share_messages import StateBatch, StoredState
+from ottla.protocol.primitives import Malformed
 
 KEY = SharePartitionKey("g", "AAAAAAAAAAEAAAAAAAAAAg", 3)
 SNAPSHOT = StateRecord(
@@ -55,5 +55,5 @@ def test_records_of_later_releases_are_passed_over_and_bad_ones_named():
     key, value = encode_record(SNAPSHOT)
     assert decode_record(b"\0\x09" + key[2:], value) is None
     for bad in (b"\0\x01" + value[2:], value[:-3], value.replace(b"\x02\0\x01\0", b"\x07\0\x01\0")):
-        with pytest.raises(BadCoordinatorRecord):
+        with pytest.raises(Malformed):
             decode_record(key, bad)

@@ -3,7 +3,6 @@
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.broker.coordinator.record_format import BadCoordinatorRecord
 from ottla.broker.coordinator.transaction.records import (
     TransactionMetadata,
     TransactionState,
@@ -12,6 +11,7 @@ from ottla.broker.coordinator.transaction.records import (
     encode_value,
 )
 from ottla.log.model import ProducerId, TopicPartition
+from ottla.protocol.primitives import Malformed
 
 ONGOING = "0001000000000000000500030000ea60010202740300000000000000010000000000000007d000000000000003e80102020002"
 
@@ -45,5 +45,5 @@ def test_what_is_unknown_or_damaged() -> None:
     assert decode_record(b"\0\x07later", b"") is None
     good = bytes.fromhex(ONGOING)
     for bad in (good[:20], b"\0\x09" + good[2:], good[:16] + b"\x09" + good[17:]):
-        with pytest.raises(BadCoordinatorRecord):
+        with pytest.raises(Malformed):
             decode_record(encode_key("tx"), bad)

@@ -7,10 +7,9 @@ from typing import TypeAlias, TypeVar
 import msgspec
 
 from ottla.log.model import Offset, TopicId, TopicIdPartition
+from ottla.protocol.primitives import NO_TAGS, Malformed, topic_id_bytes
 
 from ...record_format import (
-    NO_TAGS,
-    BadCoordinatorRecord,
     RecordCursor,
     compact,
     compact_array,
@@ -19,7 +18,6 @@ from ...record_format import (
     i32,
     i64,
     tags,
-    uuid,
 )
 from ...share.interface import ShareStartPosition, SinceTimestamp
 
@@ -134,13 +132,15 @@ def _partitions(partitions: frozenset[TopicIdPartition]) -> bytes:
     topics: dict[TopicId, list[int]] = {}
     for topic_id, number in sorted(partitions):
         topics.setdefault(topic_id, []).append(number)
-    return compact_array(list(topics.items()), lambda each: uuid(each[0]) + compact_array(each[1], i32) + NO_TAGS)
+    return compact_array(
+        list(topics.items()), lambda each: topic_id_bytes(each[0]) + compact_array(each[1], i32) + NO_TAGS
+    )
 
 
 def _progress(topics: Mapping[TopicId, TopicProgress]) -> bytes:
     making, made, deleting = [], [], []
     for topic_id, topic in sorted(topics.items()):
-        head = uuid(topic_id) + compact(topic.name)
+        head = topic_id_bytes(topic_id) + compact(topic.name)
         if topic.deleting:
             deleting.append(head + tags({_EPOCHS: compact_array(topic.state_epochs, i32)}))
             continue
@@ -215,7 +215,9 @@ def _read_progress(reader: RecordCursor) -> ProgressValue:
 
     def deleted() -> None:
         topic_id, name = reader.uuid(), reader.compact()
-        topics[topic_id] = TopicProgress(name, tuple(_tagged(reader.tagged_fields(), _EPOCHS, RecordCursor.i32)), deleting=True)
+        topics[topic_id] = TopicProgress(
+            name, tuple(_tagged(reader.tagged_fields(), _EPOCHS, RecordCursor.i32)), deleting=True
+        )
 
     reader.compact_array(deleted)
     return ProgressValue(topics)
@@ -228,13 +230,13 @@ def _tagged(more: dict[int, bytes], tag: int, read: Callable[[RecordCursor], int
 
 def _pairs(numbers: list[int], values: list[T]) -> list[tuple[int, T]]:
     if len(numbers) != len(values):
-        raise BadCoordinatorRecord(f"there are {len(numbers)} partitions, but {len(values)} values for them")
+        raise Malformed(f"there are {len(numbers)} partitions, but {len(values)} values for them")
     return list(zip(numbers, values, strict=True))
 
 
 def _by_number(epochs: dict[int, int]) -> tuple[int, ...]:
     if sorted(epochs) != list(range(len(epochs))):
-        raise BadCoordinatorRecord(f"there is no progress in some of the first {max(epochs) + 1} partitions")
+        raise Malformed(f"there is no progress in some of the first {max(epochs) + 1} partitions")
     return tuple(epochs[number] for number in range(len(epochs)))
 
 

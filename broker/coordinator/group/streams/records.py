@@ -7,9 +7,10 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 
+from ottla.protocol.primitives import NO_TAGS
 from ottla.protocol.streams_groups import CopartitionGroup, StreamsTopic, Subtopology, TaskIds, Topology
 
-from ...record_format import NO_TAGS, RecordCursor, compact, compact_array, i8, i16, i32, i64, tags
+from ...record_format import RecordCursor, compact, compact_array, i8, i16, i32, i64, tags
 
 # --- tasks ------------------------------------------------------------------------------------------------------------
 # Tasks of an application, and the three roles in which a member can have them. No I/O.
