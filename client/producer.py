@@ -27,11 +27,11 @@ from .produce.encoding import (
     header_list,
     header_size,
 )
-from .produce.open_transaction import CurrentTransaction
 from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging
 from .produce.sender import ProducerBatch, Sender
+from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_of_unflushed
 from .records import TEN_DIGITS, K, V, why_no_timestamp
 from .serializers import Unframed, encode_with

@@ -18,9 +18,8 @@ from .group.partitions import Consumed
 from .group_consumer import GroupConsumer
 from .limits import SECONDS_MAX
 from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
-from .produce.open_transaction import CurrentTransaction
 from .produce.options import ProducerOptions, with_delivery
-from .produce.transactional_id import TransactionalId
+from .produce.transactional_id import CurrentTransaction, TransactionalId
 from .producer import Encoded, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
 

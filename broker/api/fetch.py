@@ -14,8 +14,7 @@ from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResponse, Fe
 
 from ..errors import ApiError
 from ..metrics.request_metrics import waiting_as
-from ..replication.partition_reads import read, read_as_follower, read_replica
-from ..replication.replica import Replica
+from ..replication.replica import Replica, read, read_as_follower, read_replica
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..resources.memory_budget import MemoryBudget

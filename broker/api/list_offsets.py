@@ -25,10 +25,9 @@ from ottla.protocol.offsets import (
 )
 
 from ..errors import ApiError
-from ..replication.partition_leader import PartitionLeader
-from ..replication.partition_reads import check_epoch
-from ..replication.replica import Replica
+from ..replication.replica import Replica, check_epoch
 from ..replication.replica_manager import ReplicaManager
+from ..replication.replica_roles import PartitionLeader
 from .new_partitions import NewPartitionWaiter
 
 # --- time lookup ------------------------------------------------------------------------------------------------------

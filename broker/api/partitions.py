@@ -46,10 +46,9 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.results import PartitionsChanged
 
 from ..errors import ApiError
-from ..replication.partition_leader import PartitionLeader
-from ..replication.partition_reads import check_epoch
-from ..replication.replica import Replica
+from ..replication.replica import Replica, check_epoch
 from ..replication.replica_manager import ReplicaManager
+from ..replication.replica_roles import PartitionLeader
 from .controller_client import ControllerClient
 
 

@@ -24,7 +24,7 @@ from .codec.messages import (
     is_loaded,
     load,
 )
-from .codec.schema_reader import GROUP_ELEMENTS_MAX
+from .codec.schema_codec import GROUP_ELEMENTS_MAX
 from .request_context import BrokerView, CloseConnection, KafkaClient, ResponseBuffers
 from .versions import ApiKey
 

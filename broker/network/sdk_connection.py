@@ -8,46 +8,105 @@ answered.
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol, cast
+from typing import Any, Protocol, cast, get_args
 
 import structlog
 
 from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
+from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
-from ottla.protocol.frames import (
-    BadFrame,
-    RequestFrame,
-    decode_request,
-    encode_frame,
-    frame_parts,
-    split_batches,
-)
+from ottla.protocol.frames import BadFrame, RequestFrame, decode_request, encode_frame, frame_parts, split_batches
+from ottla.protocol.groups import GroupRequest
+from ottla.protocol.jobs import TakeJobsRequest
 from ottla.protocol.produce import ACKS_NONE, ProduceRequest, ProduceResponse
-from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.requests import ErrorResponse, Request
+from ottla.raft.metadata.security.state import CONSUME, MUTATIONS, PRODUCE, REQUESTS
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.traffic import sent_bytes
 from ottla.wire.zero_copy import MessagePart, copied_bytes
 
 from ..api.batch_validator import BatchSource
-from ..api.client_quota import ClientQuota
 from ..api.dispatch import Api, ApiResponse
 from ..api.produce import DelayedProduce
 from ..api.security.authorization import RequestAuthorizer
-from ..metrics.request_metrics import RequestTiming, errors_in
+from ..metrics.request_metrics import RequestTiming, errors_in, waiting_as
 from ..replication.replica_session import RESPONSE_BYTES_MAX
 from ..resources.idle_timer import LazyTimeout
 from ..resources.memory_budget import ArrivingMessage, MemoryBudget
+from ..security.access import Caller
 from ..security.audit import acting
 from ..security.http_logins import BY_HTTP
+from ..security.quotas import CpuTime
 from ..settings import Settings
 
 log = structlog.get_logger(__name__)
 
+
+# --- client quota -----------------------------------------------------------------------------------------------------
+# Applies quotas to the requests of one SDK client.
+#
+# A request that must wait is answered late, so its stream is read on: heartbeats and pings on it pass.
+
+PAUSE_S_MAX = 10.0
+"""A request waits at most for so long, since the client gives up at some time. The rest is added to the next one."""
+_NAMES: Mapping[type, str] = {
+    FetchRequest: CONSUME,
+    TakeJobsRequest: CONSUME,
+    CreateTopicRequest: MUTATIONS,
+    DeleteTopicRequest: MUTATIONS,
+    CreatePartitionsRequest: MUTATIONS,
+}
+_OF_GROUPS = frozenset(get_args(GroupRequest))
+
+
+class ClientQuota:
+    """The quotas of one client. Other nodes are exempt, and HTTP requests count where they arrive."""
+
+    def __init__(self, api: "Api", caller: Caller | None) -> None:
+        self._api = api
+        self._is_exempt = caller is None or caller.is_node or caller.program == BY_HTTP
+        self._user = "" if caller is None else caller.principal.removeprefix("User:")
+
+    @property
+    def applies(self) -> bool:
+        """Whether the client may have quotas."""
+        return self._api.meter.is_set and not self._is_exempt
+
+    def use(self, name: str, amount: float) -> float:
+        """Count what the client uses. Returns for how many seconds its next request must wait."""
+        return min(PAUSE_S_MAX, self._api.meter.use(name, self._user, "", amount, self._api.now_s()))
+
+    def produced(self, size: int, cpu_s: float) -> float:
+        """Count a produce request. Returns after how many seconds it should be answered."""
+        return max(self.use(PRODUCE, size), self.use(REQUESTS, 100 * cpu_s))
+
+    async def handle(self, request: Request, begin: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
+        """Wait until the client's quotas allow the request, then answer it."""
+        name = _NAMES.get(type(request))
+        wait_s = 0.0 if name is None else self.use(name, 0)
+        if type(request) not in _OF_GROUPS:  # a member whose requests wait would lose its partitions
+            wait_s = max(wait_s, self.use(REQUESTS, 0))
+        if wait_s:
+            with waiting_as("throttle"):
+                await asyncio.sleep(wait_s)
+        work = CpuTime(cast(Coroutine[Any, Any, ApiResponse], begin()), time.thread_time)
+        try:
+            response, parts = await work
+        finally:
+            self.use(REQUESTS, 100 * work.spent_s)
+        if name == CONSUME:
+            self.use(CONSUME, sum(map(len, parts)))
+        elif isinstance(response, TopicChanged):
+            self.use(MUTATIONS, max(1, response.partitions))
+        return response, parts
+
+
+# --- sdk connection ---------------------------------------------------------------------------------------------------
 
 # --- stream budget ----------------------------------------------------------------------------------------------------
 # Limits the requests that a node is answering for one stream.

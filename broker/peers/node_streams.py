@@ -9,15 +9,18 @@ import aiohttp
 import msgspec
 
 from ottla.log.environment.randomness import RandomSource
-from ottla.protocol.compact_fetch import (
+from ottla.protocol.fetch import ReplicaFetchRequest
+from ottla.protocol.frames import (
     SHORT,
+    BadFrame,
     CompactPosition,
     CompactResponse,
+    ResponseFrame,
     decode_compact_response,
+    decode_response,
+    encode_frame,
     encode_question,
 )
-from ottla.protocol.fetch import ReplicaFetchRequest
-from ottla.protocol.frames import BadFrame, ResponseFrame, decode_response, encode_frame
 from ottla.raft.controller.controller import SubmitOutcome
 from ottla.raft.controller.log_elections import LogReport
 from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult

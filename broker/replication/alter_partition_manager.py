@@ -14,9 +14,9 @@ from ottla.raft.metadata.results import PartitionAltered
 
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from ..resources.background_tasks import BackgroundTasks
-from .partition_leader import PartitionLeader
 from .replica import Replica
 from .replica_manager import ReplicaManager
+from .replica_roles import PartitionLeader
 
 log = structlog.get_logger(__name__)
 

@@ -14,17 +14,23 @@ import structlog
 from ottla.log.environment.backoff import Backoff
 from ottla.log.errors import CorruptBatch, LogError, UnexpectedOffset
 from ottla.log.model import BrokerId, LeaderEpoch, TopicIdPartition, new_tuple
-from ottla.protocol.compact_fetch import CompactPosition, CompactResponse, PartitionNumbers
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.frames import BadFrame, ResponseFrame, split_batches
+from ottla.protocol.frames import (
+    BadFrame,
+    CompactPosition,
+    CompactResponse,
+    PartitionNumbers,
+    ResponseFrame,
+    split_batches,
+)
 
 from ..peers.controller_channel import LinkLost
 from ..peers.node_streams import ReplicaLink
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from ..resources.idle_timer import LazyTimeout
-from .partition_follower import FollowerStep, PartitionFollower
 from .replica import Replica
+from .replica_roles import FollowerStep, PartitionFollower
 from .replica_session import HELD_BACK_S_MAX, RESPONSE_BYTES_MAX
 from .throttle import TokenBucket
 

@@ -32,7 +32,7 @@ from ottla.log.model import (
     TopicPartition,
     new_tuple,
 )
-from ottla.log.partition.data_directory import NO_FILES, NO_SPACE
+from ottla.log.partition.durability import NO_FILES, NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import NO_REPLICA
@@ -43,8 +43,8 @@ from ..metrics.topic_traffic import TopicStats
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from .log_configs import log_config
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
-from .partition_leader import PartitionLeader
 from .replica import GroupSync, Replica
+from .replica_roles import PartitionLeader
 from .throttle import (
     FOLLOWER_RATE,
     FOLLOWER_REPLICAS,

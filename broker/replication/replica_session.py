@@ -15,19 +15,21 @@ from ottla.log.environment.clock import Clock
 from ottla.log.environment.file_piece import Content
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
-from ottla.protocol.compact_fetch import (
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
+from ottla.protocol.frames import (
     ONE_RESPONSE_HEAD_BYTES,
     SHORT,
+    BadFrame,
     CompactPosition,
     CompactResult,
     PartitionNumbers,
     decode_question,
+    decode_request,
     encode_compact_response,
     encode_one_response,
+    frame_parts,
 )
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.frames import BadFrame, decode_request, frame_parts
 from ottla.raft.consensus.transport import BAD_FRAME
 from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
@@ -35,8 +37,8 @@ from ottla.wire.zero_copy import MessagePart
 
 from ..errors import ApiError
 from ..metrics.node_metrics import Metrics
-from .partition_leader import PartitionLeader, SessionClock
-from .partition_reads import (
+from .replica import (
+    Replica,
     check_epoch,
     check_position,
     failed_read,
@@ -47,7 +49,7 @@ from .partition_reads import (
     refusal,
     response_of,
 )
-from .replica import Replica
+from .replica_roles import PartitionLeader, SessionClock
 from .throttle import TokenBucket
 
 log = structlog.get_logger(__name__)

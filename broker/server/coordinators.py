@@ -33,12 +33,12 @@ from ..coordinator.share.coordinator import SHARE_TOPIC_CONFIGS, STATE_TOPIC, Sh
 from ..coordinator.share.interface import Persister, SinceTimestamp
 from ..coordinator.share.persister import RemotePersister
 from ..coordinator.transaction.coordinator import TRANSACTION_TOPIC, TRANSACTION_TOPIC_CONFIGS, TransactionCoordinator
-from ..coordinator.transaction.coordinator_client import CoordinatorChannel, CoordinatorClient
 from ..coordinator.transaction.hanging import HangingTransactionMonitor
 from ..coordinator.transaction.markers import MarkerSender
 from ..coordinator.transaction.shard import TransactionLimits
 from ..errors import ApiError
 from ..peers.controller_channel import LinkLost
+from ..peers.coordinator_client import CoordinatorChannel, CoordinatorClient
 from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse
 from ..peers.share_messages import (
     FindEndRequest,

@@ -17,10 +17,23 @@ from ..output import talk
 from ..problems import UsageProblem
 from ..progress import Bar, progress
 from ..sdk import with_client
-from .input_records import BadPart, FileReader, FilledLineReader, InputRecord, JsonReader, LineReader, RecordParser
+from .input_records import (
+    STANDARD_INPUT,
+    BadPart,
+    FileReader,
+    FilledLineReader,
+    InputRecord,
+    JsonReader,
+    LineReader,
+    RecordParser,
+    check_file,
+    is_utf16,
+    name_of,
+    open_inputs,
+    read_chunks,
+)
 from .record_text import TextRecord, line_parser, merge_headers, parse_header, typed_bytes
 from .schema_records import SchemaReader
-from .standard_input import STANDARD_INPUT, check_file, is_utf16, name_of, open_inputs, read_chunks
 
 if TYPE_CHECKING:
     from ottla.client.client import Client

@@ -34,7 +34,7 @@ from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition
 from ..errors import BufferFull, DeliveryTimeout
 from ..metrics import ProducerCounters
 from .encoding import EncodedColumns
-from .open_transaction import CurrentTransaction
+from .transactional_id import CurrentTransaction
 
 # --- batch ------------------------------------------------------------------------------------------------------------
 # The producer's record batches, and the queue of a partition's batches.

@@ -29,7 +29,7 @@ from ..cluster.metadata import Cluster, Writing, begin, response_from_leader
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, DeliveryTimeout, OttlaError, TopicNotFound, error_for
 from .accumulator import Accumulator, PendingBatch, SendWaiter
-from .open_transaction import CurrentTransaction
+from .transactional_id import CurrentTransaction
 
 log = logging.getLogger("ottla.client")
 

@@ -7,6 +7,7 @@ older one are refused. If an end has no answer, its identity is only used to fin
 import asyncio
 import itertools
 import logging
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -23,8 +24,10 @@ from ottla.protocol.transactions import (
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient, TransactionCoordinatorClient
 from ..cluster.metadata import Cluster
+from ..cluster.tasks import CallbackFailed
 from ..consume.options import check_name
 from ..errors import CommitUnknown, ConfigError, Fenced, OttlaError, TransactionAborted, error_for
+from ..serializers import UnencodableRecord
 
 log = logging.getLogger("ottla.client")
 
@@ -240,3 +243,44 @@ async def abort_abandoned(cluster: Cluster, known: ListedTransaction, *, validat
         raise error_for(ErrorCode.INVALID_TXN_STATE, f"the transaction of {known.transactional_id} {reason}")
     if not validate_only:
         await TransactionalId(cluster, known.transactional_id).begin(known.timeout_ms, timeout_s=TIMEOUT_S)
+
+
+# --- open transaction -------------------------------------------------------------------------------------------------
+# The transaction to which a producer's records belong.
+
+_REFUSED_AGAIN = {
+    ErrorCode.INVALID_RECORD.stable_code,
+    ErrorCode.INVALID_TIMESTAMP.stable_code,
+    ErrorCode.INVALID_TOPIC_EXCEPTION.stable_code,
+    ErrorCode.MESSAGE_TOO_LARGE.stable_code,
+    ErrorCode.RECORD_LIST_TOO_LARGE.stable_code,
+    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION.stable_code,
+    CallbackFailed.code,
+    UnencodableRecord.code,
+}
+"""Errors of records that would be refused again in another transaction."""
+
+
+class CurrentTransaction:
+    """An open transaction. After its first error it can only be aborted.
+
+    ``failure`` is that error. ``on_failure`` is called once, when it happens.
+    """
+
+    def __init__(self, transactional_id: str, identity: ProducerIdAndEpoch, on_failure: Callable[[], None]) -> None:
+        self.transactional_id = transactional_id
+        self.identity = identity
+        self.failure: TransactionAborted | None = None
+        self._on_failure = on_failure
+
+    def fail(self, cause: BaseException) -> TransactionAborted:
+        """Note an error, and return the first one."""
+        if self.failure is None:
+            reason = str(cause) if isinstance(cause, OttlaError) else repr(cause)
+            self.failure = TransactionAborted(
+                f"the transaction {self.transactional_id} was aborted: {reason}",
+                retriable=isinstance(cause, OttlaError) and cause.code not in _REFUSED_AGAIN,
+            )
+            self.failure.__cause__ = cause
+            self._on_failure()
+        return self.failure

@@ -14,7 +14,7 @@ from ..cluster.metadata import Cluster
 from ..cluster.tasks import TaskSupervisor
 from ..errors import LockLost, OttlaError, error_for
 from .job import AcquiredJob, Lock, QueueTopic
-from .share_fetcher import AcknowledgementSender, ShareFetcher
+from .job_fetcher import AcknowledgementSender, JobFetcher
 
 OPEN_TIMEOUT_S = 10.0
 WAIT_S_MIN = 0.25
@@ -54,7 +54,7 @@ class LeaseManager:
             failures.append(error)
             news.set()
 
-        taking = ShareFetcher(
+        taking = JobFetcher(
             self._cluster,
             (QueueTopic(topic, topic_id),),
             group,

@@ -21,8 +21,8 @@ from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..records import K, V
 from ..serializers import UndecodableRecord
 from .job import AcquiredJob, Job, QueueTopic, describe
+from .job_fetcher import OnAcknowledged
 from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options, stopped_by_sigterm
-from .share_fetcher import OnAcknowledged
 from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
 
 log = logging.getLogger("ottla.client")

@@ -22,8 +22,8 @@ from ottla.protocol.jobs import GIVE_BACK, RENEW, SettleJobsRequest, StopWaiting
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
 from .job import AcquiredJob, Job, Lock, QueueTopic
+from .job_fetcher import JobFetcher
 from .leasing import LeaseAcknowledgement, LeaseManager
-from .share_fetcher import ShareFetcher
 
 log = logging.getLogger("ottla.client")
 
@@ -168,7 +168,7 @@ class SharedFetcher:
         self._group = group
         self._clock = cluster.clock
         self.lock_s = 30.0  # of the jobs that came last
-        self.taking = ShareFetcher(
+        self.taking = JobFetcher(
             cluster,
             topics,
             group,

@@ -29,7 +29,7 @@ from ..environment.storage import File, Storage
 from ..errors import LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.checkpoint import write_atomically
-from ..partition.data_directory import NO_SPACE
+from ..partition.durability import NO_SPACE
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
 from .interrupted_moves import InterruptedMoves

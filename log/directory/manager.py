@@ -23,7 +23,7 @@ from ..partition.checkpoint import (
     write_atomically,
     write_clean_shutdown,
 )
-from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
+from ..partition.durability import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MS
 from .directory_checkpoints import DirectoryCheckpoints, LogOffsets

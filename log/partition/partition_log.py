@@ -30,8 +30,7 @@ from ..segment.segments import SegmentList
 from ..segment.txn_index import AbortedTransaction
 from .checkpoint import bind_to_topic
 from .damage import condemn, refuse_condemned
-from .data_directory import DataDirectory
-from .durability import Durability, SyncPoint
+from .durability import DataDirectory, Durability, SyncPoint
 from .leader_epochs import LeaderEpochCache
 from .producer_state import OpenTransaction, ProducerStateManager
 from .recovery import OFFSET_MAX, RecoveredLog, recover

@@ -4,16 +4,17 @@ import pytest
 from hypothesis import given, strategies as st
 
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.protocol.compact_fetch import (
+from ottla.protocol.fetch import ReplicaFetchRequest
+from ottla.protocol.frames import (
     SHORT,
+    BadFrame,
     PartitionNumbers,
     decode_compact_response,
     decode_question,
     encode_compact_response,
+    encode_frame,
     encode_question,
 )
-from ottla.protocol.fetch import ReplicaFetchRequest
-from ottla.protocol.frames import BadFrame, encode_frame
 
 U32, U64 = st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1)
 

@@ -19,7 +19,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from ottla.broker.peers import controller_channel, coordinator_messages
-from ottla.protocol import compact_fetch, requests
+from ottla.protocol import frames, requests
 from ottla.raft.consensus import codec
 from ottla.raft.membership import bootstrap, bootstrap_rules, joining, observer_fetch, unsafe_recovery
 from ottla.raft.metadata import commands, results
@@ -132,10 +132,10 @@ def short_messages() -> dict[str, str]:
     positions: Any = [(1, 2**40), (3, 4)]
     news: Any = [(1, 2, 3, 2**40, 5), (6, 7, 0, 8, 9)]
     return {
-        "one position": compact_fetch.encode_question(positions[:1]).hex(),
-        "two positions": compact_fetch.encode_question(positions).hex(),
-        "one partition": compact_fetch.encode_one_response(1, 2, *news[0][3:], b"abc").hex(),
-        "two partitions": compact_fetch.encode_compact_response(news).hex(),
+        "one position": frames.encode_question(positions[:1]).hex(),
+        "two positions": frames.encode_question(positions).hex(),
+        "one partition": frames.encode_one_response(1, 2, *news[0][3:], b"abc").hex(),
+        "two partitions": frames.encode_compact_response(news).hex(),
     }
 
 

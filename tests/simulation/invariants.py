@@ -4,8 +4,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ottla.broker.coordinator.transaction.records import TransactionState
-from ottla.broker.replication.partition_leader import PartitionLeader
 from ottla.broker.replication.replica import Replica
+from ottla.broker.replication.replica_roles import PartitionLeader
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.broker.server.components import Components
 from ottla.log.batch.records import batches_in

@@ -42,7 +42,7 @@ from ...replication.replica_session import RESPONSE_BYTES_MAX
 from ..codec.errors import current_leader, node_endpoints
 from ..codec.frames import RequestHeader, response_header
 from ..codec.messages import LARGE_REQUEST_BYTES, RunInExecutor
-from ..codec.schema_reader import BoundedCursor
+from ..codec.schema_codec import BoundedCursor
 from ..request_context import BrokerView, KafkaClient, ResponseBuffers
 from ..throttling import charge
 from ..versions import SUPPORTED_VERSIONS, ApiKey

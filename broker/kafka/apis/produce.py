@@ -24,7 +24,7 @@ from ...metrics.request_metrics import errors_in
 from ..codec.errors import current_leader, node_endpoints
 from ..codec.frames import RequestHeader, response_header
 from ..codec.oversized_produce import omitted_size
-from ..codec.schema_reader import BoundedCursor
+from ..codec.schema_codec import BoundedCursor
 from ..request_context import BrokerView, CloseConnection, KafkaClient, Postponed, ResponseBuffers
 from ..throttling import charge
 from ..versions import JOINS_SINCE, SUPPORTED_VERSIONS, ApiKey

@@ -17,8 +17,16 @@ from ottla.log.model import TopicId
 from ottla.protocol.primitives import NO_TOPIC_ID, Malformed, TooLarge, topic_id_bytes, topic_id_of, with_errors
 
 from ..versions import OF_WHOLE_GROUPS, ApiKey
-from .schema_reader import ELEMENTS_MAX, GROUP_ELEMENTS_MAX, BoundedCursor, FieldReader, reader_of
-from .schema_writer import EncodedResponse, FieldWriter, writer_of
+from .schema_codec import (
+    ELEMENTS_MAX,
+    GROUP_ELEMENTS_MAX,
+    BoundedCursor,
+    EncodedResponse,
+    FieldReader,
+    FieldWriter,
+    reader_of,
+    writer_of,
+)
 
 KafkaMessage = Any
 """An instance of one of kio's classes."""

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.broker.api.list_offsets import list_offsets
 from ottla.broker.api.partitions import delete_records
-from ottla.broker.replication.partition_follower import FollowerStep
+from ottla.broker.replication.replica_roles import FollowerStep
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression

@@ -8,7 +8,7 @@ import asyncio
 import pytest
 
 from ottla.broker.api.fetch import fetch
-from ottla.broker.replication.partition_follower import FollowerStep
+from ottla.broker.replication.replica_roles import FollowerStep
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.broker.replication.throttle import FOLLOWER_REPLICAS, LEADER_RATE, LEADER_REPLICAS, TokenBucket, rate_of
 from ottla.log.batch.batch_builder import BatchBuilder

@@ -7,9 +7,8 @@ import pytest
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.replication.replica_session import FollowerStream, ReplicaSession
 from ottla.log.model import LeaderEpoch
-from ottla.protocol.compact_fetch import decode_compact_response, encode_question
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
-from ottla.protocol.frames import decode_response, encode_frame
+from ottla.protocol.frames import decode_compact_response, decode_response, encode_frame, encode_question
 from ottla.protocol.nodes import DescribeNodeRequest
 from ottla.wire.frames import CloseCode
 from ottla.wire.stream import StreamEnded

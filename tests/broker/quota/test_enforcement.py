@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.api import client_quota
 from ottla.broker.kafka.throttling import GROUP_PAUSE_S_MAX, PAUSE_S_MAX
 from ottla.broker.kafka.versions import ApiKey
+from ottla.broker.network import sdk_connection
 from ottla.client import ConnectFailed, sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
@@ -206,7 +206,7 @@ def end_of_log(client: sync.Client) -> int | None:
 
 
 def test_the_sdk_gets_its_answer_late(servers: LocalCluster, limit: Limits, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_quota, "PAUSE_S_MAX", 2.0)
+    monkeypatch.setattr(sdk_connection, "PAUSE_S_MAX", 2.0)
     limit({"produce": LITTLE}, user="ANONYMOUS")
     with sync.connect(servers) as client, client.producer(linger_ms=0) as producer:
         before = end_of_log(client)

@@ -7,10 +7,9 @@ import pytest
 
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.records import batches_in
-from ottla.protocol.compact_fetch import decode_compact_response
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
-from ottla.protocol.frames import encode_frame
+from ottla.protocol.frames import decode_compact_response, encode_frame
 from ottla.raft.metadata.commands import FenceBroker
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch

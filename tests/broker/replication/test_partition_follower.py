@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.replication.partition_follower import PartitionFollower
+from ottla.broker.replication.replica_roles import PartitionFollower
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 from ottla.log.partition.leader_epochs import LeaderEpochCache
 from ottla.protocol.error_codes import ErrorCode

@@ -5,7 +5,7 @@ from unittest.mock import patch
 from hypothesis import settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from ottla.broker.replication.partition_leader import PartitionLeader, SessionClock
+from ottla.broker.replication.replica_roles import PartitionLeader, SessionClock
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch
 
 A, B, C = BrokerId(1), BrokerId(2), BrokerId(3)

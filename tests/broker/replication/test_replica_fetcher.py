@@ -11,18 +11,19 @@ from ottla.broker.replication.replica_fetcher import ReplicaFetcher, ReplicaFetc
 from ottla.broker.replication.throttle import TokenBucket
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
-from ottla.protocol.compact_fetch import (
+from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.fetch import DivergingEpoch, FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
+from ottla.protocol.frames import (
+    BadFrame,
     CompactPosition,
     CompactResponse,
     PartitionNumbers,
+    ResponseFrame,
     decode_compact_response,
     decode_question,
     encode_compact_response,
     encode_question,
 )
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.fetch import DivergingEpoch, FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
-from ottla.protocol.frames import BadFrame, ResponseFrame
 from ottla.raft.metadata.commands import FenceBroker
 
 from ..small_quorum import OTHER, TOPIC, A, B, C, HandClock, OneBroker, SmallQuorum

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.records import batches_in
 from ottla.log.model import LeaderEpoch, Offset
-from ottla.protocol.compact_fetch import decode_compact_response
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
+from ottla.protocol.frames import decode_compact_response
 from ottla.raft.metadata.commands import DeleteTopic, FenceBroker, UnfenceBroker
 
 from ..small_quorum import TOPIC, A, B, C, OneBroker, SmallQuorum, a_batch

@@ -13,18 +13,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ottla.broker.errors import ApiError
-from ottla.broker.replication.partition_follower import PartitionFollower
-from ottla.broker.replication.partition_leader import PartitionLeader
-from ottla.broker.replication.partition_reads import read
-from ottla.broker.replication.replica import Replica
+from ottla.broker.replication.replica import Replica, read
+from ottla.broker.replication.replica_roles import PartitionFollower, PartitionLeader
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import batches_in
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
-from ottla.protocol.compact_fetch import decode_compact_response, decode_question, encode_question
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
+from ottla.protocol.frames import decode_compact_response, decode_question, encode_question
 from ottla.raft.metadata.commands import (
     AlterPartition,
     Body,

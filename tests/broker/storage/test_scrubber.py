@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.broker.replication.partition_reads import read
+from ottla.broker.replication.replica import read
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.broker.replication.scrubber import SUSPECT_PAUSE_S, Scrubber
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition

@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
-from ottla.broker.coordinator.transaction.coordinator_client import CoordinatorClient
 from ottla.broker.coordinator.transaction.markers import MarkerSender
 from ottla.broker.coordinator.transaction.records import TransactionMetadata, TransactionState
+from ottla.broker.peers.coordinator_client import CoordinatorClient
 from ottla.broker.peers.coordinator_messages import (
     CoordinatorRequest,
     CoordinatorResponse,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.broker.coordinator.transaction.coordinator_client import CoordinatorClient
 from ottla.broker.peers.controller_channel import LinkLost
+from ottla.broker.peers.coordinator_client import CoordinatorClient
 from ottla.broker.peers.coordinator_messages import (
     CoordinatorRequest,
     CoordinatorResponse,

@@ -11,7 +11,7 @@ from ottla.log.directory.directories import PROBATION_MS, DirectoryOwner, Foreig
 from ottla.log.directory.manager import restore_ballast
 from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, TopicId, TopicPartition
-from ottla.log.partition.data_directory import DataDirectory
+from ottla.log.partition.durability import DataDirectory
 
 from ...simulation.crashing_storage import CrashingStorage, SeededRandomSource
 from ..builders import TOPIC_ID, HandClock, batch

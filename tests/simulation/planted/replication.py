@@ -2,11 +2,9 @@
 
 from typing import Any
 
-from ottla.broker.replication.partition_follower import PartitionFollower
-from ottla.broker.replication.partition_leader import InSyncReplicas, PartitionLeader
-from ottla.broker.replication.partition_reads import read_checked
-from ottla.broker.replication.replica import Replica
+from ottla.broker.replication.replica import Replica, read_checked
 from ottla.broker.replication.replica_manager import ReplicaManager
+from ottla.broker.replication.replica_roles import InSyncReplicas, PartitionFollower, PartitionLeader
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.model import Offset
 
@@ -105,7 +103,7 @@ REPLICATION = {
         "KIP-966",
     ),
     "read_past_high_watermark": Bug(
-        put_at("ottla.broker.replication.partition_reads.read_checked", _to_log_end),
+        put_at("ottla.broker.replication.replica.read_checked", _to_log_end),
         "A consumer sees only records below the high watermark",
         "Kafka design, replication",
     ),
@@ -152,7 +150,7 @@ REPLICATION = {
     "no_epoch_fencing": Bug(
         together(
             put_at("ottla.broker.replication.replica_session.check_epoch", _whoever_asks),
-            put_at("ottla.broker.replication.partition_reads.check_epoch", _whoever_asks),
+            put_at("ottla.broker.replication.replica.check_epoch", _whoever_asks),
         ),
         "A fetch of another leader epoch is refused",
         "KIP-320",

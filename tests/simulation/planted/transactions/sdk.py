@@ -4,8 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ottla.client.consume import fetch_exchange
-from ottla.client.produce.open_transaction import CurrentTransaction
-from ottla.client.produce.transactional_id import TransactionalId
+from ottla.client.produce.transactional_id import CurrentTransaction, TransactionalId
 from ottla.client.transaction import Transaction
 
 from ..base import Bug, put

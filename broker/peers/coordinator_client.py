@@ -5,9 +5,9 @@ from collections.abc import Awaitable, Callable
 
 from ottla.log.model import BrokerId
 
-from ...peers.controller_channel import LinkLost
-from ...peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse
-from ...peers.node_streams import RpcChannel
+from .controller_channel import LinkLost
+from .coordinator_messages import CoordinatorRequest, CoordinatorResponse
+from .node_streams import RpcChannel
 
 CoordinatorChannel = RpcChannel[CoordinatorRequest, CoordinatorResponse]
 

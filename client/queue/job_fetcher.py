@@ -322,7 +322,7 @@ class _Leader:
     failures: int = 0
 
 
-class ShareFetcher:
+class JobFetcher:
     """Takes the jobs of some topics for one group.
 
     ``wanted`` returns how many more jobs the worker can use now, and ``arrived`` gets them. ``lost_group`` is called if
