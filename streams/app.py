@@ -10,10 +10,8 @@ from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
 
 from .arguments import check_name, duration_ms, duration_or_zero_ms
-from .dsl.builder import read_topic
 from .dsl.graph import Graph, Resource
-from .dsl.stream import StoreOf, Stream
-from .dsl.table import Table, global_table, keep_table
+from .dsl.stream import StoreOf, Stream, Table, keep_table, read_global_table, read_topic
 from .dsl.topic_codecs import TopicKind, codec_of_topic
 from .errors import OnError, check_on_error
 from .joins.global_table import GlobalTableSpec
@@ -170,23 +168,26 @@ class App(Queries):
         key: TopicKind[K],
         value: TopicKind[V],
         history: Duration | None = None,
-        everywhere: bool = False,
+        global_table: bool = False,
         ttl: Duration | None = None,
+        everywhere: bool = False,
     ) -> Table[K, V]:
         """Read a topic as a table: the newest value of each key. Raises ConfigError.
 
         With ``history``, such as "1d", a stream finds the value of the time of its records, even if these are late.
-        With ``everywhere``, each worker reads the whole table, so that any record can find its partner in it.
-        With ``ttl``, a key is removed so long after its last record, in event time.
+        With ``global_table``, each worker reads all partitions, as for a GlobalKTable, so that a record can be joined
+        by any key. ``everywhere`` is an alias of it. With ``ttl``, a key is removed so long after its last record, in
+        event time.
         """
+        global_table = global_table or everywhere
         check_name("topic", topic)
-        if everywhere and history is not None:
-            raise ConfigError("a table that is everywhere has no history.", hint="Leave out one of the two options.")
-        if everywhere and ttl is not None:
-            raise ConfigError("a table that is everywhere has no ttl.", hint="Leave out one of the two options.")
+        if global_table and history is not None:
+            raise ConfigError("a global table has no history.", hint="Leave out one of the two options.")
+        if global_table and ttl is not None:
+            raise ConfigError("a global table has no ttl.", hint="Leave out one of the two options.")
         keys, values = codec_of_topic(key, topic, "key"), codec_of_topic(value, topic, "value")
-        if everywhere:
-            return global_table(self.graph, GlobalTableSpec(topic, keys, values))
+        if global_table:
+            return read_global_table(self.graph, GlobalTableSpec(topic, keys, values))
         stream = read_topic(self.graph, InputTopic(topic, keys, values))
         return keep_table(stream, topic, 0 if history is None else duration_ms("history", history), ttl)
 

@@ -22,10 +22,10 @@ from typing import Any, Self, TypeVar
 from ottla.client import ConfigError, RequestFailed
 from ottla.client.durations import Duration, seconds_of
 
-from .app import App
 from .dsl.topic_codecs import codec_of_topic, without_schema
 from .queries.in_process import QueryTime, moment_ms
 from .rows import Headers, InputRecordOrigin, Record, made_rows
+from .runtime.app_definition import AppDefinition
 from .simulation.group import SimulatedGroup, VirtualLoop
 from .simulation.memory import DEFAULTS, MemoryTopics
 from .state.storage import Storages, in_memory
@@ -62,7 +62,7 @@ class World:
 
     def __init__(
         self,
-        app: App,
+        app: AppDefinition,
         *,
         partitions: int = 1,
         seed: int = 0,

@@ -18,8 +18,8 @@ from ..arguments import check_name, duration_ms
 from ..joins.global_table import GlobalTableSpec
 from ..joins.views import VERSIONS
 from ..state.codecs import format_of
-from ..state.expiry import WRITE_TIMES, ExpiryStep
-from ..state.store import Grouped, StoreSpec
+from ..state.steps import ExpiryStep
+from ..state.store import WRITE_TIMES, Grouped, StoreSpec
 from ..steps.source import SourceStep
 from ..steps.step import Step, TaskContext
 

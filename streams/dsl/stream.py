@@ -1,28 +1,73 @@
-"""The description of what happens to the records of a topic."""
+"""The DSL's classes: Stream, Table, GroupedTable and Windowed, as KStream, KTable and their kin in Kafka Streams.
 
-from collections.abc import Awaitable, Callable, Iterable
+Each method adds nodes and stores to the application's topology (``graph``), and returns an object for the next call.
+Nothing runs here: a node holds a factory from which each task creates its own step. The classes return each other, so
+they share this module.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
+from ottla.client.serializers import codec_for
 
-from ..arguments import check_name, duration_ms
-from ..errors import OnError
-from ..state.codecs import store_codec
-from ..state.steps import Fold, FoldStep, ProcessStep, aggregating, counting, reducing
+from ..arguments import check_name, duration_ms, duration_or_zero_ms
+from ..errors import OnError, check_on_error
+from ..joins.global_table import GlobalTableSpec
+from ..joins.grouping import Grouping, GroupStep, RegroupStep, reversible
+from ..joins.steps import (
+    ExpiringTableStep,
+    ForeignKeyStep,
+    LookUpStep,
+    Side,
+    TableJoinStep,
+    TableMapStep,
+    TableStep,
+    VersionedTableStep,
+)
+from ..joins.streams import JoinSpec, StreamJoinStep, StreamSide, waiting_codec
+from ..joins.views import (
+    FRAMING,
+    VERSIONS,
+    JoinedView,
+    LatestView,
+    MappedView,
+    TableView,
+    VersionedView,
+    horizon_of,
+    versions_codec,
+)
+from ..state.codecs import BYTES, ExactCodec, format_of, store_codec
+from ..state.steps import Fold, FoldStep, KeyEncodeStep, KeyRestoreStep, ProcessStep, aggregating, counting, reducing
 from ..state.store import StoreSpec
 from ..state.timers import TIMERS, TimedProcess, TimerView, timer_codecs
-from ..steps.plain import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, UserFunction
-from ..steps.step import Junction
-from ..windows.kinds import WindowKind
-from .aggregates import Aggregate, calculating
-from .builder import UNKNOWN, StepOptions, StreamBuilder, StreamTypes, inferred, on_error_with_store, step_name
-from .graph import GraphNode
-from .joins import JoinOptions, join
-from .table import Table, keep_table
-from .topic_codecs import TopicKind, codec_of_topic
-from .windows import Windowed, with_one_key
+from ..steps.plain import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, PlainStep, StepOperation, UserFunction
+from ..steps.send import PassageStep, SendStep
+from ..steps.source import InputTopic, SourceStep
+from ..steps.step import Junction, Step, TaskContext
+from ..windows.fixed import CountedWindows, DeadlineWindows, FixedWindows
+from ..windows.kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until, WindowKind
+from ..windows.sessions import SessionWindows
+from ..windows.sliding import SlidingWindows
+from ..windows.step import (
+    CHANGES,
+    ChangeOutput,
+    FinalOutput,
+    LateOutput,
+    PeriodicChangeOutput,
+    WindowOutput,
+    WindowSpec,
+    WindowView,
+    after_numbers,
+    window_keys,
+)
+from ..windows.top import pair_codec, ranking, window_of_final
+from .aggregates import Aggregate, Field, Top, calculating
+from .graph import PASSAGE, Graph, GraphNode, SourceNode
+from .options import UNKNOWN, Inferred, StepOptions, StreamTypes, inferred, on_error_with_store, step_maker, step_name
+from .topic_codecs import TopicKind, codec_of_topic, for_stores
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -37,11 +82,16 @@ class StoreOf(NamedTuple, Generic[K, V]):
     spec: StoreSpec
 
 
-class Stream(StreamBuilder, Generic[K, V]):
+class Stream(Generic[K, V]):
     """Records on their way from an input topic. Each method describes a next step, and returns its results.
 
     Functions get the value, and may be asynchronous. The order of the records always stays.
     """
+
+    def __init__(self, graph: Graph, node: GraphNode, types: StreamTypes) -> None:
+        self._graph = graph
+        self._node = node
+        self._types = types
 
     @overload
     def map(self, function: Callable[[V], Awaitable[W]], **options: Unpack[StepOptions]) -> "Stream[K, W]": ...
@@ -137,7 +187,7 @@ class Stream(StreamBuilder, Generic[K, V]):
     @overload
     def join(
         self,
-        other: Table[Any, U],
+        other: "Table[Any, U]",
         function: Callable[[V, U], W],
         *,
         on: Callable[[V], Any] | None = None,
@@ -172,7 +222,7 @@ class Stream(StreamBuilder, Generic[K, V]):
     @overload
     def left_join(
         self,
-        other: Table[Any, U],
+        other: "Table[Any, U]",
         function: Callable[[V, U | None], W],
         *,
         on: Callable[[V], Any] | None = None,
@@ -223,7 +273,7 @@ class Stream(StreamBuilder, Generic[K, V]):
         history: Duration | None = None,
         ttl: Duration | None = None,
         value: type[V] | Codec[V] | None = None,
-    ) -> Table[K, V]:
+    ) -> "Table[K, V]":
         """Keep the newest value of each key in ``store``, as a table for other streams. See App.table.
 
         ``value`` is the type or codec of the values, which is needed after a step such as ``map``.
@@ -306,16 +356,18 @@ class Stream(StreamBuilder, Generic[K, V]):
         ttl = None if isinstance(given.get("ttl"), Aggregate) else given.pop("ttl", None)
         return self._folded(store, calculating(given), {}, ttl)
 
-    def window(self, kind: WindowKind) -> Windowed[K, V]:
+    def window(self, kind: WindowKind) -> "Windowed[K, V]":
         """Collect the records of each key in windows: ``window(tumbling("1m")).count("views").final()``."""
         return Windowed(self, kind)
 
-    def window_all(self, kind: WindowKind, *, value: type[V] | Codec[V] | None = None) -> Windowed[str, V]:
+    def window_all(self, kind: WindowKind, *, value: type[V] | Codec[V] | None = None) -> "Windowed[str, V]":
         """Collect the records of all keys in windows, in one task. Results and queries have the key "all".
 
         ``value`` is the type or codec of the values, which is needed after a step such as ``map``.
         """
         return Windowed(with_one_key(self, self._types.value if value is None else store_codec(value)), kind)
+
+    # --- building the topology ---------------------------------------------------------------------------------------
 
     def _folded(
         self, name: str, fold: Fold, options: StepOptions, ttl: Duration | None, *, without_values: bool = False
@@ -330,9 +382,745 @@ class Stream(StreamBuilder, Generic[K, V]):
             options.get("name", f"store {name}"), make, placed._types._replace(value=inferred(fold)), (spec,)
         )
 
+    def _then(
+        self, operation: StepOperation, function: Any, options: StepOptions, types: StreamTypes
+    ) -> "Stream[Any, Any]":
+        return self._with(step_name(operation, function, options), step_maker(operation, function, options), types)
+
+    def _with(
+        self, name: str, make: Callable[[str, TaskContext], Step], types: StreamTypes, uses: Sequence[StoreSpec] = ()
+    ) -> "Stream[Any, Any]":
+        node = GraphNode(self._graph.name(name), make)
+        self._graph.expire_behind(node, uses)
+        self._node.outputs.append(node)
+        return Stream(self._graph, node, types)
+
+    def _behind(self, node: GraphNode, types: StreamTypes) -> "Stream[Any, Any]":
+        """Return the stream behind another step."""
+        return Stream(self._graph, node, types)
+
+    def _key_codec(self, store: str) -> Codec[Any] | None:
+        """Return the codec of the keys, for a store. Raises ConfigError if their type was not given."""
+        if self._types.key is UNKNOWN:
+            raise ConfigError(f"the store {store} needs the type of its keys.", hint="Give it to key_by(..., key=str).")
+        return self._types.key
+
+    def _codecs(self, store: str) -> tuple[Codec[Any] | None, Codec[Any] | None]:
+        """Return the codecs of the keys and values. Raises ConfigError if a type was not given."""
+        _, key, value = self._types
+        if key is UNKNOWN or value is UNKNOWN:
+            missing = "keys" if key is UNKNOWN else "values"
+            raise ConfigError(
+                f"the store {store} needs the type of the {missing}.",
+                hint="Give it to the step before: key_by(function, key=str, value=Order).",
+            )
+        return key, value
+
+    def _placed(
+        self, specs: Sequence[StoreSpec], *, without_values: bool = False, commutes: bool = False
+    ) -> "Stream[Any, Any]":
+        """Return a stream whose records are in the partitions of their keys, for these stores.
+
+        With ``commutes``, the step's results are the same in any order of the records.
+        """
+        self._graph.order_before(self._node)
+        placed: Stream[Any, Any] = self
+        if self._types.topic is None:
+            placed = self._through(specs[0].name, without_values=without_values, commutes=commutes)
+        assert placed._types.topic is not None
+        for spec in specs:
+            self._graph.place_store(spec, placed._types.topic)
+        return Stream(placed._graph, placed._node, placed._types)
+
+    def _through(self, name: str, *, without_values: bool = False, commutes: bool = False) -> "Stream[Any, Any]":
+        """Send the records through a topic that only this application uses."""
+        key, value = (self._types.key, None) if without_values else self._codecs(name)
+        topic, stream = f"{self._graph.app}-{name}{PASSAGE}", self
+        if without_values:
+            key = self._key_codec(name)
+            stream = self._with(f"keys for {name}", partial(PlainStep, operation=MAP, function=_drop), self._types)
+        self._graph.order_before(self._node)
+        self._graph.passages.append(topic)
+        self._graph.formats[topic] = format_of(key), "" if without_values else format_of(value)
+        if not commutes:
+            self._graph.order(topic)
+        if not isinstance(key, ExactCodec):
+            stream._send_to(topic, key or BYTES, value or BYTES, PassageStep)
+            return read_topic(self._graph, InputTopic(topic, key, value))
+        stream = stream._with(f"encode keys for {name}", partial(KeyEncodeStep, codec=key), self._types)
+        stream._send_to(topic, BYTES, value or BYTES, PassageStep)
+        read = read_topic(self._graph, InputTopic(topic, key, value))
+        return read._with(f"restore keys for {name}", partial(KeyRestoreStep, codec=key), read._types)
+
+    def _send_to(
+        self, topic: str, key: Codec[Any] | None, value: Codec[Any] | None, kind: type[SendStep] = SendStep
+    ) -> None:
+        self._graph.codecs += [key, value]
+        make = partial(kind, topic=topic, key=key, value=value)
+        self._node.outputs.append(GraphNode(self._graph.name(f"to {topic}"), make, target=topic))
+
+
+def read_topic(graph: Graph, given: InputTopic) -> "Stream[Any, Any]":
+    """Return a stream of all records in a topic."""
+    make = partial(SourceStep, given=given, is_passage=given.topic in graph.passages)
+    source = SourceNode(graph.name(f"stream {given.topic}"), make, topic=given.topic)
+    graph.sources.append(source)
+    graph.disorder_ms = max(graph.disorder_ms, given.disorder_ms)
+    graph.codecs += [given.key, given.value]
+    return Stream(
+        graph, source, StreamTypes(given.topic, for_stores(given.key, "key"), for_stores(given.value, "value"))
+    )
+
+
+def _drop(value: Any) -> None:
+    return None
+
+
+# --- tables -----------------------------------------------------------------------------------------------------------
+
+
+class Table(Generic[K, V]):
+    """The newest value of each key of a topic, or of what was made of other tables. Streams can look up values in it.
+
+    ``view`` creates what a task sees of it. ``node`` is the step that passes on its changes; a whole table has none,
+    but the topic ``whole``. ``specs`` are the stores behind the view; the first has all of its keys.
+    """
+
+    def __init__(
+        self,
+        graph: Graph,
+        name: str,
+        types: StreamTypes,
+        view: Callable[[TaskContext], TableView],
+        node: GraphNode | None,
+        specs: tuple[StoreSpec, ...] = (),
+        whole: str = "",
+    ) -> None:
+        self.name = name
+        self.graph = graph
+        self.types = types
+        self.view = view
+        self.node = node
+        self.specs = specs
+        self.whole = whole
+
+    def changes(self) -> "Stream[K, V | None]":
+        """Return the new value of each key that changes, or None if it was removed."""
+        make = partial(
+            PlainStep, operation=FLAT_MAP, function=lambda change: [] if change.is_repeat else [change.after]
+        )
+        return self._behind(make)
+
+    def _behind(self, make: Callable[[str, TaskContext], Step]) -> "Stream[K, Any]":
+        if self.node is None:
+            raise ConfigError(
+                f"the table {self.name} is on each worker, so its changes belong to none.",
+                hint=f'Read the topic itself: app.stream("{self.whole}").',
+            )
+        node = GraphNode(self.graph.name(f"changes of {self.name}"), make)
+        self.node.outputs.append(node)
+        return Stream(self.graph, node, self.types)
+
+    def to(self, topic: str, *, key: type[K] | Codec[K] | None = None, value: type[V] | Codec[V] | None = None) -> None:
+        """Send all changes to a topic, which should be compacted. See Stream.to."""
+        changes: Stream[K, Any] = self.changes()
+        changes.to(topic, key=key, value=value)
+
+    def filter(
+        self, function: Callable[[V], Any], *, store: str | None = None, **options: Unpack[StepOptions]
+    ) -> "Table[K, V]":
+        """Keep the values for which the function returns something true. A key whose new value fails is removed.
+
+        With ``store``, the result is kept under this name, for queries. Otherwise each lookup calls the function.
+        """
+        table = self._mapped(FILTER, function, self.types, options)
+        return table if store is None else keep_table(table._newest(), store, 0)
+
+    def map(
+        self,
+        function: Callable[[V], W | None],
+        *,
+        value: type[W] | Codec[W] | None = None,
+        store: str | None = None,
+        **options: Unpack[StepOptions],
+    ) -> "Table[K, W]":
+        """Replace each value by the function's result. None removes the key. See ``filter`` for ``store``.
+
+        ``value`` is the type or codec of the results, which a store needs.
+        """
+        types = self.types._replace(value=UNKNOWN if value is None else store_codec(value))
+        table = self._mapped(MAP, function, types, options)
+        return table if store is None else keep_table(table._newest(), store, 0)
+
+    def _mapped(
+        self, operation: StepOperation, function: Any, types: StreamTypes, options: StepOptions
+    ) -> "Table[K, Any]":
+        on_error, source = on_error_with_store(f"{operation.name} of a table", function, options), self.view
+        mapping = function if operation is MAP else lambda value: value if function(value) else None
+
+        def view(parts: TaskContext) -> MappedView:
+            return MappedView(source(parts), mapping)
+
+        name, node = str(options.get("name", f"{self.name}-{operation.name}")), None
+        if self.node is not None:
+            make = partial(TableMapStep, view=view, on_error=on_error)
+            node = GraphNode(self.graph.name(step_name(operation, function, options)), make)
+            self.node.outputs.append(node)
+        return Table(self.graph, name, types, view, node, self.specs, self.whole)
+
+    def _newest(self) -> "Stream[K, Any]":
+        """Return the changes of the present values, without those of older versions."""
+        make = partial(
+            PlainStep, operation=FLAT_MAP, function=lambda change: [change.after] if change.is_newest else []
+        )
+        return self._behind(make)
+
+    def group_by(
+        self,
+        function: Callable[[V], L | None],
+        *,
+        key: type[L] | Codec[L],
+        value: type[V] | Codec[V] | None = None,
+        **options: Unpack[StepOptions],
+    ) -> "GroupedTable[L, V]":
+        """Group the present values by the function's result, to count or aggregate each group. None means no group.
+
+        ``key`` is the type or codec of the groups, and ``value`` that of the table's values if it is not known yet.
+        """
+        values = self.types.value if value is None else store_codec(value)
+        return GroupedTable(self._newest(), function, store_codec(key, "key"), values, options)
+
+    def join(
+        self,
+        other: "Table[Any, U]",
+        function: Callable[[V, U], W],
+        *,
+        on: Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
+    ) -> "Table[K, W]":
+        """Combine the values that have a partner in another table.
+
+        The partner has the same key, or the key that ``on`` returns. In that case the other table must be on each
+        worker: ``app.table(..., global_table=True)``.
+        """
+        return self._joined(other, function, on, on_error, keeps_all=False)
+
+    def left_join(
+        self,
+        other: "Table[Any, U]",
+        function: Callable[[V, U | None], W],
+        *,
+        on: Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
+    ) -> "Table[K, W]":
+        """Do the same as ``join``, but keep values without a partner. The function then gets None."""
+        return self._joined(other, function, on, on_error, keeps_all=True)
+
+    def _joined(
+        self,
+        other: "Table[Any, Any]",
+        function: Callable[[Any, Any], Any],
+        on: Callable[[Any], Any] | None,
+        on_error: OnError | None,
+        *,
+        keeps_all: bool,
+    ) -> "Table[K, Any]":
+        check_partner(self.graph, other, on)
+        if on_error is not None:
+            check_on_error(on_error)
+        if self.node is None:
+            raise ConfigError(f"the table {self.name} is on each worker.", hint="Join the other table with it instead.")
+        name = f"{self.name}-{other.name}"
+        first_view, other_view = self.view, other.view
+
+        def view(parts: TaskContext) -> JoinedView:
+            return JoinedView(first_view(parts), other_view(parts), function, on, keeps_all)
+
+        types = self.types._replace(value=UNKNOWN)
+        if other.node is None:
+            if other.types.value is UNKNOWN:
+                raise ConfigError(f"the join {name} needs the type of the partners.", hint="Give map(..., value=str).")
+            partners = self.graph.add_store(f"{name}-join", self.types.key, other.types.value, meaning="partners")
+            self.graph.place_store(partners, str(self.types.topic))
+            make = partial(
+                ForeignKeyStep, view=view, whole=other.whole, first=self.specs[0], partners=partners, on_error=on_error
+            )
+            node = GraphNode(self.graph.name(f"join {name}"), make)
+            self.node.outputs.append(node)
+            self.graph.follows_time = True  # the step looks for changes regularly
+            return Table(self.graph, name, types, view, node, self.specs)
+        self.graph.join(str(self.types.topic), str(other.types.topic))
+        shared = bool({spec.name for spec in self.specs} & {spec.name for spec in other.specs})
+        node = GraphNode(
+            self.graph.name(f"join {name}"), partial(TableJoinStep, view=view, share_a_store=shared, on_error=on_error)
+        )
+        for table, is_first in ((self, True), (other, False)):
+            side = GraphNode(self.graph.name(f"{table.name} of {name}"), partial(Side, is_first=is_first), [node])
+            assert table.node is not None
+            table.node.outputs.append(side)
+        return Table(self.graph, name, types, view, node, (*self.specs, *other.specs))
+
+
+def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Duration | None = None) -> Table[Any, Any]:
+    """Keep the newest value of each key of a stream, or all values of the last ``history_ms``."""
+    if history_ms and ttl is not None:
+        raise ConfigError("a table with history has no ttl.", hint="Leave out one of the two options.")
+    graph = stream._graph
+    key, value = stream._codecs(name)
+    if history_ms:
+        spec = graph.add_store(
+            name,
+            key,
+            versions_codec(value),
+            result=lambda versions: versions[-1][1],
+            meaning=VERSIONS,
+            framing=FRAMING,
+            contents=(key, value),
+        )
+    else:
+        spec = graph.add_store(name, key, value, meaning="table", ttl=ttl)
+    graph.follows_time |= bool(history_ms)
+    placed = stream._placed((spec,))
+    graph.tables.add(str(placed._types.topic))
+    make: Callable[..., Step] = ExpiringTableStep if spec.ttl_ms else TableStep
+    if history_ms:
+        make = partial(VersionedTableStep, history_ms=history_ms)
+    node = GraphNode(graph.name(f"table {name}"), partial(make, spec=spec))
+    graph.expire_behind(node, (spec,))
+    placed._node.outputs.append(node)
+
+    def view(parts: TaskContext) -> TableView:
+        store = parts.store(spec)
+        return VersionedView(store, horizon_of(parts, spec)) if history_ms else LatestView(store)
+
+    return Table(graph, name, placed._types, view, node, (spec,))
+
+
+def read_global_table(graph: Graph, spec: GlobalTableSpec) -> Table[Any, Any]:
+    """Read a table of which each worker has all partitions."""
+    if spec.topic in graph.whole:
+        raise ConfigError(f"there are two tables of the topic {spec.topic} on each worker.", hint="Use the first one.")
+    graph.whole[spec.topic] = spec
+    graph.codecs += [spec.key, spec.value]
+    types = StreamTypes(None, for_stores(spec.key, "key"), for_stores(spec.value, "value"))
+    return Table(graph, spec.topic, types, lambda parts: parts.whole[spec.topic], None, whole=spec.topic)
+
+
+def check_partner(graph: Graph, other: object, on: object) -> None:
+    """Check the table to join with. Raises ConfigError."""
+    if not isinstance(other, Table) or other.graph is not graph:
+        raise ConfigError(f"{other!r:.100} is not a table of this application.", hint="Make one with app.table.")
+    if on is not None and not callable(on):
+        raise ConfigError(f"on is {on!r:.100}.", hint="Give a function that returns the key in the other table.")
+    if on is not None and other.node is not None:
+        raise ConfigError(
+            f"the table {other.name} is divided by its own keys, so its values are found only by them.",
+            hint="Put it on each worker: app.table(..., global_table=True).",
+        )
+
+
+class GroupedTable(Generic[K, V]):
+    """The values of a table by group. Each method returns a table by group, which queries find in ``store``.
+
+    When a value changes, its old one is subtracted from its group, and the new one is added. An empty group is removed.
+    """
+
+    def __init__(
+        self,
+        changes: "Stream[Any, Any]",
+        group_of: Callable[[V], Any],
+        key: Codec[Any] | None,
+        value: Codec[Any] | None,
+        options: StepOptions,
+    ) -> None:
+        self._on_error = on_error_with_store("group_by", group_of, options)
+        self._name = options.get("name")
+        self._changes = changes
+        self._group_of = group_of
+        self._key = key
+        self._value = value
+
+    def count(self, store: str, **options: Unpack[StepOptions]) -> Table[K, int]:
+        """Count the members of each group."""
+        return self._folded(store, counting(), lambda count, _: count - 1, options)
+
+    def reduce(
+        self, store: str, add: Callable[[V, V], V], subtract: Callable[[V, V], V], **options: Unpack[StepOptions]
+    ) -> Table[K, V]:
+        """Combine the values of each group. Both functions get the result so far and a value."""
+        on_error_with_store("reduce", add, options)
+        return self._folded(store, reducing(add, self._values(store)), subtract, options)
+
+    def aggregate(
+        self,
+        store: str,
+        initial: Callable[[], W],
+        add: Callable[[W, V], W],
+        subtract: Callable[[W, V], W],
+        *,
+        value: type[W] | Codec[W] | None = None,
+        **options: Unpack[StepOptions],
+    ) -> Table[K, W]:
+        """Combine the values of each group, beginning with ``initial()``. See Stream.aggregate."""
+        on_error_with_store("aggregate", add, options)
+        return self._folded(store, aggregating(initial, add, None, value), subtract, options)
+
+    def agg(self, store: str, /, **figures: Aggregate) -> Table[K, dict[str, Any]]:
+        """Calculate Count, Sum and Mean of the values of each group: ``agg("stock", total=Sum("amount"))``."""
+        meaning = calculating(figures).name
+        parts = {name: reversible(name, figure) for name, figure in figures.items()}
+
+        def subtract(state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
+            return tuple(part.subtract(each, value) for part, each in zip(parts.values(), state, strict=True))
+
+        fold = calculating(parts)._replace(name=meaning)
+        return self._folded(store, fold, subtract, {})
+
+    def _values(self, store: str) -> Codec[Any]:
+        if self._value is UNKNOWN:
+            raise ConfigError(f"the store {store} needs the type of the values.", hint="Give group_by(..., value=int).")
+        return self._value or BYTES
+
+    def _folded(
+        self, name: str, fold: Fold, subtract: Callable[[Any, Any], Any], options: StepOptions
+    ) -> Table[K, Any]:
+        on_error = on_error_with_store("a grouped table", subtract, options)
+        changes, graph = self._changes, self._changes._graph
+        value = None if fold.counts else self._values(name)
+
+        def result(entry: tuple[int, Any]) -> Any:
+            return fold.result(entry[1])
+
+        states = graph.add_store(
+            name,
+            self._key,
+            after_numbers(fold.codec),
+            result=result,
+            meaning=f"{fold.name} of a grouped table",
+            contents=(self._key, fold.codec),
+        )
+        groups = graph.add_store(
+            f"{name}-groups", changes._types.key, None, meaning="groups", contents=(changes._types.key, self._key)
+        )
+        members = graph.add_store(f"{name}-members", None, None, meaning="members", contents=(self._key, value))
+        grouping = Grouping(self._group_of, value, fold, subtract, groups, members, states)
+        regroup = partial(RegroupStep, grouping=grouping, on_error=self._on_error)
+        moved = changes._placed((groups,))._with(
+            self._name or f"group_by {name}", regroup, StreamTypes(None, self._key, None)
+        )
+        placed = moved._placed((states, members))
+        graph.tables.add(str(placed._types.topic))
+        make = partial(GroupStep, grouping=grouping, on_error=on_error)
+        node = GraphNode(graph.name(options.get("name", f"store {name}")), make)
+        placed._node.outputs.append(node)
+        types = placed._types._replace(value=inferred(fold))
+        return Table(
+            graph, name, types, lambda parts: MappedView(LatestView(parts.store(states)), result), node, (states,)
+        )
+
+
+# --- joins of a stream ------------------------------------------------------------------------------------------------
+
+
+class JoinOptions(NamedTuple):
+    """The arguments of a join, as a program gave them."""
+
+    on: Callable[[Any], Any] | None
+    within: Duration | None
+    grace: Duration
+    name: str | None
+    on_error: OnError | None
+    window: WindowKind | None = None
+
 
 def _join_options(given: dict[str, Any]) -> JoinOptions:
     known: dict[str, Any] = dict.fromkeys(JoinOptions._fields) | {"grace": 0}
     if unknown := set(given) - set(known):
         raise ConfigError(f"join has no option {min(unknown)}.", hint=f"It has {', '.join(sorted(known))}.")
     return JoinOptions(**(known | given))
+
+
+def join(
+    stream: "Stream[Any, Any]",
+    other: Any,
+    function: Callable[[Any, Any], Any],
+    keeps: tuple[bool, bool],
+    given: JoinOptions,
+) -> "Stream[Any, Any]":
+    """Join a stream with a table or another stream. ``keeps`` says which sides count without a partner.
+
+    Raises ConfigError.
+    """
+    if not callable(function):
+        raise ConfigError(f"join got {function!r:.100}, which is not a function of two values.")
+    if given.on_error is not None:
+        check_on_error(given.on_error)
+    if isinstance(other, Table):
+        if given.within is not None or given.window is not None:
+            option = "window" if given.within is None else "within"
+            raise ConfigError(f"{option} is for two streams; a table has a value for each time.", hint="Leave it out.")
+        return _with_table(stream, other, function, keeps[0], given)
+    return _with_stream(stream, other, function, keeps, given)
+
+
+def _with_table(
+    stream: "Stream[Any, Any]", table: Table[Any, Any], function: Any, keeps_all: bool, given: JoinOptions
+) -> "Stream[Any, Any]":
+    check_partner(stream._graph, table, given.on)
+    make = partial(
+        LookUpStep,
+        view=table.view,
+        versioned=[spec for spec in table.specs if spec.meaning == VERSIONS or spec.ttl_ms],
+        function=function,
+        on=given.on,
+        keeps_all=keeps_all,
+        on_error=given.on_error,
+    )
+    name = given.name or f"join {table.name}"
+    if table.node is None:
+        return stream._with(name, make, stream._types._replace(value=UNKNOWN))
+    placed = _placed(stream, given.name, f"join with the table {table.name}")
+    stream._graph.join(str(placed._types.topic), str(table.types.topic))
+    return placed._with(name, make, placed._types._replace(value=UNKNOWN), table.specs)
+
+
+def _with_stream(
+    left: "Stream[Any, Any]", right: Any, function: Any, keeps: tuple[bool, bool], given: JoinOptions
+) -> "Stream[Any, Any]":
+    graph = left._graph
+    if not hasattr(right, "_types") or right._graph is not graph:
+        raise ConfigError(f"{right!r:.100} is no stream or table of this application.")
+    if given.on is not None:
+        raise ConfigError("on is for global tables.", hint="Use key_by before the join of two streams.")
+    reach, grace_ms = _reach(given, keeps)
+    topics = left._types.topic, right._types.topic
+    name = given.name or (f"{topics[0]}-{topics[1]}" if all(topics) else None)
+    what = "join of two streams"
+    placed = _placed(left, name and f"{name}-left", what), _placed(right, name and f"{name}-right", what)
+    stores = []
+    for side, stream in zip(("left", "right"), placed, strict=True):
+        key, value = stream._codecs(f"{name}-{side}")
+        spec = graph.add_store(
+            f"{name}-{side}",
+            after_numbers(key),
+            waiting_codec(value),
+            keeps_times=True,
+            meaning="join",
+            contents=(key, value),
+        )
+        graph.place_store(spec, str(stream._types.topic))
+        stores.append(spec)
+    graph.join(str(placed[0]._types.topic), str(placed[1]._types.topic))
+    graph.follows_time = True
+    spec = JoinSpec(function, (stores[0], stores[1]), placed[0]._types.key, keeps, reach, grace_ms, given.on_error)
+    node = GraphNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec))
+    for number, stream in enumerate(placed):
+        entry = GraphNode(
+            graph.name(f"{('left', 'right')[number]} of {name}"), partial(StreamSide, side=number), [node]
+        )
+        stream._node.outputs.append(entry)
+    return Stream(graph, node, StreamTypes(placed[0]._types.topic, placed[0]._types.key))
+
+
+def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKind | Calendar | None, int]:
+    """Return which records of two streams are partners, as JoinSpec has it, and the grace. Raises ConfigError."""
+    window, grace_ms = given.window, duration_or_zero_ms("grace", given.grace)
+    if window is not None:
+        if given.within is not None:
+            raise ConfigError("a join has both within and window.", hint="Leave out one of them.")
+        if not isinstance(window, Calendar | FixedKind) or (
+            isinstance(window, FixedKind) and window.every_ms < window.size_ms
+        ):
+            raise ConfigError("a join needs tumbling or calendar windows.", hint='Write window=tumbling("1m").')
+        return window, max(grace_ms, window.grace_ms)
+    if given.within is None:
+        raise ConfigError(
+            "two streams need within, the largest distance in time, or a window.",
+            hint='Add within="10m", window=tumbling("1m"), or within="forever" to keep all records.',
+        )
+    if given.within != "forever":
+        return duration_ms("within", given.within), grace_ms
+    if any(keeps):
+        raise ConfigError(
+            'with within="forever", no record is ever known to stay without a partner.', hint="Use join, or a duration."
+        )
+    return None, grace_ms
+
+
+def _placed(stream: "Stream[Any, Any]", name: str | None, what: str) -> "Stream[Any, Any]":
+    """Return a stream whose records are in the partitions of their keys."""
+    if stream._types.topic is not None:
+        return stream
+    if name is None:
+        raise ConfigError(
+            f"the {what} needs a topic that brings the records to the partitions of their keys.",
+            hint='Give the join a name, which the topic keeps: name="orders-by-customer".',
+        )
+    return stream._through(name)
+
+
+# --- windows ----------------------------------------------------------------------------------------------------------
+
+
+STEPS: dict[type, tuple[Callable[..., Step], int]] = {
+    FixedKind: (FixedWindows, 0),
+    Calendar: (FixedWindows, 0),
+    Until: (DeadlineWindows, 2),
+    SessionKind: (SessionWindows, 1),
+    Sliding: (SlidingWindows, 0),
+    CountedKind: (CountedWindows, 3),
+}
+"""For each kind, its step, and how many numbers its store has before each state."""
+PERIODIC_MAX = 64
+ALL = "all"
+"""The key of windows over all keys."""
+
+
+class Results(Generic[K, V, W]):
+    """The results of windows. Choose when to get them. ``Record.window`` has the window of each result."""
+
+    def __init__(
+        self, source: "Stream[K, V]", name: str, spec: WindowSpec, kind: WindowKind, make: Callable[..., Step]
+    ) -> None:
+        self._source = source
+        self._spec = spec
+        self._kind = kind
+        self._periodic = 0
+        self._window = GraphNode(source._graph.name(name), lambda name, parts: make(name, parts, self._spec, kind))
+        source._node.outputs.append(self._window)
+
+    def final(self) -> "Stream[K, W]":
+        """Return each result once, when its window closes. Its timestamp is the last millisecond of the window."""
+        return self._port("final", FinalOutput)
+
+    def changes(self, *, every: Duration = 0) -> "Stream[K, W]":
+        """Return a result for each record and window, or with ``every`` the newest ones regularly by the wall clock.
+
+        The timestamp of a result is that of the newest record in its window.
+        """
+        every_ms = duration_or_zero_ms("every", every)
+        if every_ms or isinstance(self._kind, FixedKind | Calendar):  # the other kinds know their newest record
+            self._track_changes()
+        if not every_ms:
+            return self._port("changes", ChangeOutput)
+        if self._periodic == PERIODIC_MAX:
+            raise ConfigError(f"a window has more than {PERIODIC_MAX} changes(every=).", hint="Branch one of them.")
+        bit, self._periodic = 1 << self._periodic, self._periodic + 1
+        return self._port(
+            "changes", partial(PeriodicChangeOutput, store=self._spec.store.name, every_ms=every_ms, bit=bit)
+        )
+
+    def _track_changes(self) -> None:
+        if self._spec.changes is None:
+            graph, store = self._source._graph, self._spec.store
+            changes = graph.add_store(
+                f"{store.name}-window-changes", store.key, CHANGES, keeps_times=True, meaning="changes of windows"
+            )
+            graph.place_store(changes, str(self._source._types.topic))
+            self._spec = self._spec._replace(changes=changes)
+
+    def top(
+        self, store: str, n: int, *, by: Field = None, ties: bool = False, **options: Unpack[StepOptions]
+    ) -> "Results[str, Any, list[tuple[K, W]]]":
+        """Rank the final results of all keys: for each window, the ``n`` largest as pairs of key and result.
+
+        ``by`` is a field or a function of a result. Equal ones are in the order of their encoded keys, and ``ties``
+        keeps all that equal the last one. The ranking has the key "all".
+        """
+        kind, key = self._kind, self._spec.key or BYTES
+        if not isinstance(kind, FixedKind | Calendar):
+            raise ConfigError("top needs windows that all keys share.", hint="Use tumbling, hopping or calendar.")
+        pair = pair_codec(key, inferred(self._spec.fold))
+        fold = ranking(Top(n, by, ties=ties), key, pair)
+        pairs = self.final()._then(
+            PROCESS, lambda record: [(record.key, record.value)], {"name": f"pairs for {store}"}, StreamTypes()
+        )
+        make = partial(FixedWindows, starts_of=window_of_final(kind))
+        return Windowed(with_one_key(pairs, pair), kind._replace(grace_ms=0))._folded(store, fold, options, make=make)
+
+    def late(self) -> "Stream[K, V]":
+        """Return the records that came after the end of their windows, with their delay in ``ottla.streams.late``."""
+        return self._port("late", LateOutput)
+
+    def _port(self, what: str, make: Callable[[str, TaskContext], WindowOutput]) -> "Stream[Any, Any]":
+        source = self._source
+        value = source._types.value if make is LateOutput else inferred(self._spec.fold)
+        node = GraphNode(source._graph.name(f"{what} {self._window.name}"), make)
+        self._window.outputs.append(node)
+        return source._behind(node, source._types._replace(value=value))
+
+
+class Windowed(Generic[K, V]):
+    """A stream whose records are collected in windows. Choose what to make of the values of each key."""
+
+    def __init__(self, stream: "Stream[K, V]", kind: WindowKind) -> None:
+        if type(kind) not in STEPS:
+            raise ConfigError(f"{kind!r:.100} is no kind of window.", hint='Write window(tumbling("1m")).')
+        self._stream = stream
+        self._kind = kind
+
+    def count(self, store: str, **options: Unpack[StepOptions]) -> Results[K, V, int]:
+        """Count the records of each key and window in ``store``."""
+        value = self._stream._types.value
+        return self._folded(store, counting(), options, without_values=value is UNKNOWN or isinstance(value, Inferred))
+
+    def reduce(
+        self, store: str, function: Callable[[V, V], V], *, value: type[V] | Codec[V], **options: Unpack[StepOptions]
+    ) -> Results[K, V, V]:
+        """Combine all values of each key and window. See Stream.reduce."""
+        return self._folded(store, reducing(function, value), options)
+
+    def aggregate(
+        self,
+        store: str,
+        initial: Callable[[], W],
+        function: Callable[[W, V], W],
+        *,
+        merge: Callable[[W, W], W] | None = None,
+        value: type[W] | Codec[W] | None = None,
+        **options: Unpack[StepOptions],
+    ) -> Results[K, V, W]:
+        """Combine all values of each key and window, beginning with ``initial()``. See Stream.aggregate.
+
+        Sessions and sliding windows need ``merge``, which combines two results.
+        """
+        if merge is None and isinstance(self._kind, SessionKind | Sliding):
+            raise ConfigError("these windows need merge, a function of two results.", hint="Give merge=Visit.join.")
+        return self._folded(store, aggregating(initial, function, merge, value), options)
+
+    def agg(self, store: str, /, **figures: Aggregate) -> Results[K, V, dict[str, Any]]:
+        """Calculate figures of the values of each key and window: ``agg("trend", n=Count(), mean=Mean("x"))``."""
+        return self._folded(store, calculating(figures), {})
+
+    def _folded(
+        self,
+        name: str,
+        fold: Fold,
+        options: StepOptions,
+        *,
+        without_values: bool = False,
+        make: Callable[..., Step] | None = None,
+    ) -> Results[K, V, Any]:
+        on_error = on_error_with_store("a window", fold.add, options)
+        stream, kind = self._stream, self._kind
+        step, numbers = STEPS[type(kind)]
+        state = after_numbers(fold.codec, numbers) if numbers else fold.codec
+        key, meaning = stream._key_codec(name), f"{fold.name} in {kind.meaning}"
+        shown = WindowView(key, kind, fold)
+        spec = stream._graph.add_store(
+            name, window_keys(key), state, keeps_times=True, meaning=meaning, grouped=shown, contents=(key, fold.codec)
+        )
+        stream._graph.follows_time = True
+        without_values, commutes = (
+            without_values and not isinstance(kind, Until),
+            isinstance(kind, FixedKind | Calendar),
+        )
+        placed = stream._placed((spec,), without_values=without_values, commutes=commutes and fold.counts)
+        return Results(
+            placed, str(options.get("name", name)), WindowSpec(spec, key, fold, on_error), kind, make or step
+        )
+
+
+def with_one_key(stream: "Stream[Any, Any]", value: Codec[Any] | None) -> "Stream[str, Any]":
+    """Give all records the key ALL. ``value`` is the codec of their values."""
+    return stream._then(KEY_BY, lambda _: ALL, {"name": "all keys"}, StreamTypes(None, codec_for(str), value))

@@ -13,32 +13,22 @@ from collections.abc import Callable
 from datetime import timedelta
 from decimal import MAX_PREC, Context, Decimal
 from fractions import Fraction
-from functools import partial
 from numbers import Integral
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, Unpack
+from typing import Any, NamedTuple
 
 import msgspec
 
 from ottla.client import Codec, ConfigError
 
-from ..dsl.aggregates import Aggregate, Count, Mean, Sum, calculating
-from ..dsl.builder import UNKNOWN, StepOptions, StreamTypes, inferred, on_error_with_store
-from ..dsl.graph import GraphNode
-from ..dsl.table import Table
+from ..dsl.aggregates import Aggregate, Count, Mean, Sum
 from ..errors import OnError
 from ..rows import Record, Rows
-from ..state.codecs import BYTES
-from ..state.steps import Fold, aggregating, counting, reducing
+from ..state.steps import Fold
 from ..state.store import StoreSpec
 from ..steps.plain import MAP, PROCESS, PlainStep
 from ..steps.step import TaskContext
-from ..windows.step import after_numbers
 from .steps import UNSURE, TableChange
-from .views import LatestView, MappedView
-
-if TYPE_CHECKING:
-    from ..dsl.stream import Stream
-
+from .views import LatestView
 
 # --- reversible -------------------------------------------------------------------------------------------------------
 # The figures of grouped tables, from which a value can be subtracted without a trace.
@@ -175,10 +165,6 @@ def reversible(name: str, figure: Aggregate) -> ReversibleCount | ReversibleSum:
 
 # --- grouping ---------------------------------------------------------------------------------------------------------
 
-K = TypeVar("K")
-V = TypeVar("V")
-W = TypeVar("W")
-
 
 class Grouping(NamedTuple):
     """The description of a regrouping. Without ``value``, only the number of members matters.
@@ -253,103 +239,3 @@ class GroupStep(PlainStep):
 
     def _decoded(self, data: bytes) -> Any:
         return None if self._grouping.value is None else self._grouping.value.decode(data)
-
-
-class GroupedTable(Generic[K, V]):
-    """The values of a table by group. Each method returns a table by group, which queries find in ``store``.
-
-    When a value changes, its old one is subtracted from its group, and the new one is added. An empty group is removed.
-    """
-
-    def __init__(
-        self,
-        changes: "Stream[Any, Any]",
-        group_of: Callable[[V], Any],
-        key: Codec[Any] | None,
-        value: Codec[Any] | None,
-        options: StepOptions,
-    ) -> None:
-        self._on_error = on_error_with_store("group_by", group_of, options)
-        self._name = options.get("name")
-        self._changes = changes
-        self._group_of = group_of
-        self._key = key
-        self._value = value
-
-    def count(self, store: str, **options: Unpack[StepOptions]) -> Table[K, int]:
-        """Count the members of each group."""
-        return self._folded(store, counting(), lambda count, _: count - 1, options)
-
-    def reduce(
-        self, store: str, add: Callable[[V, V], V], subtract: Callable[[V, V], V], **options: Unpack[StepOptions]
-    ) -> Table[K, V]:
-        """Combine the values of each group. Both functions get the result so far and a value."""
-        on_error_with_store("reduce", add, options)
-        return self._folded(store, reducing(add, self._values(store)), subtract, options)
-
-    def aggregate(
-        self,
-        store: str,
-        initial: Callable[[], W],
-        add: Callable[[W, V], W],
-        subtract: Callable[[W, V], W],
-        *,
-        value: type[W] | Codec[W] | None = None,
-        **options: Unpack[StepOptions],
-    ) -> Table[K, W]:
-        """Combine the values of each group, beginning with ``initial()``. See Stream.aggregate."""
-        on_error_with_store("aggregate", add, options)
-        return self._folded(store, aggregating(initial, add, None, value), subtract, options)
-
-    def agg(self, store: str, /, **figures: Aggregate) -> Table[K, dict[str, Any]]:
-        """Calculate Count, Sum and Mean of the values of each group: ``agg("stock", total=Sum("amount"))``."""
-        meaning = calculating(figures).name
-        parts = {name: reversible(name, figure) for name, figure in figures.items()}
-
-        def subtract(state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
-            return tuple(part.subtract(each, value) for part, each in zip(parts.values(), state, strict=True))
-
-        fold = calculating(parts)._replace(name=meaning)
-        return self._folded(store, fold, subtract, {})
-
-    def _values(self, store: str) -> Codec[Any]:
-        if self._value is UNKNOWN:
-            raise ConfigError(f"the store {store} needs the type of the values.", hint="Give group_by(..., value=int).")
-        return self._value or BYTES
-
-    def _folded(
-        self, name: str, fold: Fold, subtract: Callable[[Any, Any], Any], options: StepOptions
-    ) -> Table[K, Any]:
-        on_error = on_error_with_store("a grouped table", subtract, options)
-        changes, graph = self._changes, self._changes._graph
-        value = None if fold.counts else self._values(name)
-
-        def result(entry: tuple[int, Any]) -> Any:
-            return fold.result(entry[1])
-
-        states = graph.add_store(
-            name,
-            self._key,
-            after_numbers(fold.codec),
-            result=result,
-            meaning=f"{fold.name} of a grouped table",
-            contents=(self._key, fold.codec),
-        )
-        groups = graph.add_store(
-            f"{name}-groups", changes._types.key, None, meaning="groups", contents=(changes._types.key, self._key)
-        )
-        members = graph.add_store(f"{name}-members", None, None, meaning="members", contents=(self._key, value))
-        grouping = Grouping(self._group_of, value, fold, subtract, groups, members, states)
-        regroup = partial(RegroupStep, grouping=grouping, on_error=self._on_error)
-        moved = changes._placed((groups,))._with(
-            self._name or f"group_by {name}", regroup, StreamTypes(None, self._key, None)
-        )
-        placed = moved._placed((states, members))
-        graph.tables.add(str(placed._types.topic))
-        make = partial(GroupStep, grouping=grouping, on_error=on_error)
-        node = GraphNode(graph.name(options.get("name", f"store {name}")), make)
-        placed._node.outputs.append(node)
-        types = placed._types._replace(value=inferred(fold))
-        return Table(
-            graph, name, types, lambda parts: MappedView(LatestView(parts.store(states)), result), node, (states,)
-        )

@@ -26,19 +26,19 @@ class Queries:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.responses: list[QueryService] = []  # of the workers in this process
+        self.query_services: list[QueryService] = []  # of the workers in this process
 
-    def _asked(self, what: str, store: str) -> "tuple[QueryService, StoreSpec]":
-        if not self.responses:
+    def _service_and_spec(self, what: str, store: str) -> "tuple[QueryService, StoreSpec]":
+        if not self.query_services:
             raise OttlaError(
                 f"no worker of {self.name} runs in this process.", code="OTTLA-CLOSED", hint="Start one: app.serve()."
             )
-        return self.responses[-1], self.responses[-1].spec_of(store, what)
+        return self.query_services[-1], self.query_services[-1].spec_of(store, what)
 
     async def get(self, store: str, key: Any, default: Any = None) -> Any:
         """Return what a store has for a key, or ``default``."""
-        responses, spec = self._asked("stores", store)
-        value = await responses.value(spec, spec.codecs[0].encode(key))
+        service, spec = self._service_and_spec("stores", store)
+        value = await service.value(spec, spec.codecs[0].encode(key))
         return default if value is None else value
 
     async def windows(
@@ -54,13 +54,13 @@ class Queries:
 
         Each has a value, ``start_ms`` and ``end_ms``.
         """
-        responses, spec = self._asked("windows", store)
-        return (await responses.grouped(spec, _encoded(spec, key), span_of_time(responses.now_ms(), at, begin, end)))[0]
+        service, spec = self._service_and_spec("windows", store)
+        return (await service.grouped(spec, _encoded(spec, key), span_of_time(service.now_ms(), at, begin, end)))[0]
 
     async def timers(self, store: str, key: Any) -> "Sequence[WaitingTimer]":
         """Return the timers of a key that are not due yet. ``store`` is the first one of the step that has set them."""
-        responses, spec = self._asked("timers", store)
-        return (await responses.grouped(spec, _encoded(spec, key), ALWAYS))[0]
+        service, spec = self._service_and_spec("timers", store)
+        return (await service.grouped(spec, _encoded(spec, key), ALWAYS))[0]
 
 
 def _encoded(spec: StoreSpec, key: Any) -> bytes:

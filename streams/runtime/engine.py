@@ -3,51 +3,22 @@
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
 from ottla.client import OttlaError
 from ottla.client.records import TopicPartitionKey
 
-from ..app import App
 from ..outputs import Outputs
 from ..rows import InputBatch
 from ..steps.failures import Counts, FailureHandler
 from ..steps.step import TaskContext
-from .task import Task
+from .app_definition import AppDefinition
+from .task import BatchSizer, Task
 
 log = logging.getLogger("ottla.streams")
 
-
-# --- pace -------------------------------------------------------------------------------------------------------------
-# How many records a task handles before others get a turn.
-
-TURN_S = 0.02
-"""How long a turn should take. Heartbeats, commits and other tasks wait for its end."""
-RECORDS_MAX = 5_000
-
-
-class BatchSizer:
-    """Measures a task, and finds the number of records for its next turn. ``clock`` returns seconds."""
-
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self.records = 1
-        self._clock = clock
-        self._began_s = 0.0
-
-    def begin(self) -> None:
-        """Begin a turn."""
-        self._began_s = self._clock()
-
-    def end(self, records: int) -> None:
-        """End a turn in which so many records were handled."""
-        seconds = self._clock() - self._began_s
-        wanted = RECORDS_MAX if seconds == 0 else int(records * TURN_S / seconds)
-        self.records = max(1, min(wanted, 4 * self.records, RECORDS_MAX))
-
-
-# --- engine -----------------------------------------------------------------------------------------------------------
 
 COMMIT_S = 1.0
 LAST_CALLS_S = 10.0
@@ -88,7 +59,9 @@ class AcknowledgedOutputs(Outputs, Protocol):
 class Engine:
     """Runs the tasks of one worker, with at least one delivery of each record."""
 
-    def __init__(self, app: App, inputs: Inputs, outputs: AcknowledgedOutputs, *, is_test: bool = False) -> None:
+    def __init__(
+        self, app: AppDefinition, inputs: Inputs, outputs: AcknowledgedOutputs, *, is_test: bool = False
+    ) -> None:
         self._app = app
         self._inputs = inputs
         self._outputs = outputs

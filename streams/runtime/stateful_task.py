@@ -14,10 +14,9 @@ from ..state.changelog import FEW_RECORDS, TIMES, Changelogs, StoreRestorer
 from ..state.storage import TaskStorage
 from ..state.store import Store
 from ..steps.step import TaskContext
-from .engine import BatchSizer
 from .input_merge import Channels, Inbox, InputMerger
 from .repartition import WatermarkRecord, channel_of
-from .task import Task
+from .task import BatchSizer, Task
 from .watermarks import InputProgress
 
 

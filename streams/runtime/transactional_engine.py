@@ -14,7 +14,6 @@ from typing import Any, Protocol
 from ottla.client import OttlaError, TransactionAborted
 from ottla.client.records import TopicPartitionKey
 
-from ..app import App
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
 from ..rows import InputBatch, Rows
@@ -23,6 +22,7 @@ from ..state.storage import Storages, in_memory
 from ..state.store import Store
 from ..steps.failures import Counts, FailureHandler
 from ..steps.step import TaskContext
+from .app_definition import AppDefinition
 from .input_merge import Inbox
 from .stateful_task import StatefulTask, TaskInputs
 from .watermarks import InputProgress, TimeContext
@@ -122,7 +122,7 @@ class TransactionalEngine:
 
     def __init__(
         self,
-        app: App,
+        app: AppDefinition,
         transactional_io: TransactionalIO,
         partitions: Mapping[str, int],
         now_ms: Callable[[], int],

@@ -20,7 +20,6 @@ from ottla.client.cluster.worker_port import TlsOptions, WorkerTls
 from ottla.client.heartbeats import send_heartbeat
 from ottla.client.records import TopicPartitionKey
 
-from ..app import App
 from ..dsl.topic_codecs import opened as opened_codecs
 from ..queries.events import Events
 from ..queries.routes import store_routes
@@ -34,6 +33,7 @@ from ..state.storage import Storages, in_memory
 from ..state.task_file import StoreCache, TaskFile
 from ..steps.topic_limits import RecordLimits, TopicLimits, follow_limits, is_refused_record, read_limits
 from ..tools.checks import NO_INPUT, check_start, trimmed_hint
+from .app_definition import AppDefinition
 from .assignor import TaskAssignor, WorkerSubscription
 from .cluster_io import ClusterTransactionalIO, GroupInputs, ProducerOutputs
 from .engine import Engine, wall_clock_ms
@@ -119,7 +119,7 @@ class ApplicationWorker:
 
     def __init__(
         self,
-        app: App,
+        app: AppDefinition,
         servers: str,
         http: str | None = "",
         data: str = DEFAULT_DIRECTORY,
@@ -291,8 +291,8 @@ class ApplicationWorker:
         assert self._others is not None
         read = standbys.read if standbys is not None else lambda *_: None
         responses = QueryService(app.graph, engine, partitions, self._others, wall_clock_ms, read)
-        app.responses.append(responses)
-        opened.callback(app.responses.remove, responses)
+        app.query_services.append(responses)
+        opened.callback(app.query_services.remove, responses)
         return responses
 
     def _tell(self) -> WorkerSubscription:

@@ -16,10 +16,10 @@ from typing import Any
 from ottla.client import OttlaError
 from ottla.client.records import TopicPartitionKey
 
-from ..app import App
 from ..dsl.graph import Resource
 from ..queries.in_process import Queries
 from ..queries.service import QueryResult, QueryService, StoreQuery
+from ..runtime.app_definition import AppDefinition
 from ..runtime.engine import Engine
 from ..runtime.internal_topics import internal_configs
 from ..runtime.schedules import run_together
@@ -39,7 +39,7 @@ CRASH_STEPS_MAX = 20
 class SimulatedWorker:
     """One worker. ``units`` has its tasks, by unit and partition number."""
 
-    def __init__(self, app: App, topics: MemoryTopics, storages: Storages, progress: InputProgress) -> None:
+    def __init__(self, app: AppDefinition, topics: MemoryTopics, storages: Storages, progress: InputProgress) -> None:
         self._app = app
         self._topics = topics
         self._outputs = MemoryOutputs(topics)
@@ -131,12 +131,12 @@ class SimulatedGroup:
         self._size = size
         self._storages = storages
         self._earlier_drops: Counter[tuple[str, str]] = Counter()  # of workers that have ended
-        self._app: App | None = None
+        self._app: AppDefinition | None = None
         self._progress = InputProgress()  # as the roster has it on a cluster
         self.members: list[SimulatedWorker] = []
         self.queries = Queries("")
 
-    async def start(self, app: App) -> None:
+    async def start(self, app: AppDefinition) -> None:
         """Start workers of an application until the group is complete, and assign the tasks."""
         self._create_topics(app)
         self._serve_queries(app)
@@ -153,7 +153,7 @@ class SimulatedGroup:
         for member, share in shares:
             member.assign(share - member.units)
 
-    def _create_topics(self, app: App) -> None:
+    def _create_topics(self, app: AppDefinition) -> None:
         """Give the topics the settings with which a worker creates them, and those of the test."""
         topics, graph = self._topics, app.graph
         own = internal_configs(graph)
@@ -170,7 +170,7 @@ class SimulatedGroup:
             while self.members:
                 stopping.push_async_callback(self.members.pop().stop)
 
-    async def crash(self, app: App) -> None:
+    async def crash(self, app: AppDefinition) -> None:
         """Kill one worker, and start one of this application in its place."""
         rng = self._topics.rng
         for _ in range(rng.randrange(CRASH_STEPS_MAX)):
@@ -210,21 +210,21 @@ class SimulatedGroup:
 
     # --- queries -----------------------------------------------------------------------------------------------------
 
-    def _serve_queries(self, app: App | None) -> None:
+    def _serve_queries(self, app: AppDefinition | None) -> None:
         """Serve the queries of the test, and those of the application's own functions."""
         if self._app is not None:
-            self._app.responses.remove(self.queries.responses.pop())
+            self._app.query_services.remove(self.queries.query_services.pop())
         self._app = app
         if app is not None:
             partitions = dict.fromkeys(app.graph.topics, self._topics.partitions)
             responses = QueryService(app.graph, self, partitions, self, self._topics.now_ms, lambda *_: None)
             self.queries = Queries(app.name)
-            self.queries.responses.append(responses)
-            app.responses.append(responses)
+            self.queries.query_services.append(responses)
+            app.query_services.append(responses)
 
     async def items(self, store: str) -> list[tuple[Any, Any]]:
         """Return all committed keys and values of a store."""
-        [responses] = self.queries.responses
+        [responses] = self.queries.query_services
         spec = responses.spec_of(store)
         found = await responses.entries(spec, [(b"", None)], sys.maxsize)
         return [responses.decoded(spec, entry) for entry in found.entries]

@@ -11,7 +11,7 @@ from ottla.client.serializers import codec_for
 from ..errors import MissingKey, OnError
 from ..rows import Record, Rows
 from ..steps.plain import KEY_BY, MAP, PROCESS, PlainStep, UserFunction
-from ..steps.step import TaskContext
+from ..steps.step import Step, TaskContext
 from ..values import copied
 from .codecs import ExactCodec, plain_key, store_codec
 from .store import StoreSpec
@@ -175,3 +175,28 @@ class KeyRestoreStep(PlainStep):
             return [record]
         headers = tuple(header for header in record.headers if header[0] != KEY)
         return [record._replace(key=self._codec.decode(data), headers=headers)]
+
+
+# --- expiry -----------------------------------------------------------------------------------------------------------
+
+
+class ExpiryStep(Step):
+    """Deletes the entries of a store that have expired. It follows the watermarks of all steps that use the store."""
+
+    store_access = "change"
+    changes_values = False
+    is_undoable = is_repeatable = True
+
+    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec) -> None:
+        super().__init__(name, parts)
+        expiry = parts.store(spec).expiry
+        assert expiry is not None
+        self._expiry = expiry
+
+    def feed(self, rows: Rows) -> None: ...
+
+    def next_due_ms(self, time_ms: int) -> int:
+        return self._expiry.next_due_ms(time_ms)
+
+    def on_time(self) -> None:
+        self._expiry.expire(self.time_ms)

@@ -12,14 +12,18 @@ If none of these steps would notice a repetition, a whole batch is tried in one 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import chain, groupby
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from ..outputs import Outputs
 from ..rows import Rows
 from ..runtime.watermarks import NEVER
 
-if TYPE_CHECKING:
-    from .step import Step
+
+class RowConsumer(Protocol):
+    """A step whose input can be deferred until a savepoint is released."""
+
+    def feed(self, rows: Rows) -> None:
+        """Process rows."""
 
 
 class Journal:
@@ -35,7 +39,7 @@ class Journal:
         self.depth = 0
         self.undos: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
         self.lenders: list[Callable[[bool], None]] = []
-        self.deferred: list[tuple[Step, Rows]] | None = None
+        self.deferred: list[tuple[RowConsumer, Rows]] | None = None
 
     @contextmanager
     def without_expiry(self) -> Iterator[None]:

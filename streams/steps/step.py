@@ -5,20 +5,18 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Container, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from ..errors import OnError, SharedValueChanged
+from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
 from ..rows import InputRecordOrigin, Rows, TimedBatch
 from ..runtime.watermarks import AHEAD_MS, NEVER, TimeContext
+from ..state.store import Expiry, Store, StoreSpec
 from ..values import copied_all
 from .failures import Counts, FailureHandler
 from .savepoints import Journal
 from .topic_limits import TopicLimits
-
-if TYPE_CHECKING:
-    from ..joins.global_table import GlobalTable
-    from ..state.store import Store, StoreSpec
 
 
 @dataclass(slots=True)
@@ -39,7 +37,7 @@ class TaskContext:
     on_error: OnError
     moved: Callable[[], None] = lambda: None
     counts: dict[str, Counts] = field(default_factory=dict)
-    stores: "dict[str, Store[Any, Any]]" = field(default_factory=dict)
+    stores: dict[str, Store[Any, Any]] = field(default_factory=dict)
     limits: TopicLimits = field(default_factory=TopicLimits)
     is_test: bool = False
     time: TimeContext | None = None
@@ -50,15 +48,12 @@ class TaskContext:
     channel: str = ""
     ordered: Container[str] = ()
     requested: list[str] = field(default_factory=list)  # the name of the store at each call of ``store``
-    whole: "Mapping[str, GlobalTable]" = field(default_factory=dict)
+    whole: Mapping[str, GlobalTable] = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
 
-    def store(self, spec: "StoreSpec") -> "Store[Any, Any]":
+    def store(self, spec: StoreSpec) -> Store[Any, Any]:
         """Return the task's part of a store."""
-        from ..state.expiry import Expiry
-        from ..state.store import Store
-
         self.requested.append(spec.name)
         store = self.stores.setdefault(spec.name, Store(spec))
         if store.journal is not self.journal:

@@ -12,10 +12,10 @@ from typing import Any, Literal, NamedTuple
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.administration.permissions import check_permission
 
-from ..app import App
 from ..dsl.graph import PASSAGE, Graph
 from ..registry.reader import WorkerRegistry, read_whole
 from ..registry.topologies import Program, check_program
+from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
 from ..state.store import StoreSpec
@@ -41,7 +41,7 @@ class StartRefusal(NamedTuple):
     error: OttlaError
 
 
-def trimmed_hint(app: App) -> str:
+def trimmed_hint(app: AppDefinition) -> str:
     """Return the remedy for a position whose records were deleted."""
     return (
         "Records were deleted before they were handled. Go on with the next ones: "
@@ -49,7 +49,7 @@ def trimmed_hint(app: App) -> str:
     )
 
 
-async def check_start(client: Client, app: App, transactional_id: str) -> None:
+async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> None:
     """Raise the first reason for which a worker cannot start, or log what else was found and record its formats."""
     checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
     await checks.run()
@@ -67,7 +67,7 @@ class StartChecks:
     of decoded values by store, and ``present`` the number of partitions of each topic that exists.
     """
 
-    def __init__(self, client: Client, app: App, transactional_id: str, values_max: int | None) -> None:
+    def __init__(self, client: Client, app: AppDefinition, transactional_id: str, values_max: int | None) -> None:
         self._client = client
         self._app = app
         self._graph = app.graph
@@ -333,7 +333,7 @@ class PlannedChange(NamedTuple):
     advice: str = ""
 
 
-async def plan(client: Client, app: App) -> list[PlannedChange]:
+async def plan(client: Client, app: AppDefinition) -> list[PlannedChange]:
     """Compare an application with its last release, and run the checks of a worker's start. Raises OttlaError.
 
     The refusals come first.

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import ottla.streams as streams
 from ottla.streams.dsl.aggregates import Aggregate
-from ottla.streams.dsl.windows import Results, Windowed
+from ottla.streams.dsl.stream import Results, Windowed
 from ottla.streams.testing import World
 
 MANUAL = Path(__file__).parents[2] / "docs" / "streams.md"

@@ -88,7 +88,7 @@ def test_a_foreign_key_finds_the_newest_partner(seed: int) -> None:
     """Either side may change last, also while no worker runs. Without a change there is no result."""
     app = App("regions")
     customers = app.table("customers", key=str, value=str)
-    regions = app.table("regions", key=str, value=int, everywhere=True)
+    regions = app.table("regions", key=str, value=int, global_table=True)
     profiles = customers.join(regions, pair, on=lambda region: region)
     profiles.to("profiles")
     app.stream("visits", key=str, value=int).left_join(profiles, pair).to("greetings")
@@ -176,7 +176,7 @@ def test_mistakes_in_joins_are_named() -> None:
     app, other = App("wrong"), App("other")
     orders = app.stream("orders", key=str, value=int)
     customers = app.table("customers", key=str, value=int)
-    regions = app.table("regions", key=str, value=int, everywhere=True)
+    regions = app.table("regions", key=str, value=int, global_table=True)
     moved = orders.key_by(str, key=str)
     for make, message in (
         (lambda: orders.join(customers, 5), "not a function"),  # type: ignore[call-overload]
@@ -188,7 +188,25 @@ def test_mistakes_in_joins_are_named() -> None:
         (lambda: moved.join(customers, pair), "needs a topic"),
         (lambda: orders.join(customers, pair, whithin="1m"), "no option whithin"),  # type: ignore[call-overload]
         (lambda: regions.changes(), "on each worker"),
-        (lambda: app.table("t", key=str, value=int, everywhere=True, history="1d"), "no history"),
+        (lambda: app.table("t", key=str, value=int, global_table=True, history="1d"), "no history"),
     ):
         with pytest.raises(ConfigError, match=message):
             make()
+
+
+@pytest.mark.parametrize("option", ["global_table", "everywhere"])
+def test_a_global_table_is_joined_by_any_key_under_both_names_of_the_option(option: str) -> None:
+    app = App("routing")
+    options: dict[str, Any] = {option: True}
+    regions = app.table("regions", key=str, value=int, **options)
+    app.stream("parcels", key=str, value=str).join(regions, lambda _, zone: zone, on=str).to("zones")
+    with app.test(partitions=3, workers=2) as world:
+        for zone in range(6):
+            world.send("regions", zone, key=f"r{zone}")
+        world.advance("1s")
+        for zone in range(6):
+            world.send("parcels", f"r{zone}", key="ann")
+        assert world.read("zones") == [("ann", zone) for zone in range(6)]
+    for other in ("history", "ttl"):
+        with pytest.raises(ConfigError, match=f"a global table has no {other}"):
+            app.table("other", key=str, value=int, **options | {other: "1d"})

@@ -58,7 +58,7 @@ def test_a_record_meets_only_the_partners_of_its_key(kind, keys):
 @pytest.mark.parametrize(("kind", "keys"), KEYS[1:])
 def test_a_whole_table_has_a_value_for_each_key(kind, keys):
     app = App("keys")
-    names = app.table("names", key=kind, value=str, everywhere=True)
+    names = app.table("names", key=kind, value=str, global_table=True)
     app.stream("in", key=str, value=int).join(names, lambda _, name: name, on=keys.__getitem__).to("out")
     with app.test() as world:
         for key, name in zip(keys, "ab", strict=True):

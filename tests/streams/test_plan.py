@@ -185,7 +185,7 @@ async def test_missing_and_unequal_inputs_are_foreseen(servers: LocalCluster, tm
     app = App("unequal")
     left = app.stream("left", key=str, value=int)
     left.join(app.table("right", key=str, value=int), int.__mul__).to("products")
-    left.join(app.table("whole", key=str, value=int, everywhere=True), int.__add__).to("sums")
+    left.join(app.table("whole", key=str, value=int, global_table=True), int.__add__).to("sums")
     async with operator(servers, tmp_path) as op:
         await op.admin.create_topic("left", 3)
         await op.admin.create_topic("right", 2)

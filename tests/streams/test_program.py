@@ -87,7 +87,7 @@ def shop() -> App:
     clicks.window(session(gap="30m")).aggregate("visits", Visit, Visit.add, merge=Visit.join).final().to("visits")
 
     customers = app.table("customers", key=str, value=Customer, history="1d")
-    regions = app.table("regions", key=str, value=Region, everywhere=True)
+    regions = app.table("regions", key=str, value=Region, global_table=True)
     profiles = customers.join(regions, Profile, on=lambda customer: customer.region)
     orders = app.stream("orders", key=str, value=Order)
     orders.left_join(profiles, Bill.of).to("bills")

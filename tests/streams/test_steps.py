@@ -12,7 +12,7 @@ import pytest
 
 from ottla.client import ConfigError, OttlaError
 from ottla.streams import App, Record, Retry, StepFailed
-from ottla.streams.runtime.engine import BatchSizer
+from ottla.streams.runtime.task import BatchSizer
 from ottla.streams.steps import plain
 
 

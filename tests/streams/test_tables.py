@@ -104,7 +104,7 @@ DERIVED = {
 @pytest.mark.parametrize("kind", DERIVED)
 def test_updates_and_deletes_correct_the_results_of_an_earlier_function(kind, result):
     app, results = App("test"), [1]
-    sources = [app.table(topic, key=str, value=int, everywhere=topic == "whole") for topic in ("in", "b", "whole")]
+    sources = [app.table(topic, key=str, value=int, global_table=topic == "whole") for topic in ("in", "b", "whole")]
     table = DERIVED[kind](*sources, lambda _: results[-1])
     table.to("out", value=int)
     table.map(int, value=int, store="stored")
@@ -171,7 +171,7 @@ def test_a_group_refuses_what_it_cannot_add(wrong):
 @pytest.mark.parametrize(("key", "wrong"), [("7", 7), (7, "7"), (b"7", "7"), (7.0, "7")])
 def test_a_key_of_the_wrong_type_for_a_whole_table_is_an_error(key, wrong, of_table):
     app, keys = App("test", on_error="skip"), (key, wrong, None)
-    names = app.table("names", key=type(key), value=str, everywhere=True)
+    names = app.table("names", key=type(key), value=str, global_table=True)
     first = (app.table if of_table else app.stream)("in", key=str, value=int)
     first.left_join(names, pair, on=keys.__getitem__).to("out")
     with app.test() as world:
@@ -218,7 +218,7 @@ def test_a_stream_that_is_joined_with_its_own_aggregate_sees_no_later_record(bat
 @pytest.mark.parametrize("foreign", [False, True])
 def test_an_error_in_a_join_of_tables_costs_only_its_own_change(foreign):
     app = App("test")
-    divisors = app.table("divisors", key=str, value=int, everywhere=foreign)
+    divisors = app.table("divisors", key=str, value=int, global_table=foreign)
     on = {"on": lambda number: "a" if number else 1 // 0} if foreign else {}
     app.table("in", key=str, value=int).join(divisors, operator.floordiv, on_error="skip", **on).to("out")
     with app.test() as world:
@@ -232,7 +232,7 @@ def test_an_error_in_a_join_of_tables_costs_only_its_own_change(foreign):
 
 def test_a_whole_table_can_be_mapped():
     app = App("test")
-    names = app.table("names", key=int, value=str, everywhere=True).map(str.upper, value=str)
+    names = app.table("names", key=int, value=str, global_table=True).map(str.upper, value=str)
     app.table("in", key=str, value=int).join(names, pair, on=int).to("out")
     with app.test() as world:
         send(world, (0, "a", 1))

@@ -76,7 +76,7 @@ def test_a_test_sees_whole_records_windows_and_timers() -> None:
         assert world.read("copies") == [("a", 7)]
         with pytest.raises(OttlaError, match="has no store absent"):
             world.get("absent", "a")
-    assert not app.responses
+    assert not app.query_services
 
 
 def test_state_is_read_back_from_its_bytes_without_a_crash() -> None:

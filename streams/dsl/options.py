@@ -1,0 +1,128 @@
+"""The options of DSL methods, the step factories that follow from them, and the types of a stream."""
+
+import inspect
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple, TypedDict
+
+from ottla.client import Codec, ConfigError
+from ottla.client.durations import Duration, seconds_of
+
+from ..errors import OnError, Retry, check_on_error
+from ..state.codecs import BYTES
+from ..state.steps import Fold
+from ..steps.calls import CallStep
+from ..steps.plain import PlainStep, StepOperation
+from ..steps.step import Step, TaskContext, in_threads
+
+CONCURRENCY = 100
+CONCURRENCY_MAX = 10_000
+
+
+class StepOptions(TypedDict, total=False):
+    """The options of every step with a function.
+
+    * ``name``: for errors, metrics and dead letters. The default is the function's name.
+    * ``on_error``: "stop", "skip", "dead_letter" or a function that chooses one. The default is the application's.
+    * ``concurrency``: for asynchronous functions, how many calls run at once for each partition. The default is 100.
+    * ``threads``: call a plain function that blocks in so many threads.
+    * ``timeout``, ``retry``: for asynchronous functions and ``threads``, the time for a call, and a Retry.
+    """
+
+    name: str
+    on_error: OnError
+    concurrency: int
+    threads: int
+    timeout: Duration
+    retry: Retry
+
+
+def step_name(operation: StepOperation, function: Any, options: StepOptions) -> str:
+    """Return the name of a step with this function."""
+    given = options.get("name")
+    if given is not None:
+        return str(given)
+    called = getattr(function, "__qualname__", type(function).__qualname__).rpartition("<locals>.")[2]
+    return operation.name if called == "<lambda>" else f"{operation.name} {called}"
+
+
+def step_maker(operation: StepOperation, function: Any, options: StepOptions) -> Callable[[str, TaskContext], Step]:
+    """Return the function that creates the step for a task. Raises ConfigError."""
+    _check(operation.name, function, options, set(StepOptions.__annotations__))
+    on_error, threads = options.get("on_error"), options.get("threads")
+    waits = _waits(function)
+    if waits and threads is not None:
+        raise ConfigError("threads is for plain functions.", hint="Leave it out; concurrency limits the calls at once.")
+    if not waits and threads is None:
+        for name in ("concurrency", "timeout", "retry"):
+            if name in options:
+                raise ConfigError(
+                    f"{name} is for functions that wait.", hint="Write the function with async def, or give threads=N."
+                )
+        return lambda name, parts: PlainStep(name, parts, operation, function, on_error)
+    concurrency = options.get("concurrency", CONCURRENCY) if threads is None else threads
+    if type(concurrency) is not int or not 1 <= concurrency <= CONCURRENCY_MAX:
+        flag = "concurrency" if threads is None else "threads"
+        raise ConfigError(f"{flag} is {concurrency!r:.100}.", hint=f"Give a number from 1 to {CONCURRENCY_MAX}.")
+    timeout = options.get("timeout")
+    return partial(
+        CallStep,
+        operation=operation,
+        function=function if threads is None else in_threads(function, threads),
+        concurrency=concurrency,
+        timeout_s=None if timeout is None else seconds_of("timeout", timeout),
+        pauses_s=options.get("retry", Retry(1)).pauses_s(),
+        on_error=on_error,
+    )
+
+
+def on_error_with_store(what: str, function: Any, options: StepOptions) -> OnError | None:
+    """Check the options of a step with a store, and return its ``on_error``. Raises ConfigError."""
+    _check(what, function, options, {"name", "on_error"})
+    if _waits(function):
+        raise ConfigError(f"{what} needs a plain function for its store.", hint="Wait in a map before this step.")
+    return options.get("on_error")
+
+
+def _check(what: str, function: Any, options: StepOptions, known: set[str]) -> None:
+    if unknown := set(options) - known:
+        raise ConfigError(f"{what} has no option {min(unknown)}.", hint=f"It has {', '.join(sorted(known))}.")
+    if not callable(function):
+        raise ConfigError(f"{what} got {function!r:.100}, which is not a function.")
+    if (on_error := options.get("on_error")) is not None:
+        check_on_error(on_error)
+
+
+def _waits(function: Any) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+# --- types of keys and values -----------------------------------------------------------------------------------------
+
+UNKNOWN: Any = object()
+"""The codec of keys or values whose type was not given."""
+
+
+class StreamTypes(NamedTuple):
+    """The known types of a stream's keys and values.
+
+    ``topic`` is the topic whose partitions still follow from the keys, or None after a step that may change keys. A
+    codec of None is for bytes.
+    """
+
+    topic: str | None = None
+    key: Codec[Any] | None = UNKNOWN
+    value: Codec[Any] | None = UNKNOWN
+
+
+class Inferred(NamedTuple):
+    """The codec of the results of a fold. The program has not given it as the type of a stream."""
+
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+
+
+def inferred(fold: Fold) -> Codec[Any]:
+    """Return the codec of a fold's results, so that stores behind it need no type."""
+    codec = fold.result_codec or fold.codec or BYTES
+    return Inferred(codec.encode, codec.decode)

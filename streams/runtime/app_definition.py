@@ -1,0 +1,41 @@
+"""The interface through which workers, tests and checks see an application. ``App`` implements it and starts them."""
+
+from typing import Any, Protocol
+
+from ..dsl.graph import Graph, Resource
+from ..errors import OnError
+from ..queries.service import QueryService
+from ..steps.topic_limits import TopicLimits
+from .schedules import Schedule
+from .watermarks import IdlePolicy
+
+
+class AppDefinition(Protocol):
+    """The topology and the settings of an application. ``App`` documents the settings.
+
+    A worker updates ``limits`` from the cluster, and registers its query service in ``query_services``.
+    """
+
+    name: str
+    graph: Graph
+    on_error: OnError
+    idle_policy: IdlePolicy
+    has_files: bool
+    memory_bytes: int
+    standbys: int
+    resources: list[Resource[Any]]
+    schedules: list[Schedule]
+    limits: TopicLimits
+    query_services: list[QueryService]
+
+    @property
+    def is_transactional(self) -> bool:
+        """Whether outputs and input offsets are committed in transactions."""
+
+    @property
+    def dead_letters(self) -> str:
+        """The dead-letter topic."""
+
+    @property
+    def written_topics(self) -> list[str]:
+        """All topics that the workers write records to."""
