@@ -40,7 +40,7 @@ from .http.problem import problem, problems
 from .http.worker_certificates import WorkerCertificates
 from .metrics.clients import OpenConnection
 from .metrics.node_metrics import CONTENT_TYPE, Metrics
-from .network.http_listener import HttpListener, note_speech
+from .network.http_listener import HttpListener, limiter_middleware
 from .network.sdk_handshake import SdkAcceptor
 from .peers.node_streams import CLIENT_PATH, CONTROL_PATH, REPLICA_PATH, TRANSACTION_PATH
 from .resources.file_budget import Budgets
@@ -136,7 +136,7 @@ class HttpServer:
                 within_budget(self._budgets.memory, self._settings.stream_send_timeout_ms / 1000),
                 retry_reconnects,
                 measuring(self._metrics.by_request),
-                note_speech(lambda: listener.guard),
+                limiter_middleware(lambda: listener.guard),
                 problems,
                 self._auth_middleware.handle,
                 _refuse_dry_runs,

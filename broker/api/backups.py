@@ -47,7 +47,7 @@ async def describe_logs(manager: ReplicaManager, request: DescribeLogsRequest) -
     """Return the extent of each log. Other tasks can run between them."""
     found: list[DescribedLog] = []
     async for some in in_turns(request.partitions):
-        found += [_described(manager, *place) for place in some]
+        found += [_described(manager, *topic_partition) for topic_partition in some]
     return DescribeLogsResponse(tuple(found))
 
 

@@ -88,7 +88,7 @@ def _where_else(name: str, tables: ConfigTables) -> str | None:
 BOOLEANS = ("true", "false")
 
 
-def spelled(value: str, level: int) -> str:
+def normalized_value(value: str, level: int) -> str:
     """Return a boolean in small letters: Python and Ansible write ``False``.
 
     Only level 2 needs this. At level 1 the quorum answers as the first release, and from level 3 on it parses values.
@@ -131,7 +131,7 @@ def _accepts(level: int, what: ConfigResourceType, name: str, value: str) -> boo
         return False
     if level >= CANONICAL_CONFIGS_LEVEL:
         value = canonical(rule, value)
-    return rule.why_illegal(value if what == "group" else spelled(value, level)) is None
+    return rule.why_illegal(value if what == "group" else normalized_value(value, level)) is None
 
 
 # --- configs ----------------------------------------------------------------------------------------------------------
@@ -239,7 +239,9 @@ def _refuse_misplaced(request: AlterConfigsRequest, tables: ConfigTables) -> Non
 
 
 def _changes(request: AlterConfigsRequest, level: int) -> tuple[LongConfigChange, ...]:
-    return tuple(LongConfigChange(change.key, change.op, spelled(change.value, level)) for change in request.changes)
+    return tuple(
+        LongConfigChange(change.key, change.op, normalized_value(change.value, level)) for change in request.changes
+    )
 
 
 def _alteration(request: AlterConfigsRequest, topic: Topic | None, level: int) -> AlterConfigs | AlterConfigs2:

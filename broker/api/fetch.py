@@ -83,11 +83,11 @@ class _LongPoll:
     """Wakes a waiting fetch when one of its partitions has new data or a new role."""
 
     def __init__(self) -> None:
-        self.news = asyncio.Event()
+        self.wakeup = asyncio.Event()
         self.is_over = False  # the fetch is answered without waiting any longer
 
     def readable(self, replica: Replica) -> None:
-        self.news.set()
+        self.wakeup.set()
 
 
 class LongPolls:
@@ -101,13 +101,13 @@ class LongPolls:
         """Answer all waiting fetches, and all later ones, without waiting."""
         self.ended = True
         for poll in self._waiting:
-            poll.news.set()
+            poll.wakeup.set()
 
     def respond_now(self) -> None:
         """Answer all waiting fetches with what there is."""
         for poll in self._waiting:
             poll.is_over = True
-            poll.news.set()
+            poll.wakeup.set()
 
     def add(self, poll: _LongPoll) -> None:
         """Add a waiting fetch."""
@@ -158,12 +158,12 @@ async def _read_or_wait(
         while not polls.ended and (left_s := deadline_s - manager.clock.monotonic()) > 0:
             try:
                 async with asyncio.timeout(left_s):
-                    await poll.news.wait()
+                    await poll.wakeup.wait()
             except TimeoutError:
                 break
             if poll.is_over:
                 break
-            poll.news.clear()
+            poll.wakeup.clear()
             response = await _read_all(manager, request, pacer)
             if _is_complete(manager, response, request):
                 return response
@@ -179,7 +179,7 @@ def _needs_no_wait(manager: ReplicaManager, response: FetchOutput, request: Fetc
 
 
 def _watch(manager: ReplicaManager, request: FetchRequest, poll: _LongPoll) -> list[Replica]:
-    keys = (TopicIdPartition(asked.topic_id, asked.partition) for asked in request.partitions)
+    keys = (TopicIdPartition(requested.topic_id, requested.partition) for requested in request.partitions)
     watched = [replica for replica in map(manager.find, keys) if replica is not None]
     for replica in watched:
         replica.watch(poll)
@@ -195,12 +195,12 @@ async def _read_all(manager: ReplicaManager, request: FetchRequest, pacer: Fetch
     )
     results: list[FetchResult] = []
     parts: list[Content] = []
-    for number, asked in enumerate(request.partitions):
+    for number, requested in enumerate(request.partitions):
         if number % TURN == TURN - 1:
             await asyncio.sleep(0)  # let other tasks run
-        result, data = _read_one(manager, asked, budget, request)
+        result, data = _read_one(manager, requested, budget, request)
         if result.size > budget and any(parts):
-            result, data = _read_one(manager, asked, 0, request)  # a larger batch needs a response of its own
+            result, data = _read_one(manager, requested, 0, request)  # a larger batch needs a response of its own
         results.append(result)
         parts.append(data)
         budget -= result.size
@@ -210,15 +210,15 @@ async def _read_all(manager: ReplicaManager, request: FetchRequest, pacer: Fetch
 
 
 def _read_one(
-    manager: ReplicaManager, asked: FetchPartition, budget: int, request: FetchRequest
+    manager: ReplicaManager, requested: FetchPartition, budget: int, request: FetchRequest
 ) -> tuple[FetchResult, Content]:
     try:
-        replica = manager.require(asked.topic_id, asked.partition)
+        replica = manager.require(requested.topic_id, requested.partition)
     except ApiError as refused:
-        leader, epoch = manager.leader_of(asked.topic_id, asked.partition)
+        leader, epoch = manager.leader_of(requested.topic_id, requested.partition)
         return FetchResult(
-            topic_id=asked.topic_id,
-            partition=asked.partition,
+            topic_id=requested.topic_id,
+            partition=requested.partition,
             error=refused.error,
             message=str(refused),
             leader=leader,
@@ -226,12 +226,18 @@ def _read_one(
         ), b""
     rack = request.rack
     if not rack:
-        return read(replica, asked, budget, committed=request.committed, skips_empty=request.skips_empty)
+        return read(replica, requested, budget, committed=request.committed, skips_empty=request.skips_empty)
     if replica.leader is None:
-        return read_as_follower(replica, asked, budget, committed=request.committed, skips_empty=request.skips_empty)
-    near = read_replica(replica.leader, manager.image, Offset(asked.fetch_offset), rack)
+        return read_as_follower(
+            replica, requested, budget, committed=request.committed, skips_empty=request.skips_empty
+        )
+    near = read_replica(replica.leader, manager.image, Offset(requested.fetch_offset), rack)
     result, data = read(
-        replica, asked, 0 if near is not None else budget, committed=request.committed, skips_empty=request.skips_empty
+        replica,
+        requested,
+        0 if near is not None else budget,
+        committed=request.committed,
+        skips_empty=request.skips_empty,
     )
     if near is not None and result.error is ErrorCode.NONE and result.diverging is None:
         result.preferred_read_replica = near
@@ -258,16 +264,16 @@ def _is_available(
 
     As in Kafka's DelayedFetch, each partition counts up to its own limit, and a read from an older segment never waits.
     """
-    for asked, result in zip(request.partitions, results, strict=True):
+    for requested, result in zip(request.partitions, results, strict=True):
         end = result.last_stable_offset if request.committed else result.high_watermark
-        if end is None or asked.fetch_offset >= end:
+        if end is None or requested.fetch_offset >= end:
             continue
-        replica = manager.find(TopicIdPartition(asked.topic_id, asked.partition))
+        replica = manager.find(TopicIdPartition(requested.topic_id, requested.partition))
         try:
-            size = None if replica is None else replica.log.bytes_between(Offset(asked.fetch_offset), end)
+            size = None if replica is None else replica.log.bytes_between(Offset(requested.fetch_offset), end)
         except (LogError, OSError):
             return True  # the next read reports the error
-        if size is None or (min_bytes := min_bytes - max(result.size, min(size, asked.max_bytes))) <= 0:
+        if size is None or (min_bytes := min_bytes - max(result.size, min(size, requested.max_bytes))) <= 0:
             return True
     return False
 
@@ -311,17 +317,17 @@ def read_fast(
             return None
         high_watermark = leader.high_watermark
         stable = log.last_stable_offset(high_watermark)
-        limit, room = stable if committed else high_watermark, budget - total
+        limit, free_bytes = stable if committed else high_watermark, budget - total
         if max_bytes <= 0 or budget <= 0:
             return None  # the first batch is returned whatever the limits are
-        if max_bytes > room:
-            max_bytes = room
+        if max_bytes > free_bytes:
+            max_bytes = free_bytes
         try:
             data = log.read_without_empty(offset, max_bytes, limit) if offset < limit and max_bytes > 0 else b""
         except (LogError, OSError):
             return None
         size = len(data)
-        if total and size > room:
+        if total and size > free_bytes:
             data, size = b"", 0  # a larger batch needs a response of its own
         total += size
         found.append((replica, high_watermark, stable, data, size))

@@ -47,8 +47,8 @@ class LogDirectoriesApi:
             on_disk = partial(LogOnDisk, topic, replica.topic_id, partition)
             lag, problem = max(0, replica.high_watermark - log.log_end_offset), self._moves.problems.get(replica, "")
             listed[self._logs.home_of(replica.name)].append(on_disk(log.size_bytes, lag, move_problem=problem))
-            if (wish := self._moves.pending(replica)) is not None:
-                listed[wish.target].append(on_disk(wish.copied_bytes, wish.offset_lag, is_future=True))
+            if (move := self._moves.pending(replica)) is not None:
+                listed[move.target].append(on_disk(move.copied_bytes, move.offset_lag, is_future=True))
         # The file system reports free space, and that may block.
         return await self._manager.run_blocking(lambda: self._directories(listed))
 
@@ -76,41 +76,43 @@ class LogDirectoriesApi:
             )
         results = []
         async for some in in_turns(request.replicas):
-            for asked in some:
+            for requested in some:
                 try:
-                    results.append(await self._alter(asked, request.validate_only))
+                    results.append(await self._alter(requested, request.validate_only))
                 except ApiError as refused:
-                    results.append(ReplicaDirectoryResult(asked.topic, asked.partition, refused.error, str(refused)))
+                    results.append(
+                        ReplicaDirectoryResult(requested.topic, requested.partition, refused.error, str(refused))
+                    )
         return AlterReplicaLogDirsResponse(tuple(results))
 
-    async def _alter(self, asked: ReplicaDirectory, validate_only: bool) -> ReplicaDirectoryResult:
-        target = None if asked.directory is None else self._directory(asked.directory)
+    async def _alter(self, requested: ReplicaDirectory, validate_only: bool) -> ReplicaDirectoryResult:
+        target = None if requested.directory is None else self._directory(requested.directory)
         if target is not None:
-            await self._check_room(self._replica(asked), target)
-        replica = self._replica(asked)  # it may have left meanwhile
-        home, wish = self._logs.home_of(replica.name), self._moves.pending(replica)
+            await self._check_free_space(self._replica(requested), target)
+        replica = self._replica(requested)  # it may have left meanwhile
+        home, move = self._logs.home_of(replica.name), self._moves.pending(replica)
         assert home is not None
-        if target is None and wish is None:
+        if target is None and move is None:
             raise ApiError(
                 ErrorCode.NO_REASSIGNMENT_IN_PROGRESS,
                 f"node {self._manager.local} is not moving it to another directory; it is in {home.path}",
             )
         target = target or home
-        changed = target is not (home if wish is None else wish.target)
+        changed = target is not (home if move is None else move.target)
         if not validate_only:
             self._moves.want(replica, target)
             if changed:
-                detail = f"partition={asked.partition} node={self._manager.local} directory={target.path}"
-                self._audit.changed("alter", f"topic:{asked.topic}", detail)
+                detail = f"partition={requested.partition} node={self._manager.local} directory={target.path}"
+                self._audit.changed("alter", f"topic:{requested.topic}", detail)
         return ReplicaDirectoryResult(*replica.name, ErrorCode.NONE, "", str(home.path), str(target.path), changed)
 
-    def _replica(self, asked: ReplicaDirectory) -> Replica:
-        manager, topic = self._manager, self._manager.image.topics.get(asked.topic)
-        state = None if topic is None else manager.image.partition(topic.topic_id, asked.partition)
+    def _replica(self, requested: ReplicaDirectory) -> Replica:
+        manager, topic = self._manager, self._manager.image.topics.get(requested.topic)
+        state = None if topic is None else manager.image.partition(topic.topic_id, requested.partition)
         if topic is None or state is None:
             # Kafka's tool repeats the request after this code, while the broker has not heard of the partition yet.
             raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"node {manager.local} knows no such partition")
-        key = TopicIdPartition(topic.topic_id, asked.partition)
+        key = TopicIdPartition(topic.topic_id, requested.partition)
         if (replica := manager.find(key)) is not None:
             return replica
         if key in manager.offline:
@@ -124,12 +126,14 @@ class LogDirectoriesApi:
 
     def _directory(self, text: str) -> LogManager:
         """Return the healthy directory with this path. A relative one must be written as in ``log.dirs``."""
-        asked, node = Path(text), self._manager.local
+        requested, node = Path(text), self._manager.local
         managers = {manager.path: manager for manager in self._logs.managers}
         paths = [*managers, *self._logs.broken]
-        path = next((path for path in paths if asked in (path, path.absolute())), None)
+        path = next((path for path in paths if requested in (path, path.absolute())), None)
         if path is None:
-            what = "is not a log directory" if asked.is_absolute() else "is a relative path, and not a log directory"
+            what = (
+                "is not a log directory" if requested.is_absolute() else "is a relative path, and not a log directory"
+            )
             known = ", ".join(map(str, paths))
             raise ApiError(
                 ErrorCode.LOG_DIR_NOT_FOUND, f"{text[:300]!r} {what} of node {node}; its log.dirs are {known}"
@@ -139,9 +143,9 @@ class LogDirectoriesApi:
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{path} of node {node} is out of service: {problem}")
         return managers[path]
 
-    async def _check_room(self, replica: Replica, target: LogManager) -> None:
-        wish = self._moves.pending(replica)
-        if target is self._logs.home_of(replica.name) or (wish is not None and wish.target is target):
+    async def _check_free_space(self, replica: Replica, target: LogManager) -> None:
+        move = self._moves.pending(replica)
+        if target is self._logs.home_of(replica.name) or (move is not None and move.target is target):
             return
         try:
             await self._manager.run_blocking(partial(check_room, target, replica.log.size_bytes))

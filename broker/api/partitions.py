@@ -67,8 +67,10 @@ class PartitionsApi:
 
     async def elect(self, request: ElectLeadersRequest) -> PartitionsChangedResponse:
         """Elect leaders, preferred or unclean ones. Raises ApiError: UNKNOWN_TOPIC_OR_PARTITION."""
-        ids = await self._ids(place.topic for place in request.partitions)
-        elections = tuple(Election(ids[place.topic], place.partition) for place in request.partitions)
+        ids = await self._ids(topic_partition.topic for topic_partition in request.partitions)
+        elections = tuple(
+            Election(ids[topic_partition.topic], topic_partition.partition) for topic_partition in request.partitions
+        )
         return await self._decide(ElectLeaders(elections, request.unclean, request.leader), ids, request)
 
     async def drain(self, request: DrainBrokerRequest) -> ConfigsAltered:
@@ -84,7 +86,9 @@ class PartitionsApi:
 
     def describe(self, request: DescribeReplicasRequest) -> DescribeReplicasResponse:
         """Return the progress of each partition's replicas, in order. Only leaders know it."""
-        return DescribeReplicasResponse(tuple(self._describe(*place) for place in request.partitions))
+        return DescribeReplicasResponse(
+            tuple(self._describe(*topic_partition) for topic_partition in request.partitions)
+        )
 
     async def _ids(self, names: Iterable[str]) -> dict[str, TopicId]:
         ids: dict[str, TopicId] = {}
@@ -146,7 +150,9 @@ def replicas_response(
     """Answer the request, with one result per partition in order."""
     if isinstance(request, OffsetForLeaderEpochRequest):
         return OffsetForLeaderEpochResponse(tuple(_epoch_end(manager, query) for query in request.partitions))
-    return DescribeProducersResponse(tuple(_producers(manager, *place) for place in request.partitions))
+    return DescribeProducersResponse(
+        tuple(_producers(manager, *topic_partition) for topic_partition in request.partitions)
+    )
 
 
 def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
@@ -213,7 +219,7 @@ class _Trim:
         self.wanted: Offset | None = None
         self._manager = manager
         self._target = target
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         try:
             self._replica = manager.require(target.topic_id, target.partition)
             offset = None if target.offset is None else Offset(target.offset)
@@ -229,7 +235,7 @@ class _Trim:
 
     def readable(self, replica: Replica) -> None:
         """Check the low watermark again: it may have risen, or the role changed."""
-        self._news.set()
+        self._changed.set()
 
     def refuse(self, error: ErrorCode, message: str) -> None:
         """Answer with this error, unless there is one already."""
@@ -244,8 +250,8 @@ class _Trim:
         try:
             async with asyncio.timeout(timeout_s):
                 while (low := self._replica.low_watermark(self._manager.may_join_isr)) < self.wanted:
-                    self._news.clear()
-                    await self._news.wait()
+                    self._changed.clear()
+                    await self._changed.wait()
         except TimeoutError:
             return self._refusal(ErrorCode.REQUEST_TIMED_OUT, "not all live replicas deleted the records in time")
         except ApiError as refused:

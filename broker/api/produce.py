@@ -70,14 +70,14 @@ class DelayedProduce(ABC):
     async def response(self, deadlines: Deadlines | None = None) -> ProduceResponse:
         """Wait for the response and return it."""
         deadlines = Deadlines() if deadlines is None else deadlines
-        answered: asyncio.Future[ProduceResponse] = asyncio.get_running_loop().create_future()
-        self.when_done(lambda response: None if answered.done() else answered.set_result(response), deadlines)
+        future: asyncio.Future[ProduceResponse] = asyncio.get_running_loop().create_future()
+        self.when_done(lambda response: None if future.done() else future.set_result(response), deadlines)
         try:
-            return await answered
+            return await future
         finally:
             self.forget()
 
-    def _deposed(self, target: ProducePartition, replica: Replica, error: ErrorCode) -> ProduceResult:
+    def _leader_changed(self, target: ProducePartition, replica: Replica, error: ErrorCode) -> ProduceResult:
         """Return the result of a batch whose leader changed before the commit."""
         return self._refusal(target, error, f"{replica.name} has a new leader; the records may be stored or not")
 
@@ -276,7 +276,7 @@ class PendingProduce(DelayedProduce):
     def lost(self, replica: Replica, error: ErrorCode) -> None:
         """Note that the leader changed before the batch was committed. The batch may survive or not."""
         target = self._request.partitions[self._waiting[replica]]
-        self._resolve(replica, self._deposed(target, replica, error))
+        self._resolve(replica, self._leader_changed(target, replica, error))
 
     def _resolve(self, replica: Replica, result: ProduceResult) -> None:
         self._results[self._waiting.pop(replica)] = result
@@ -291,7 +291,7 @@ class PendingProduce(DelayedProduce):
             self._finish()
             return
         self._deadlines = deadlines
-        self._deadline = deadlines.add(min(self._request.timeout_ms / 1000, WAIT_S_MAX), self._give_up)
+        self._deadline = deadlines.add(min(self._request.timeout_ms / 1000, WAIT_S_MAX), self._on_timeout)
 
     def forget(self) -> None:
         self._over, self._on_done = True, None
@@ -307,7 +307,7 @@ class PendingProduce(DelayedProduce):
             self.forget()
             on_done(ProduceResponse(tuple([result for result in self._results if result is not None])))
 
-    def _give_up(self) -> None:
+    def _on_timeout(self) -> None:
         """Answer after the timeout. Batches that are not committed yet may still be committed later."""
         for replica, index in self._waiting.items():
             self._results[index] = self._uncommitted(self._request.partitions[index], replica)
@@ -370,7 +370,7 @@ class FastPathProduce(DelayedProduce):
         self._manager = manager
         self._request = request
         self._waits_at: Replica | None = replica  # None once the result counts
-        self._asked: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # by ``when_done``
+        self._listener: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # by ``when_done``
         replica.traffic.batches += 1
         try:
             if isinstance(batch, ApiError):
@@ -392,11 +392,11 @@ class FastPathProduce(DelayedProduce):
         if self._waits_at is None:
             on_done(ProduceResponse((self._result,)))
         else:
-            self._asked = on_done, deadlines, deadlines.add(self._request.timeout_ms / 1000, self._give_up)
+            self._listener = on_done, deadlines, deadlines.add(self._request.timeout_ms / 1000, self._on_timeout)
 
     def forget(self) -> None:
-        if self._asked is not None:
-            (_, deadlines, deadline), self._asked = self._asked, None
+        if self._listener is not None:
+            (_, deadlines, deadline), self._listener = self._listener, None
             deadlines.discard(deadline)
         if self._waits_at is not None:
             self._waits_at.stop_waiting(self)
@@ -404,17 +404,17 @@ class FastPathProduce(DelayedProduce):
     def committed(self, replica: Replica) -> None:
         """Report the result. The replica calls this when the high watermark has passed the batch."""
         self._waits_at = None
-        if self._asked is not None:
-            (on_done, deadlines, deadline), self._asked = self._asked, None
+        if self._listener is not None:
+            (on_done, deadlines, deadline), self._listener = self._listener, None
             deadlines.discard(deadline)
             on_done(ProduceResponse((self._result,)))
 
     def lost(self, replica: Replica, error: ErrorCode) -> None:
         """Report that the leader changed before the batch was committed. The batch may survive or not."""
-        self._result = self._deposed(self._request.partitions[0], replica, error)
+        self._result = self._leader_changed(self._request.partitions[0], replica, error)
         self.committed(replica)
 
-    def _give_up(self) -> None:
+    def _on_timeout(self) -> None:
         replica = self._waits_at
         assert replica is not None, "a result ends the deadline"
         replica.stop_waiting(self)

@@ -73,10 +73,10 @@ def _named(data: bytes, headers: tuple[tuple[str, bytes | None], ...], header: s
 
 
 class SchemaValidator:
-    """``ask`` sends a request to the registry, and ``now_s`` is the time of a clock that never goes back."""
+    """``send`` sends a request to the registry, and ``now_s`` is the time of a clock that never goes back."""
 
-    def __init__(self, ask: SendSchemasRequest, now_s: Callable[[], float]) -> None:
-        self._ask = ask
+    def __init__(self, send: SendSchemasRequest, now_s: Callable[[], float]) -> None:
+        self._send = send
         self._now_s = now_s
         self._valid: dict[tuple[str, RecordPart, int | UUID], float] = {}
 
@@ -129,7 +129,7 @@ class SchemaValidator:
 
     async def _get(self, *path: str) -> list[Any] | None:
         """Return the document; an empty list if there is no such schema, and None without an answer."""
-        response = await self._ask(SchemasRequest("GET", path, {}, b""))
+        response = await self._send(SchemasRequest("GET", path, {}, b""))
         if response.status == 404:
             return []
         return msgspec.json.decode(response.body, type=list) if response.status == 200 else None

@@ -28,7 +28,7 @@ from ..coordinator.group.decision import is_internal
 from ..errors import ApiError
 from ..replication.replica_manager import ReplicaManager
 from ..resources.file_budget import HINT, FileBudget
-from .configs import hint_at_level, spelled
+from .configs import hint_at_level, normalized_value
 from .controller_client import ControllerClient
 
 _CONTENTS = {
@@ -94,7 +94,7 @@ class TopicsApi:
             partition_count=partitions,
             replication_factor=factor,
             assignments=request.assignments,
-            configs={name: spelled(value, self._controller.level) for name, value in request.configs.items()},
+            configs={name: normalized_value(value, self._controller.level) for name, value in request.configs.items()},
             placement_seed=self._rng.randbelow(1 << 31),
             auto_created=auto_created,
         )

@@ -48,7 +48,7 @@ from ..replication.replica_manager import ReplicaManager
 
 
 class TransactionsApi:
-    """Answers requests to transaction coordinators. ``ask`` asks another broker, and raises LinkLost."""
+    """Answers requests to transaction coordinators. ``send`` asks another broker, and raises LinkLost."""
 
     def __init__(
         self,
@@ -56,16 +56,16 @@ class TransactionsApi:
         manager: ReplicaManager,
         coordinator: TransactionCoordinator,
         groups: GroupCoordinator,
-        ask: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
         commit_timeout_s: float,
     ) -> None:
         self._manager = manager
         self._coordinator = coordinator
         self._groups = groups
-        self._ask = ask
+        self._send = send
         self._commit_timeout_s = commit_timeout_s
         self.handle_share_request: Callable[[ShareRequest], Awaitable[ShareResponse]] = _not_yet
-        self.hanging = HangingTransactions(manager, coordinator, ask, self._append, commit_timeout_s)
+        self.hanging = HangingTransactions(manager, coordinator, send, self._append, commit_timeout_s)
 
     async def handle(self, request: TransactionRequest) -> TransactionResponse:
         """Answer a client. Errors are part of the response."""
@@ -110,10 +110,10 @@ class TransactionsApi:
             return await find_transactions(self._coordinator, request)
         return AddPartitionsResponse(await self._coordinator.handle(request.request))
 
-    def _append(self, replica: Replica, asked: PartitionMarker) -> Offset:
+    def _append(self, replica: Replica, requested: PartitionMarker) -> Offset:
         """Append a marker. The state of groups must follow it in the same step."""
-        log = self._groups.context_at(asked.partition) if asked.topic == INTERNAL_TOPIC else replica
-        return log.append_marker(asked.marker, raises_epoch=asked.raises_epoch)
+        log = self._groups.context_at(requested.partition) if requested.topic == INTERNAL_TOPIC else replica
+        return log.append_marker(requested.marker, raises_epoch=requested.raises_epoch)
 
     async def find(self, transactional_id: str) -> Coordinator:
         """Return the coordinator of a transactional id."""
@@ -131,7 +131,7 @@ class TransactionsApi:
         """Ask the coordinator about a transaction, for a partition that this broker leads. Raises ApiError."""
         leader = await self._leader(request.transactional_id)
         try:
-            response = await self._ask(leader, AddPartitionsRequest(request))
+            response = await self._send(leader, AddPartitionsRequest(request))
         except LinkLost as lost:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
         if not isinstance(response, AddPartitionsResponse):

@@ -154,7 +154,7 @@ class SaslAuthenticator:
         message = bytes(frame) if is_bare else decode_authenticate(frame, header.body_at, header.version)
         try:
             with self.access.log.failed.attempt(caller.host):
-                step, session_ms = await self._answered(caller, sasl, message)
+                step, session_ms = await self._exchange_step(caller, sasl, message)
         except TooManyLogins as busy:
             raise CloseConnection(str(busy)) from busy
         except LoginFailed as failed:
@@ -166,7 +166,7 @@ class SaslAuthenticator:
             return (step.response,)
         return _handle(header, ErrorCode.NONE, None, step.response, session_ms)
 
-    async def _answered(self, caller: KafkaClient, sasl: SaslSession, message: bytes) -> tuple[SaslStep, int]:
+    async def _exchange_step(self, caller: KafkaClient, sasl: SaslSession, message: bytes) -> tuple[SaslStep, int]:
         """Return the answer to a message, and how long the session may be. Raises LoginFailed late."""
         try:
             step = await self._step(sasl, message)

@@ -65,8 +65,8 @@ async def _handle_in_mode(
 ) -> HandlerResponse:
     if caller.is_checked:
         return await handle_permitted(view, caller, key, request, handle)
-    if caller.is_tried:
-        await try_out(view, caller, key, request)
+    if caller.is_in_trial:
+        await check_in_trial(view, caller, key, request)
     return await handle(request)
 
 
@@ -89,7 +89,7 @@ class _Checked(Exception):
     """Ends a check before the request is answered."""
 
 
-async def try_out(view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage) -> None:
+async def check_in_trial(view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage) -> None:
     """Note what mode ``on`` would refuse of the request, in mode ``trial``. Nothing is answered."""
 
     async def stop(request: KafkaMessage) -> HandlerResponse:
@@ -140,7 +140,7 @@ async def _add_partitions(
     view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
 ) -> HandlerResponse:
     """Answer AddPartitionsToTxn: all partitions are added or none."""
-    key, answered = ApiKey.ADD_PARTITIONS_TO_TXN, "results_by_topic_v3_and_below"
+    key, array = ApiKey.ADD_PARTITIONS_TO_TXN, "results_by_topic_v3_and_below"
     narrow(view, caller, key, request, PERMISSIONS[key])
     topics = request.v3_and_below_topics
     allowed = [caller.is_permitted("write", "topic", topic.name) for topic in topics]
@@ -148,7 +148,7 @@ async def _add_partitions(
         return await handle(request)
     errors = [ErrorCode.OPERATION_NOT_ATTEMPTED if may else _TOPIC_REFUSED for may in allowed]
     version = request.__version__
-    return {answered: [refused_element(key, version, (answered,), *each) for each in zip(topics, errors, strict=True)]}
+    return {array: [refused_element(key, version, (array,), *each) for each in zip(topics, errors, strict=True)]}
 
 
 async def _describe_partitions(
@@ -181,17 +181,17 @@ async def _offset_fetch(
     split = [_split(view, caller, group) for group in groups]
     response = await handle(split[0][0] if many is None else replace(request, groups=tuple(part for part, _ in split)))
     fields = response() if callable(response) else response
-    answered: list[ResponseFields] = []
+    results: list[ResponseFields] = []
     for (_, refused), found in zip(split, (fields,) if many is None else fields["groups"], strict=True):
         seen = [each for each in found["topics"] if _may_see(view, caller.may, each.get("name"), each.get("topic_id"))]
         seen += (refused_element(key, version, path, topic, _TOPIC_REFUSED) for topic in refused)
-        answered.append({**found, "topics": seen})
+        results.append({**found, "topics": seen})
     if many is None:
-        return lambda: answered[0]
+        return lambda: results[0]
     hidden = [group for group in many if not caller.may("describe", "group", group.group_id)]
     refusal = ErrorCode.GROUP_AUTHORIZATION_FAILED
-    answered += (refused_element(key, version, ("groups",), group, refusal) for group in hidden)
-    return lambda: {"groups": answered}
+    results += (refused_element(key, version, ("groups",), group, refusal) for group in hidden)
+    return lambda: {"groups": results}
 
 
 async def _share_offsets(

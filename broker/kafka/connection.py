@@ -126,7 +126,7 @@ _orphans: set[asyncio.Task[None]] = set()
 _NO_FRAME = memoryview(b"")
 BARE_TOKEN = RequestHeader(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
 """Stands for the header of a message that has none, after SaslHandshake of version 0."""
-WRONG_DOOR = (
+WRONG_PORT_RESPONSE = (
     "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n"
     "Ottla-Problem: this is the Kafka port; use the HTTP port, {port}\r\n\r\n"
     "OTTLA-WRONG-PORT: this is the Kafka port. Use the HTTP port, {port}.\r\n"
@@ -175,24 +175,24 @@ class RequestProcessor(Protocol):
     def closed(self, connection: "KafkaConnection") -> None:
         """Remove a closed connection."""
 
-    def taken(self, size: int) -> bool:
+    def request_received(self, size: int) -> bool:
         """Count a request of ``size`` bytes. Returns whether there is room for another one."""
 
-    def room(self) -> Coroutine[None, None, None]:
+    def wait_for_capacity(self) -> Coroutine[None, None, None]:
         """Wait until there is room for another request."""
 
-    def given(self, size: int) -> None:
+    def request_completed(self, size: int) -> None:
         """Stop counting a request that has been answered."""
 
-    def holds(self, change: int) -> None:
+    def count_partial(self, change: int) -> None:
         """Count ``change`` more bytes of incomplete requests."""
 
-    def unsent(self, change: int) -> None:
+    def count_unsent(self, change: int) -> None:
         """Count ``change`` more bytes of responses that clients have not read yet."""
 
 
 class _Request:
-    __slots__ = ("begun", "frame", "header", "is_pipelined", "parts", "response", "size", "timing", "usual")
+    __slots__ = ("begun", "frame", "header", "is_pipelined", "parts", "response", "size", "timing", "fast_produce")
 
     def __init__(self, header: RequestHeader, frame: memoryview, timing: RequestTiming) -> None:
         self.header = header
@@ -202,12 +202,12 @@ class _Request:
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
         self.response: Awaitable[ResponseBuffers | None] | None = None
-        self.usual: DelayedProduce | None = None  # only the short path sets this field and the next one
+        self.fast_produce: DelayedProduce | None = None  # only the short path sets this field and the next one
         self.parts: ResponseBuffers | None = None  # the response, once it is known
 
     @property
     def is_unacknowledged(self) -> bool:
-        return self.usual is None and is_unacknowledged(self.header, self.frame)
+        return self.fast_produce is None and is_unacknowledged(self.header, self.frame)
 
 
 class KafkaConnection(asyncio.BufferedProtocol):
@@ -235,12 +235,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._queued_bytes = 0
         self._transport: asyncio.Transport | None = None
         self._serving: asyncio.Task[None] | None = None
-        self._holding: asyncio.Task[None] | None = None
+        self._capacity_wait: asyncio.Task[None] | None = None
         self._is_appending = False  # while true, no response is sent; see _begin_newest
         self._paused = False
         self._muted: asyncio.TimerHandle | None = None
         self._finishing = False  # reads no more requests, and answers those it has
-        self._said_goodbye = False
+        self._is_output_closed = False
         self._closing = False
         self.caller = KafkaClient("", "", listener)
         self.requests = 0  # so far
@@ -254,7 +254,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of asyncio's
         server, timeout_s = self._server, self._limits.frame_timeout_s
         self._writer = ResponseWriter(
-            self._transport, server.memory, timeout_s, server.unsent, self._stuck, self._drained
+            self._transport, server.memory, timeout_s, server.count_unsent, self._stuck, self._drained
         )
         self._arriving = self._reader.memory = ArrivingMessage(server.memory, self._transport, self._memory_granted)
         hosts = _host(transport, "peername"), _host(transport, "sockname")
@@ -275,11 +275,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._arriving.close()
         self._finish_unsent()
         self._unmute()
-        for task in (self._serving, self._holding):
+        for task in (self._serving, self._capacity_wait):
             if task is not None:
                 task.cancel()
         if self._serving is None:
-            self._drop_queue()  # otherwise _served does this, since the task may end before its first step
+            self._drop_queue()  # otherwise _on_task_done does this, since the task may end before its first step
 
     def _keep_unacknowledged(self) -> None:
         """Go on with the requests with acks=0 that wait, because their client has closed and takes them as stored."""
@@ -287,7 +287,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         requests = [_Request(each.header, each.frame, each.timing) for each in kept]
         for old, new in zip(kept, requests, strict=True):
             new.begun, new.response, old.response = old.begun, old.response, None
-            self._server.taken(new.size)
+            self._server.request_received(new.size)
         if requests:
             task = self._loop.create_task(self._append_unacknowledged(requests))
             _orphans.add(task)
@@ -304,7 +304,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                     if request.response is not None:
                         await request.response
                 finally:
-                    self._server.given(request.size)
+                    self._server.request_completed(request.size)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next bytes."""
@@ -340,10 +340,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self.deadline_s = self._loop.time() + self._limits.frame_timeout_s
         self._pause_or_resume()
 
-    def _set_deadline(self, came: bool, was_between: bool) -> None:
+    def _set_deadline(self, has_received: bool, was_between: bool) -> None:
         """Set the time limit. A request that has begun must be complete in time, even if bytes of it keep arriving."""
         now_s, between = self._loop.time(), self._reader.between_requests
-        if came:
+        if has_received:
             self.deadline_s = now_s + (self._limits.idle_s if between else self._limits.frame_timeout_s)
         elif was_between and not between:
             self.deadline_s = min(self.deadline_s, now_s + self._limits.frame_timeout_s)
@@ -363,7 +363,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _drained(self) -> None:
         self._finish_unsent()
         self._note_activity()
-        self._loop.call_soon(self._go_on)  # not now, because the transport is still writing
+        self._loop.call_soon(self._advance)  # not now, because the transport is still writing
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -380,7 +380,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _hold(self, size: int) -> None:
         change, self._held = size - self._held, size
-        self._server.holds(change)
+        self._server.count_partial(change)
 
     def _drop_incomplete(self) -> None:
         self._reader.drop()
@@ -412,14 +412,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         request = _Request(header, frame, RequestTiming(metrics, caller, received_s, None, queue_s))
         queue.append(request)
         self._queued_bytes += request.size
-        has_room = self._server.taken(request.size)
+        has_capacity = self._server.request_received(request.size)
         if request.is_pipelined:
             self._begin_newest(request)
-        if not has_room and self._holding is None:
-            self._holding = self._loop.create_task(self._server.room())
-            self._holding.add_done_callback(self._has_room)
+        if not has_capacity and self._capacity_wait is None:
+            self._capacity_wait = self._loop.create_task(self._server.wait_for_capacity())
+            self._capacity_wait.add_done_callback(self._on_capacity)
         self._pause_or_resume()
-        self._go_on()
+        self._advance()
 
     def _begin_newest(self, request: _Request) -> None:
         """Start the produce request at the end of the queue, if its turn has come.
@@ -428,10 +428,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """
         queue, self._is_appending = self._queue, True
         try:
-            if len(queue) == 1 or (queue[-2].usual is not None and len(queue) <= self._limits.requests):
-                on_done = partial(self._told, request)
-                request.usual = self._server.begin_fast_produce(self.caller, request.header, request.frame, on_done)
-            if request.usual is None:
+            if len(queue) == 1 or (queue[-2].fast_produce is not None and len(queue) <= self._limits.requests):
+                on_done = partial(self._on_fast_response, request)
+                request.fast_produce = self._server.begin_fast_produce(
+                    self.caller, request.header, request.frame, on_done
+                )
+            if request.fast_produce is None:
                 self._begin_produces()
             else:
                 request.begun, request.frame = True, _NO_FRAME  # the next request can use the memory
@@ -441,32 +443,32 @@ class KafkaConnection(asyncio.BufferedProtocol):
         finally:
             self._is_appending = False
 
-    def _told(self, request: _Request, parts: ResponseBuffers) -> None:
+    def _on_fast_response(self, request: _Request, parts: ResponseBuffers) -> None:
         """Send the response to a usual produce request, now or in its turn."""
         request.parts = parts
         if request.begun:  # otherwise the append is still running
             request.timing.ready_s = self._now_s()
         try:
-            self._go_on()
+            self._advance()
         except Exception:  # an error must not reach the replica, which still has other requests to answer
             self._fail()
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Send the known responses at the front of the queue, and start the task if the next request needs it."""
         if self._serving is not None or self._closing or self._is_appending:
             return
         queue, writer = self._queue, self._writer
         while queue and (parts := queue[0].parts) is not None and not writer.unread_bytes:
             self._send(parts, queue[0].timing)
-            self._answered(queue.popleft())
+            self._complete(queue.popleft())
         if self._paused:
             self._pause_or_resume()
         if not queue:
             if self._finishing and not writer.unread_bytes:
-                self._say_goodbye()
-        elif queue[0].usual is None and not writer.unread_bytes:
+                self._close_output()
+        elif queue[0].fast_produce is None and not writer.unread_bytes:
             self._serving = self._loop.create_task(self._serve())
-            self._serving.add_done_callback(self._served)
+            self._serving.add_done_callback(self._on_task_done)
 
     def _begin_produces(self) -> None:
         """Start the produce requests at the front of the queue, up to the limit of unanswered requests."""
@@ -499,7 +501,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                     request.timing.finish(request.timing.ready_s)
                 elif not self._closing:
                     self._send(parts, request.timing)
-                self._answered(self._queue.popleft())
+                self._complete(self._queue.popleft())
                 self._pause_or_resume()
         except FinalResponse as last:
             self._send(last.parts, request.timing)
@@ -511,12 +513,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         except Exception:
             self._fail()
 
-    def _served(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._serving = None
         if self._closing:
             self._drop_queue()
         else:
-            self._go_on()
+            self._advance()
 
     def _fail(self) -> None:
         log.exception("kafka.request.failed", api=self._queue[0].header.key.name if self._queue else None)
@@ -554,9 +556,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             timing, self._unsent = self._unsent, None
             timing.finish(self._now_s())
 
-    def _answered(self, request: _Request) -> None:
+    def _complete(self, request: _Request) -> None:
         self._queued_bytes -= request.size
-        self._server.given(request.size)
+        self._server.request_completed(request.size)
         self._note_activity()
 
     def _note_activity(self) -> None:
@@ -567,9 +569,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _drop_queue(self) -> None:
         while self._queue:
             request = self._queue.popleft()
-            self._answered(request)
-            if request.usual is not None:
-                request.usual.forget()
+            self._complete(request)
+            if request.fast_produce is not None:
+                request.fast_produce.forget()
             elif isinstance(request.response, Coroutine):
                 request.response.close()
             elif isinstance(request.response, asyncio.Future):
@@ -577,10 +579,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     # --- flow control ------------------------------------------------------------------------------------------------
 
-    def turn_away(self, after_s: float) -> None:
+    def reject(self, after_s: float) -> None:
         """Read no requests, and close the connection after some time."""
         self._closing = True
-        self._loop.call_later(after_s, self.hang_up)
+        self._loop.call_later(after_s, self.disconnect)
 
     def _mute(self) -> None:
         """Do not read the connection for as long as the client's quotas demand."""
@@ -588,14 +590,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.caller.pause_ms = 0
         if self._muted is None or self._muted.when() < until_s:
             self._unmute()
-            self._muted = self._loop.call_at(until_s, self._speak_again)
+            self._muted = self._loop.call_at(until_s, self._end_throttle)
 
     def _unmute(self) -> None:
         if self._muted is not None:
             self._muted.cancel()
             self._muted = None
 
-    def _speak_again(self) -> None:
+    def _end_throttle(self) -> None:
         self._muted = None
         self._pause_or_resume()
 
@@ -603,7 +605,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self.caller.pause_ms:
             self._mute()
         full = len(self._queue) >= self._limits.requests or self._queued_bytes >= self._limits.request_bytes
-        waits = self._holding is not None or self._muted is not None or self._arriving.is_waiting
+        waits = self._capacity_wait is not None or self._muted is not None or self._arriving.is_waiting
         wanted = (full or waits) and not self._finishing
         if wanted == self._paused or self._transport is None or self._closing:
             return
@@ -613,8 +615,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         else:
             self._transport.resume_reading()
 
-    def _has_room(self, task: asyncio.Task[None]) -> None:
-        self._holding = None
+    def _on_capacity(self, task: asyncio.Task[None]) -> None:
+        self._capacity_wait = None
         self._pause_or_resume()
 
     def _stuck(self) -> None:
@@ -630,13 +632,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._finishing = True
         self._drop_incomplete()
         self._pause_or_resume()
-        self._go_on()
+        self._advance()
 
-    def _say_goodbye(self) -> None:
+    def _close_output(self) -> None:
         """End this side of the connection after the last response. The client reads all of it and then closes."""
-        if self._transport is None or self._said_goodbye:
+        if self._transport is None or self._is_output_closed:
             return
-        self._said_goodbye = True
+        self._is_output_closed = True
         if self._transport.can_write_eof():
             self._transport.write_eof()
         else:
@@ -649,7 +651,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if isinstance(error, HttpRequestDetected) and self._transport is not None and not self._closing:
             self._closing = True
             port = self._limits.http_port or "which is 7080 by default"
-            self._transport.write(WRONG_DOOR.format(port=port).encode())
+            self._transport.write(WRONG_PORT_RESPONSE.format(port=port).encode())
             self._transport.close()
         else:
             self._abort()
@@ -659,7 +661,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection. Open requests get no response."""
         with contextlib.suppress(RuntimeError):
             self._abort()

@@ -63,7 +63,7 @@ def _without_refused(
     refused: RefusedElements,
 ) -> KafkaMessage:
     """Return the request without the elements that are not allowed, whose answers are added to ``refused``."""
-    elements = getattr(request, need.asked, None)
+    elements = getattr(request, need.request_array, None)
     if not elements:
         return request
     allowed = []
@@ -72,9 +72,9 @@ def _without_refused(
         if name is None or caller.is_permitted(need.operation, resource, name, or_cluster=need.or_cluster):
             allowed.append(element)
         else:
-            error = refused_element(key, request.__version__, (need.answered,), element, ERRORS[resource])
-            refused.setdefault(need.answered, []).append(error)
-    return replace(request, **{need.asked: tuple(allowed)})
+            error = refused_element(key, request.__version__, (need.response_array,), element, ERRORS[resource])
+            refused.setdefault(need.response_array, []).append(error)
+    return replace(request, **{need.request_array: tuple(allowed)})
 
 
 def _resource(view: BrokerView, element: Any, need: PerElement) -> tuple[ResourceType, str | None]:

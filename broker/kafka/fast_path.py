@@ -56,19 +56,19 @@ def begin_fast_produce(
     ``on_done`` gets the response, possibly during this call. It must not raise.
     """
     _, version, correlation_id, _, at, _ = header
-    if version < _PRODUCE_SINCE or (asked := _decode_produce(frame, at)) is None:
+    if version < _PRODUCE_SINCE or (decoded := _decode_produce(frame, at)) is None:
         return None
-    timeout_ms, label, name, partition, batch = asked
+    timeout_ms, label, name, partition, batch = decoded
     topic = view.image.topics.get(name)
-    is_judged = caller.is_judged
-    if topic is None or (is_judged and not caller.may("write", "topic", name)):
+    evaluates_acls = caller.evaluates_acls
+    if topic is None or (evaluates_acls and not caller.may("write", "topic", name)):
         return None
     request = ProduceRequest(ACKS_ALL, timeout_ms, (ProducePartition(topic.topic_id, partition, len(batch)),))
     caller.subject = request
     pending = view.api.begin_fast_produce(request, batch, caller, may_be_forgotten=True)
     if pending is None:
         return None
-    if is_judged:
+    if evaluates_acls:
         _note_use(caller, "write", name)
 
     def handle(response: ProduceResponse) -> None:
@@ -127,7 +127,7 @@ def handle_fast_fetch(
         return None  # a partition has tags
     topic_id = caller.subject = topic_id_of(label)
     topic = None
-    if caller.is_judged:
+    if caller.evaluates_acls:
         topic = view.image.topic_by_id(topic_id)
         if topic is None or not caller.may("read", "topic", topic.name):
             return None

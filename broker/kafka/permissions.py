@@ -37,14 +37,14 @@ class PerRequest(NamedTuple):
 class PerElement(NamedTuple):
     """Each element of an array needs the permission. The others are handled.
 
-    ``asked`` and ``answered`` are the arrays of the request and the response. ``field`` has the name in an element. Who
+    ``request_array`` and ``response_array`` are the arrays of the request and the response. ``field`` has the name in an element. Who
     may do the same with the cluster needs no permission for the element if ``or_cluster`` is set.
     """
 
     operation: Operation
     resource: ResourceType | Literal["config"]  # config: the type is in the element
-    asked: str
-    answered: str
+    request_array: str
+    response_array: str
     field: str = "name"
     or_cluster: bool = False
 

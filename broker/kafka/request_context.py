@@ -100,12 +100,12 @@ class KafkaClient(BatchSource):
         return self.access is not None and self.access.is_on
 
     @property
-    def is_judged(self) -> bool:
+    def evaluates_acls(self) -> bool:
         """Whether permissions are looked at: to refuse requests, or to note what mode ``on`` would refuse."""
         return self.access is not None and self.access.mode != "open"
 
     @property
-    def is_tried(self) -> bool:
+    def is_in_trial(self) -> bool:
         """Whether the client may do everything, and it is noted what mode ``on`` would refuse."""
         return self.access is not None and self.access.mode == "trial"
 
@@ -279,7 +279,7 @@ class BrokerView:
     ) -> None:
         self.api = api
         self.local = local
-        self.late_ends = EndTxnFence()
+        self.end_txn_fence = EndTxnFence()
         self.share_sessions = ShareSessions()
         self._image = image
         self._quorum_leader = quorum_leader
@@ -294,12 +294,12 @@ class BrokerView:
         """The newest metadata image."""
         return self._image()
 
-    def leave_queues(self, caller: KafkaClient) -> None:
+    def close_share_sessions(self, caller: KafkaClient) -> None:
         """End the share sessions of a connection that has closed."""
         for (group, member), session in self.share_sessions.drop(caller):
             self.api.queues.left([SharePartitionKey(group, *each) for each in session.partitions], member)
 
-    async def ask(self, request: Request, reply: type[ResponseT], *, checked: bool = False) -> ResponseT:
+    async def call(self, request: Request, reply: type[ResponseT], *, checked: bool = False) -> ResponseT:
         """Send a request to the common request API and return the response. Raises ApiError.
 
         ``checked`` first checks the limits of the request's fields, as the decoder of the HTTP streams does.
@@ -327,7 +327,9 @@ class BrokerView:
         listener = None if broker is None else broker.listener(caller.listener)
         if broker is None or listener is None:
             return None
-        return AdvertisedAddress(told_host(caller, self.local, broker_id, listener.host, broker.host), listener.port)
+        return AdvertisedAddress(
+            advertised_host(caller, self.local, broker_id, listener.host, broker.host), listener.port
+        )
 
     def addresses(self, caller: KafkaClient) -> dict[BrokerId, AdvertisedAddress]:
         """Return the addresses of all reachable brokers, by broker id."""
@@ -340,7 +342,7 @@ class BrokerView:
         return None if topic is None else topic.topic_id
 
 
-def told_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, advertised: str, http_host: str) -> str:
+def advertised_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, advertised: str, http_host: str) -> str:
     """Return the host at which this client reaches the Kafka listener of a broker, fenced or not.
 
     ``advertised`` is "" if the listener has all addresses of its machine. The broker ``local`` is then found where this
@@ -352,7 +354,7 @@ def told_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, adverti
     return caller.local_host if broker_id == local or is_loopback(http_host) else http_host
 
 
-def told_controller(response: MetadataResponse, addresses: Mapping[BrokerId, AdvertisedAddress]) -> int:
+def advertised_controller(response: MetadataResponse, addresses: Mapping[BrokerId, AdvertisedAddress]) -> int:
     """Return the broker that Kafka clients are told as controller.
 
     That is the quorum's leader if they can reach it. Otherwise it is this node or any other one, because every node

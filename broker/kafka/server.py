@@ -59,7 +59,7 @@ T = TypeVar("T")
 _PRODUCE, _FETCH = ApiKey.PRODUCE, ApiKey.FETCH
 SWEEP_S = 1.0
 """Interval of the search for connections whose time limit has passed."""
-TURNED_AWAY_S_MAX = 1.0
+REJECT_DELAY_S_MAX = 1.0
 """A connection above the quota of its address is closed after this time, since many clients try again at once."""
 CLOSE_WAIT_S = 1.0
 """How long a stopping node waits until clients have read their last responses and closed."""
@@ -70,8 +70,8 @@ class KafkaComponents:
     """The parts of the node that the listener needs to serve clients."""
 
     view: BrokerView
-    has_room: Callable[[], bool]
-    wait_for_room: Callable[[], Awaitable[None]]
+    has_capacity: Callable[[], bool]
+    wait_for_capacity: Callable[[], Awaitable[None]]
     logins: SaslAuthenticator | None = None  # None: nobody can log in
 
 
@@ -99,7 +99,7 @@ class KafkaServer:
         self._settings = settings
         self._ports: list[Port] = []
         self._sweeping: asyncio.Task[None] | None = None
-        self._served: KafkaComponents | None = None
+        self._components: KafkaComponents | None = None
         self._metadata: MetadataHandler | None = None
         self._logins: SaslAuthenticator | None = None
         self.must_log_in = False  # clients must log in, by the newest metadata
@@ -126,14 +126,14 @@ class KafkaServer:
         for port in self._ports:
             port.accept_tls(context)
 
-    def serve(self, served: KafkaComponents) -> None:
+    def serve(self, components: KafkaComponents) -> None:
         """Start to serve clients."""
         assert self._ports
-        self._served = served
-        self._metadata = MetadataHandler(served.view)
-        self._logins = served.logins
-        if served.logins is not None:
-            served.logins.access.log = served.view.api.security_log
+        self._components = components
+        self._metadata = MetadataHandler(components.view)
+        self._logins = components.logins
+        if components.logins is not None:
+            components.logins.access.log = components.view.api.security_log
         self.security_changed()
         self._sweeping = asyncio.get_running_loop().create_task(self._sweep())
 
@@ -143,7 +143,7 @@ class KafkaServer:
         if logins is not None:
             self.must_log_in, self._is_trial = logins.access.is_on, logins.access.mode == "trial"
             for connection in [each for each in self._connections if logins.has_ended(each.caller)]:
-                connection.hang_up()
+                connection.disconnect()
             logins.access.in_flight.security_changed()
             self._polls.respond_now()  # a waiting reader may have lost its permission
 
@@ -170,7 +170,7 @@ class KafkaServer:
         if self._sweeping is not None:
             self._sweeping.cancel()
         for connection in list(self._connections):
-            connection.hang_up()
+            connection.disconnect()
         self._worker.shutdown(wait=False, cancel_futures=True)
         await asyncio.sleep(0)  # each connection handles its end
 
@@ -199,7 +199,7 @@ class KafkaServer:
             now_s = loop.time()
             for connection in [each for each in self._connections if self._is_late(each, now_s) and not each.busy]:
                 try:
-                    connection.hang_up()
+                    connection.disconnect()
                 except Exception:  # a bug; the other silent connections must still be closed
                     log.exception("kafka.sweep.failed")
 
@@ -246,7 +246,7 @@ class KafkaServer:
 
     def opened(self, connection: KafkaConnection) -> bool:
         """Register a new connection. Returns False if it must be closed."""
-        if self._served is None or self._polls.ended:
+        if self._components is None or self._polls.ended:
             return False  # the node is not ready yet, or is stopping
         if self._logins is not None and self._logins.refuses(connection.caller):
             return False
@@ -254,10 +254,10 @@ class KafkaServer:
             self._refused += 1
             return False
         connection.caller.access = None if self._logins is None else self._logins.access
-        api = self._served.view.api
+        api = self._components.view.api
         if api.meter.is_set and (over_s := api.meter.connect(connection.caller.host, api.now_s())):
             self._throttled += 1
-            connection.turn_away(min(over_s, TURNED_AWAY_S_MAX))
+            connection.reject(min(over_s, REJECT_DELAY_S_MAX))
         self._metrics.connections.labels(kind="kafka").inc()
         self._connections[connection] = None
         self._is_connected.set()
@@ -266,33 +266,33 @@ class KafkaServer:
     def closed(self, connection: KafkaConnection) -> None:
         """Remove a closed connection."""
         self._connections.pop(connection, None)
-        if self._served is not None and connection.caller.share_sessions:
-            self._served.view.leave_queues(connection.caller)
+        if self._components is not None and connection.caller.share_sessions:
+            self._components.view.close_share_sessions(connection.caller)
         if self._last_closed is not None and not self._connections and not self._last_closed.done():
             self._last_closed.set_result(None)
 
-    def holds(self, change: int) -> None:
+    def count_partial(self, change: int) -> None:
         """Count bytes of incomplete requests."""
         self._partial_bytes += change
 
-    def unsent(self, change: int) -> None:
+    def count_unsent(self, change: int) -> None:
         """Count bytes of responses that clients have not read yet."""
         self._unsent_bytes += change
 
-    def taken(self, size: int) -> bool:
+    def request_received(self, size: int) -> bool:
         """Count a request. Returns whether there is room for another one."""
         self.memory.take(size)
-        assert self._served is not None
-        return not self.memory.full and self._served.has_room()
+        assert self._components is not None
+        return not self.memory.full and self._components.has_capacity()
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until there is room for another request."""
-        assert self._served is not None
+        assert self._components is not None
         await self.memory.wait()
         with contextlib.suppress(LogError):  # each produce request reports a failed disk
-            await self._served.wait_for_room()
+            await self._components.wait_for_capacity()
 
-    def given(self, size: int) -> None:
+    def request_completed(self, size: int) -> None:
         """Stop counting a request that has been answered."""
         self.memory.give(size)
 
@@ -302,25 +302,25 @@ class KafkaServer:
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
     ) -> DelayedProduce | None:
         """Append the batch of a usual produce request; ``on_done`` gets the response. Returns None for other requests."""
-        view = self._view_for_short_path(caller, header)
+        view = self._view_for_fast_path(caller, header)
         return None if view is None else begin_fast_produce(view, caller, header, frame, on_done)
 
     def handle_fast_fetch(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> ResponseBuffers | None:
         """Return the response to a usual fetch that need not wait. Returns None for other requests."""
-        view = self._view_for_short_path(caller, header) if len(frame) <= self._small_bytes_max else None
+        view = self._view_for_fast_path(caller, header) if len(frame) <= self._small_bytes_max else None
         return (
             None if view is None else handle_fast_fetch(view, caller, header, frame, self.memory.response_bytes_max())
         )
 
-    def _view_for_short_path(self, caller: KafkaClient, header: RequestHeader) -> BrokerView | None:
+    def _view_for_fast_path(self, caller: KafkaClient, header: RequestHeader) -> BrokerView | None:
         """Return None if the request needs the general path, because of quotas or a missing login.
 
         Raises CloseConnection.
         """
-        assert self._served is not None
-        view = self._served.view
+        assert self._components is not None
+        view = self._components.view
         if view.api.meter.is_set:
             return None
         caller.client_id = header.client_id or caller.client_id
@@ -334,10 +334,10 @@ class KafkaServer:
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> Awaitable[ResponseBuffers | None] | None:
         """Append the batches of a produce request at once. Returns None if the client wants no response."""
-        assert self._served is not None
+        assert self._components is not None
         caller.client_id = header.client_id or caller.client_id
         self._check(caller, _PRODUCE)
-        view = self._served.view
+        view = self._components.view
         if not view.api.meter.counts_time:
             return begin_produce(view, caller, header, frame)
         started_s = time.thread_time()
@@ -350,13 +350,13 @@ class KafkaServer:
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> Coroutine[None, None, ResponseBuffers]:
         """Answer any request except Produce. Raises Malformed, Hangup or FinalResponse."""
-        assert self._served is not None
+        assert self._components is not None
         caller.client_id = header.client_id or caller.client_id
-        response, view = partial(self._handle, caller, header, frame), self._served.view
+        response, view = partial(self._handle, caller, header, frame), self._components.view
         return timed(view, caller, response) if view.api.meter.counts_time else response()
 
     async def _handle(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
-        assert self._served is not None
+        assert self._components is not None
         assert self._metadata is not None
         if header.key in OF_LOGINS:
             assert self._logins is not None
@@ -368,15 +368,15 @@ class KafkaServer:
             if len(frame) > self._small_bytes_max and header.key not in OF_WHOLE_GROUPS:
                 raise TooLarge(f"it has {len(frame)} bytes; kafka.request.bytes.max is {self._small_bytes_max}")
             if header.key is _FETCH:
-                return await fetch(self._served.view, caller, header, frame, self._offload, self._polls)
+                return await fetch(self._components.view, caller, header, frame, self._offload, self._polls)
             acting.set(caller)
             if header.key is ApiKey.METADATA:
                 body = await self._metadata.handle(caller, header.version, frame, header.body_at, self._offload)
                 return (response_header(header.key, header.version, header.correlation_id), body)
             if header.key is ApiKey.API_VERSIONS:
-                return handle_api_versions(self._served.view, caller, header, frame)
+                return handle_api_versions(self._components.view, caller, header, frame)
             request = caller.subject = await read_body(header, frame, self._offload)
-            return await handle_uncached(self._served.view, caller, header, request, self._offload)
+            return await handle_uncached(self._components.view, caller, header, request, self._offload)
         except TooLarge as reason:
             return await handle_too_large(caller, header, frame, reason, self._offload)
 
@@ -458,15 +458,15 @@ async def open_kafka(settings: Settings, metrics: Metrics, budgets: Budgets) -> 
 
     server = KafkaServer(settings, metrics, budgets)
     port = await _bind(server, address, KAFKA, "kafka")
-    host, told = settings.advertised_kafka(port)
+    host, advertised_port = settings.advertised_kafka(port)
     if host and is_loopback(host) and not is_loopback(address[0]):
         log.warning(
             "kafka.advertised.loopback",
             listening=f"{address[0]}:{port}",
-            told=f"{host}:{told}",
+            told=f"{host}:{advertised_port}",
             hint="Clients on other machines would connect to themselves. Set --advertise or kafka.advertise.",
         )
-    return KafkaListener(server, port, Listener(KAFKA, told, host), await _open_external(server, settings))
+    return KafkaListener(server, port, Listener(KAFKA, advertised_port, host), await _open_external(server, settings))
 
 
 async def _open_external(server: "KafkaServer", settings: Settings) -> Listener | None:
@@ -474,8 +474,8 @@ async def _open_external(server: "KafkaServer", settings: Settings) -> Listener 
     if address is None:
         return None
     port = await _bind(server, address, KAFKA_EXTERNAL, "kafka_external_listen")
-    host, told = settings.advertised_external_kafka(port)
-    return Listener(KAFKA_EXTERNAL, told, host)
+    host, advertised_port = settings.advertised_external_kafka(port)
+    return Listener(KAFKA_EXTERNAL, advertised_port, host)
 
 
 async def _bind(server: "KafkaServer", address: tuple[str, int], listener: str, setting: str) -> int:

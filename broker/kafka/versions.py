@@ -223,10 +223,10 @@ JOINS_SINCE = {ApiKey.PRODUCE: 12, ApiKey.TXN_OFFSET_COMMIT: 5}
 
 def advertised(key: ApiKey, at_level_2: bool = True) -> tuple[int, int]:
     """Return the oldest and the newest version that ApiVersions names."""
-    served = SUPPORTED_VERSIONS[key]
+    supported = SUPPORTED_VERSIONS[key]
     if key is not ApiKey.PRODUCE:
-        return served.oldest, served.newest
-    return PRODUCE_ADVERTISED_FROM, served.newest if at_level_2 else JOINS_SINCE[key] - 1
+        return supported.oldest, supported.newest
+    return PRODUCE_ADVERTISED_FROM, supported.newest if at_level_2 else JOINS_SINCE[key] - 1
 
 
 def is_flexible(key: ApiKey, version: int) -> bool:

@@ -81,11 +81,11 @@ class ProtocolDetector(asyncio.BufferedProtocol):
 RESERVED_FOR_NODES = 64
 """Connections that are accepted above ``connections.max``, so that clients cannot block the quorum's streams. Those of
 nodes that have proved the secret do not count."""
-MAKING_ROOM = 16
+EVICTIONS_AT_ONCE = 16
 """So many waiting connections are closed at once, because looking for them takes a millisecond."""
-WITHOUT_A_PLACE = ("/internal/", "/health/")
+EXEMPT_PATHS = ("/internal/", "/health/")
 """Requests that need no place among the clients: a crowd of these must neither stop the quorum nor end the node."""
-TURNED_AWAY_S = 1.0
+REJECT_DELAY_S = 1.0
 """A refused connection is closed after this time, in which the client can read the reason."""
 
 _REASON = "this node serves connections.max connections already"
@@ -131,8 +131,8 @@ class ConnectionLimiter:
 
     def __call__(self) -> asyncio.BaseProtocol:
         """Return the protocol for a new connection. asyncio calls this."""
-        if len(self._server.connections) >= self._connections_max + RESERVED_FOR_NODES and not self._make_room():
-            return _TurnedAway()
+        if len(self._server.connections) >= self._connections_max + RESERVED_FOR_NODES and not self._ensure_capacity():
+            return _RejectedConnection()
         protocol = self._server()
         loop = asyncio.get_running_loop()
         self._silent[protocol] = loop.call_later(self._handshake_s, self._expire, protocol)
@@ -142,7 +142,7 @@ class ConnectionLimiter:
         self._silent.pop(protocol, None)
         _abort(protocol)
 
-    def _make_room(self) -> bool:
+    def _ensure_capacity(self) -> bool:
         """Return whether there is room for another connection. If necessary, close some that wait.
 
         They are the oldest ones of the address that has the most. So a stranger who opens many disturbs no node at
@@ -156,7 +156,7 @@ class ConnectionLimiter:
             return False
         [(crowded, count)] = Counter(waiting.values()).most_common(1)
         oldest = [each for each, host in waiting.items() if host == crowded]
-        for each in oldest[: min(MAKING_ROOM, math.ceil(count / 2))]:
+        for each in oldest[: min(EVICTIONS_AT_ONCE, math.ceil(count / 2))]:
             _abort(each)
         return True
 
@@ -172,13 +172,13 @@ class ConnectionLimiter:
         if len(self._clients) + len(self._nodes) > self._known_max:
             self._forget_closed()
 
-    def spoke(self, request: web.Request) -> None:
+    def request_arrived(self, request: web.Request) -> None:
         """Stop the timer of a connection whose request head has arrived. aiohttp's own timeouts apply from here."""
         timer = self._silent.pop(request.protocol, None)
         if timer is not None:
             timer.cancel()
 
-    def proved(self, protocol: asyncio.BaseProtocol) -> None:
+    def node_authenticated(self, protocol: asyncio.BaseProtocol) -> None:
         """Note that the other side of this connection is a node, which has proved the cluster's secret."""
         self._nodes.add(protocol)
         self._limit_known()
@@ -190,7 +190,7 @@ class ConnectionLimiter:
     def refuse(self, request: web.Request) -> web.Response | None:
         """Return the error for a client that must not have another connection, or None."""
         protocol = request.protocol
-        if protocol in self._clients or protocol in self._nodes or request.path.startswith(WITHOUT_A_PLACE):
+        if protocol in self._clients or protocol in self._nodes or request.path.startswith(EXEMPT_PATHS):
             return None
         if len(self._clients) >= self._connections_max:
             self._forget_closed()
@@ -246,7 +246,7 @@ def _abort(protocol: asyncio.BaseProtocol) -> None:
         transport.abort()
 
 
-class _TurnedAway(asyncio.Protocol):
+class _RejectedConnection(asyncio.Protocol):
     """A connection that gets an error and is closed. It never reaches the server."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -254,7 +254,7 @@ class _TurnedAway(asyncio.Protocol):
         refused.write(_refusal(_REASON))
         if refused.can_write_eof():
             refused.write_eof()  # closing at once would reset the connection, and the client could lose the error
-        asyncio.get_running_loop().call_later(TURNED_AWAY_S, refused.abort)
+        asyncio.get_running_loop().call_later(REJECT_DELAY_S, refused.abort)
 
 
 def _full(reason: str) -> web.Response:
@@ -272,17 +272,17 @@ def _over_quota(wait_s: float) -> web.Response:
     return response
 
 
-def note_speech(guard: Callable[[], ConnectionLimiter | None]) -> Middleware:
+def limiter_middleware(guard: Callable[[], ConnectionLimiter | None]) -> Middleware:
     """Return the middleware that reports each request to the guard, and refuses requests above the limits."""
 
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         current = guard()
         if current is not None:
-            current.spoke(request)
+            current.request_arrived(request)
             if (refused := current.refuse(request)) is not None:
                 return refused
-            when_proved(partial(current.proved, request.protocol))
+            when_proved(partial(current.node_authenticated, request.protocol))
         return await handler(request)
 
     return middleware

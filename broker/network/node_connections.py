@@ -35,19 +35,19 @@ log = structlog.get_logger(__name__)
 # --- answering stream -------------------------------------------------------------------------------------------------
 # A stream on which another broker asks questions. They are answered at the same time, each as soon as possible.
 
-AskT = TypeVar("AskT")
+RequestT = TypeVar("RequestT")
 
 
 class NotAllowed(Exception):
     """The other broker may not send this message."""
 
 
-class RpcServerStream(ABC, Generic[AskT]):
+class RpcServerStream(ABC, Generic[RequestT]):
     """Answers until the other broker disconnects, sends a message that is not allowed, or reads no answers."""
 
     purpose: str
     """Names the stream in the log."""
-    questions_max: int
+    requests_max: int
     """Most questions that are being answered at a time."""
 
     def __init__(self, stream: WebSocketStream, broker_id: BrokerId) -> None:
@@ -58,14 +58,14 @@ class RpcServerStream(ABC, Generic[AskT]):
         self._refused = False
 
     @abstractmethod
-    def _decode(self, message: Payload) -> tuple[int, AskT]:
+    def _decode(self, message: Payload) -> tuple[int, RequestT]:
         """Return a question with its number. Raises an error of msgspec."""
 
     @abstractmethod
-    def _begin(self, number: int, ask: AskT) -> Coroutine[Any, Any, None] | None:
+    def _begin(self, number: int, request: RequestT) -> Coroutine[Any, Any, None] | None:
         """Answer a question now, or return the work that does so. Raises NotAllowed."""
 
-    def _left(self) -> None:
+    def _on_disconnect(self) -> None:
         """Note that the other broker has disconnected."""
 
     async def run(self) -> None:
@@ -75,7 +75,7 @@ class RpcServerStream(ABC, Generic[AskT]):
             await self._over.wait()
         finally:
             self._over.set()
-            self._left()
+            self._on_disconnect()
             for task in self._tasks:
                 task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -85,7 +85,7 @@ class RpcServerStream(ABC, Generic[AskT]):
     def _take(self, message: Payload) -> None:
         if self._over.is_set():
             return
-        if len(self._tasks) >= self.questions_max or not self._stream.writable:
+        if len(self._tasks) >= self.requests_max or not self._stream.writable:
             self._over.set()
             return
         try:
@@ -98,9 +98,9 @@ class RpcServerStream(ABC, Generic[AskT]):
         if work is not None:
             task = asyncio.create_task(work)
             self._tasks.add(task)
-            task.add_done_callback(self._answered)
+            task.add_done_callback(self._on_task_done)
 
-    def _answered(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error(f"{self.purpose}.request.failed", broker=self._broker_id, exc_info=error)
@@ -119,7 +119,7 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
     """Serves the heartbeats and commands of one broker."""
 
     purpose = "control"
-    questions_max = 512
+    requests_max = 512
 
     def __init__(self, stream: WebSocketStream, controller: Controller, broker_id: BrokerId) -> None:
         super().__init__(stream, broker_id)
@@ -129,34 +129,34 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
     def _decode(self, message: Payload) -> tuple[int, control.ControlRequest]:
         return control.decode_request(message)
 
-    def _begin(self, number: int, ask: control.ControlRequest) -> Coroutine[Any, Any, None] | None:
-        if isinstance(ask, control.BrokerHeartbeatRequest):
-            self._beat(number, ask)
+    def _begin(self, number: int, request: control.ControlRequest) -> Coroutine[Any, Any, None] | None:
+        if isinstance(request, control.BrokerHeartbeatRequest):
+            self._beat(number, request)
             return None
-        if isinstance(ask, control.ReportLogsRequest):
-            if ask.report.broker_id != self._broker_id:
+        if isinstance(request, control.ReportLogsRequest):
+            if request.report.broker_id != self._broker_id:
                 raise NotAllowed("a broker reports only its own logs")
-            return self._note_logs(number, ask.report)
-        if isinstance(ask, control.SubmitRequest):
-            if not control.may_submit(self._broker_id, ask.command):
-                raise NotAllowed(f"this broker may not send {ask}"[:300])
-            return self._submit(number, ask)
-        return self._bar(number, ask)
+            return self._note_logs(number, request.report)
+        if isinstance(request, control.SubmitRequest):
+            if not control.may_submit(self._broker_id, request.command):
+                raise NotAllowed(f"this broker may not send {request}"[:300])
+            return self._submit(number, request)
+        return self._bar(number, request)
 
-    def _beat(self, number: int, ask: control.BrokerHeartbeatRequest) -> None:
-        if ask.beat.broker_id != self._broker_id:
+    def _beat(self, number: int, request: control.BrokerHeartbeatRequest) -> None:
+        if request.beat.broker_id != self._broker_id:
             return  # a node may send only its own heartbeats
-        if ask.beat.broker_epoch not in (self._opened_for, NOT_REGISTERED):
-            self._left()
-            self._controller.stream_opened(self._broker_id, ask.beat.broker_epoch)
-            self._opened_for = ask.beat.broker_epoch
+        if request.beat.broker_epoch not in (self._opened_for, NOT_REGISTERED):
+            self._on_disconnect()
+            self._controller.stream_opened(self._broker_id, request.beat.broker_epoch)
+            self._opened_for = request.beat.broker_epoch
         with contextlib.suppress(StreamEnded):  # the broker will ask again on another stream
             self._stream.send(
-                control.encode(number, control.BrokerHeartbeatResponse(self._controller.heartbeat(ask.beat)))
+                control.encode(number, control.BrokerHeartbeatResponse(self._controller.heartbeat(request.beat)))
             )
 
-    async def _submit(self, number: int, ask: control.SubmitRequest) -> None:
-        submitted = await self._controller.submit(ask.command)
+    async def _submit(self, number: int, request: control.SubmitRequest) -> None:
+        submitted = await self._controller.submit(request.command)
         response = control.SubmitResponse(
             submitted.outcome.value, submitted.leader_id, submitted.index, submitted.result, submitted.reason
         )
@@ -166,11 +166,13 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
         self._controller.note_logs(report)
         await self._send(control.encode(number, control.ReportLogsResponse()))
 
-    async def _bar(self, number: int, ask: control.BarrierRequest | control.ReadIndexRequest) -> None:
-        read = self._controller.read_index if isinstance(ask, control.ReadIndexRequest) else self._controller.barrier
+    async def _bar(self, number: int, request: control.BarrierRequest | control.ReadIndexRequest) -> None:
+        read = (
+            self._controller.read_index if isinstance(request, control.ReadIndexRequest) else self._controller.barrier
+        )
         await self._send(control.encode(number, control.BarrierResponse(await read())))
 
-    def _left(self) -> None:
+    def _on_disconnect(self) -> None:
         if self._opened_for is not None:
             self._controller.stream_closed(self._broker_id, self._opened_for)
             self._opened_for = None
@@ -186,7 +188,7 @@ class CoordinatorStream(RpcServerStream[messages.CoordinatorRequest]):
     """Answers the questions of one broker."""
 
     purpose = "transaction"
-    questions_max = 10_000
+    requests_max = 10_000
 
     def __init__(self, stream: WebSocketStream, response: HandleCoordinatorRequest, broker_id: BrokerId) -> None:
         super().__init__(stream, broker_id)
@@ -195,11 +197,11 @@ class CoordinatorStream(RpcServerStream[messages.CoordinatorRequest]):
     def _decode(self, message: Payload) -> tuple[int, messages.CoordinatorRequest]:
         return messages.decode_request(message)
 
-    def _begin(self, number: int, ask: messages.CoordinatorRequest) -> Coroutine[Any, Any, None]:
-        return self._reply(number, ask)
+    def _begin(self, number: int, request: messages.CoordinatorRequest) -> Coroutine[Any, Any, None]:
+        return self._reply(number, request)
 
-    async def _reply(self, number: int, ask: messages.CoordinatorRequest) -> None:
-        await self._send(messages.encode(number, await self._response(ask)))
+    async def _reply(self, number: int, request: messages.CoordinatorRequest) -> None:
+        await self._send(messages.encode(number, await self._response(request)))
 
 
 # --- internal ---------------------------------------------------------------------------------------------------------

@@ -119,8 +119,8 @@ class StreamBudget:
         self.full = False
         self._requests_left = requests_max
         self._bytes_left = bytes_max
-        self._room = asyncio.Event()
-        self._room.set()
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
 
     def take(self, size: int) -> None:
         """Count a request of ``size`` bytes, which is being answered."""
@@ -128,7 +128,7 @@ class StreamBudget:
         self._bytes_left -= size
         if self._requests_left <= 0 or self._bytes_left <= 0:
             self.full = True
-            self._room.clear()
+            self._has_capacity.clear()
 
     def give(self, size: int) -> None:
         """Stop counting a request of ``size`` bytes, which has been answered."""
@@ -136,11 +136,11 @@ class StreamBudget:
         self._bytes_left += size
         if self.full and self._requests_left > 0 and self._bytes_left > 0:
             self.full = False
-            self._room.set()
+            self._has_capacity.set()
 
     async def wait(self) -> None:
         """Wait until there is room for another request."""
-        await self._room.wait()
+        await self._has_capacity.wait()
 
 
 # --- streams ----------------------------------------------------------------------------------------------------------
@@ -175,7 +175,7 @@ async def _refusal(reason: str) -> ApiResponse:
     return ErrorResponse(ErrorCode.INVALID_REQUEST, reason), []
 
 
-def _tell_completed(
+def _respond_completed(
     on_done: Callable[[ProduceResponse], None],
     complete: Callable[[ProduceResponse], ProduceResponse],
     response: ProduceResponse,
@@ -211,7 +211,7 @@ class SdkConnection:
         is_node = caller is not None and caller.program == BY_HTTP
         self._metrics = api.request_metrics.node if is_node else api.request_metrics.sdk
         self._now_s = api.request_metrics.now_s
-        self._late: set[asyncio.TimerHandle] = set()  # answers that wait because of quotas
+        self._throttle_timers: set[asyncio.TimerHandle] = set()  # answers that wait because of quotas
         self._own = StreamBudget(settings.stream_requests_max, settings.stream_inflight_bytes_max)
         self._total = total
         self._is_node = is_node
@@ -222,7 +222,7 @@ class SdkConnection:
         self._send_s = settings.stream_send_timeout_ms / 1000
         self._sending = 0
         self._watchdog = LazyTimeout(self._send_s, self._stuck, lambda: sent_bytes(stream.transport))
-        self._answering: set[asyncio.Task[Any]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         # by their number on this stream; with the correlation id, and the size for this stream and in the total
         self._producing: dict[int, tuple[DelayedProduce, int, int, int]] = {}
         self._pause_s = 0.0  # for so long the stream must not be read, because of quotas
@@ -237,17 +237,17 @@ class SdkConnection:
 
     async def run(self) -> None:
         """Answer requests until the client disconnects or sends an invalid frame."""
-        self._stream.deliver(self._take, self._stop)
+        self._stream.deliver(self._on_message, self._stop)
         try:
             await self._over.wait()
             if self._refused is not None:
                 await self._refuse(self._refused)
         finally:
             self._watchdog.stop()
-            for timer in self._late:
+            for timer in self._throttle_timers:
                 timer.cancel()
             self._forget_produces()
-            working = [*self._answering, *([self._waiting] if self._waiting is not None else [])]
+            working = [*self._tasks, *([self._waiting] if self._waiting is not None else [])]
             for task in working:
                 task.cancel()
             await asyncio.gather(*working, return_exceptions=True)
@@ -272,7 +272,7 @@ class SdkConnection:
         """Close the stream because this node stops."""
         await self._stream.close(CloseCode.GOING_AWAY)
 
-    def _take(self, message: Payload) -> None:
+    def _on_message(self, message: Payload) -> None:
         if self._is_over:
             return
         self.requests += 1
@@ -288,9 +288,9 @@ class SdkConnection:
         is_full = self._own.full or (self._total.full and not self._is_node) or not self._stream.writable
         if is_full or self._pause_s or not self._disk.has_room or self._postponed:
             self._stream.pause()
-            self._waiting = asyncio.create_task(self._go_on())
+            self._waiting = asyncio.create_task(self._resume_reading())
 
-    async def _go_on(self) -> None:
+    async def _resume_reading(self) -> None:
         """Read from the stream again once there is room."""
         try:
             if self._postponed is not None:
@@ -330,14 +330,14 @@ class SdkConnection:
         on_done: Callable[[ProduceResponse], None] = partial(self._produced, self.requests, timing)
         if checks is not None and (mode := checks.caller.mode) != "open":
             if mode == "trial":
-                checks.try_out(request)
+                checks.check_in_trial(request)
             else:
                 request, batches, complete, reason = checks.permitted(request, batches)
                 if reason and request.acks == ACKS_NONE:
                     self.end(reason, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ProduceRequest)  # it gets no response
                     return
                 if complete is not None:
-                    on_done = partial(_tell_completed, on_done, complete)
+                    on_done = partial(_respond_completed, on_done, complete)
         has_quota = self._quota.applies
         started_s = time.thread_time() if has_quota else 0.0
         if checks is not None and checks.caller.is_node:
@@ -361,10 +361,10 @@ class SdkConnection:
         self._own.take(size)
         self._total.take(size)
         if wait_s:
-            on_done = partial(self._tell_late, wait_s, self.requests, timing, on_done)
+            on_done = partial(self._respond_throttled, wait_s, self.requests, timing, on_done)
         self._api.when_produced(pending, on_done)
 
-    def _tell_late(
+    def _respond_throttled(
         self,
         wait_s: float,
         number: int,
@@ -380,15 +380,15 @@ class SdkConnection:
         held_s = self._now_s()
 
         def now() -> None:
-            self._late.discard(timer)
+            self._throttle_timers.discard(timer)
             timing.delay(self._now_s() - held_s)
             on_done(response)
 
         timer = asyncio.get_running_loop().call_later(wait_s, now)
-        self._late.add(timer)
+        self._throttle_timers.add(timer)
 
     def _appended(self, number: int, timing: RequestTiming, response: ProduceResponse) -> None:
-        self._give_back(*self._producing.pop(number)[2:])
+        self._release(*self._producing.pop(number)[2:])
         self._api.note_unacknowledged(self._source, response)
         timing.count_errors(errors_in(response))
         timing.ready_s = self._now_s()
@@ -410,17 +410,17 @@ class SdkConnection:
             draining = asyncio.create_task(self._drain(len(frame)))
             draining.add_done_callback(lambda _: timing.finish(self._now_s()))
             self._total.give(total)
-            self._keep(draining, size, 0)  # for its stream, it counts until the client has read it
+            self._track(draining, size, 0)  # for its stream, it counts until the client has read it
         else:
             timing.finish(self._now_s())
-            self._give_back(size, total)
+            self._release(size, total)
 
     def _forget_produces(self) -> None:
         """Drop the pending produce requests, because the client has disconnected."""
         while self._producing:
             pending, _, size, total = self._producing.popitem()[1]
             pending.forget()
-            self._give_back(size, total)
+            self._release(size, total)
 
     # --- other requests ----------------------------------------------------------------------------------------------
 
@@ -436,7 +436,7 @@ class SdkConnection:
             response: Awaitable[ApiResponse]
             mode = "open" if self._checks is None else self._checks.caller.mode
             if self._checks is not None and mode == "trial":
-                self._checks.try_out(request)
+                self._checks.check_in_trial(request)
             if self._quota.applies:
                 split_batches(body, ())
                 begin = (
@@ -457,28 +457,28 @@ class SdkConnection:
     def _respond_later(
         self, correlation_id: int, response: Awaitable[ApiResponse], timing: RequestTiming, size: int, expected: int = 0
     ) -> None:
-        if len(self._answering) >= UNCOUNTED_TASKS:
+        if len(self._tasks) >= UNCOUNTED_TASKS:
             size += TASK_BYTES
         self._own.take(size + expected)
         self._total.take(size)
         task = asyncio.create_task(self._handle(correlation_id, response, timing))
-        self._keep(task, size + expected, size, response)
+        self._track(task, size + expected, size, response)
 
-    def _keep(
+    def _track(
         self, task: asyncio.Task[Any], bytes_: int, total: int, response: Awaitable[ApiResponse] | None = None
     ) -> None:
-        self._answering.add(task)
-        task.add_done_callback(lambda done: self._answered(done, response, bytes_, total))
+        self._tasks.add(task)
+        task.add_done_callback(lambda done: self._on_task_done(done, response, bytes_, total))
 
-    def _give_back(self, bytes_: int, total: int) -> None:
+    def _release(self, bytes_: int, total: int) -> None:
         self._own.give(bytes_)
         self._total.give(total)
 
-    def _answered(
+    def _on_task_done(
         self, task: asyncio.Task[Any], response: Awaitable[ApiResponse] | None, bytes_: int, total: int
     ) -> None:
-        self._answering.discard(task)
-        self._give_back(bytes_, total)
+        self._tasks.discard(task)
+        self._release(bytes_, total)
         if isinstance(response, Coroutine):
             response.close()  # for a task that was cancelled before its first step
         if not task.cancelled() and (error := task.exception()) is not None:

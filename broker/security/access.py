@@ -51,7 +51,7 @@ class AccessControl:
         self.in_flight = Reauthorization()
         self._security = security
         self._indexed = NO_SECURITY
-        self._looked_through, self._names_hosts = NO_SECURITY.acls, False
+        self._scanned_acls, self._names_hosts = NO_SECURITY.acls, False
         self._authorizer = Authorizer(NO_SECURITY)
         self._decided: dict[tuple[str, str, Operation, ResourceType, str, frozenset[str]], bool] = {}
 
@@ -97,7 +97,7 @@ class AccessControl:
 
     def is_permitted(
         self,
-        asking: AuthenticatedClient,
+        sender: AuthenticatedClient,
         operation: Operation,
         resource_type: ResourceType,
         name: str,
@@ -108,32 +108,32 @@ class AccessControl:
         mode = self.mode
         if mode == "open":
             return True
-        principal, host, roles = asking.principal, asking.host, asking.roles
+        principal, host, roles = sender.principal, sender.host, sender.roles
         if self.allows(principal, host, operation, resource_type, name, roles):
             if self.log.audit.with_data and operation in _OF_DATA:
-                self.log.audit.used(asking, MissingPermission(operation, resource_type, name))
+                self.log.audit.used(sender, MissingPermission(operation, resource_type, name))
             return True
         if or_cluster and self.allows(principal, host, operation, "cluster", CLUSTER, roles):
             return True
         if mode == "trial":
-            self.log.trial.note(asking, (operation, resource_type, name), roles)
+            self.log.trial.note(sender, (operation, resource_type, name), roles)
             return True
         if host:  # otherwise the node notes it that has the client's connection
-            self.note_refusal(asking, operation, resource_type, name)
+            self.note_refusal(sender, operation, resource_type, name)
         return False
 
     def note_refusal(
-        self, asking: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
+        self, sender: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
     ) -> None:
         """Note a refused request in the audit log, with the entry that decides."""
 
         def why() -> str:
             decided = self._authorizer.decide(
-                asking.principal, asking.host, operation, resource_type, name, asking.roles
+                sender.principal, sender.host, operation, resource_type, name, sender.roles
             )
             return "" if decided.entry is None else entry_text(decided.entry)
 
-        self.log.audit.refused(asking, MissingPermission(operation, resource_type, name), why)
+        self.log.audit.refused(sender, MissingPermission(operation, resource_type, name), why)
 
     def may(
         self,
@@ -161,20 +161,20 @@ class AccessControl:
         if security is not self._indexed:
             self._authorizer, self._indexed = Authorizer(security), security
             self._decided.clear()
-        asked = (principal, host, operation, resource_type, name, roles)
-        allowed = self._decided.get(asked)
+        key = (principal, host, operation, resource_type, name, roles)
+        allowed = self._decided.get(key)
         if allowed is None:
             if len(self._decided) >= DECISIONS_MAX:
                 self._decided.clear()
-            allowed = self._decided[asked] = self._authorizer.decide(*asked).allowed
+            allowed = self._decided[key] = self._authorizer.decide(*key).allowed
         return allowed
 
     @property
     def names_hosts(self) -> bool:
         """Whether an entry is for one address only."""
         acls = self._security().acls
-        if acls is not self._looked_through:
-            self._looked_through, self._names_hosts = acls, any(entry.host != "*" for entry in acls)
+        if acls is not self._scanned_acls:
+            self._scanned_acls, self._names_hosts = acls, any(entry.host != "*" for entry in acls)
         return self._names_hosts
 
 

@@ -94,9 +94,9 @@ class Accounts:
             for credential in user.credentials:
                 if mechanism in (None, credential.mechanism):
                     return credential
-        return self._made_up(name, mechanism or "SCRAM-SHA-256")
+        return self._decoy_credential(name, mechanism or "SCRAM-SHA-256")
 
-    def _made_up(self, name: str, mechanism: Mechanism) -> Credential:
+    def _decoy_credential(self, name: str, mechanism: Mechanism) -> Credential:
         salt, stored_key, server_key = (
             hmac.digest(self._key, f"{use}\0{mechanism}\0{name}".encode(), HASHES[mechanism])
             for use in ("salt", "stored key", "server key")
@@ -141,8 +141,8 @@ class AccountsAndOwner(Accounts):
     def _of_secret(self) -> Credential:
         assert self._secret is not None
         salt = hmac.digest(self._secret, b"salt of the secret", "sha256")[:SALT_BYTES]
-        made = credential_for("SCRAM-SHA-256", password_of_secret(self._secret), salt, ITERATIONS_MIN)
-        return Credential(*msgspec.structs.astuple(made))
+        credential = credential_for("SCRAM-SHA-256", password_of_secret(self._secret), salt, ITERATIONS_MIN)
+        return Credential(*msgspec.structs.astuple(credential))
 
     def _is_owner(self, name: str) -> bool:
         return name == SECRET_OWNER and self._secret is not None

@@ -52,30 +52,30 @@ class Audit:
         self.with_data = False
         self.dropped = 0
 
-    def refused(self, asking: TrialSender, lack: MissingPermission, reason: Callable[[], str]) -> None:
+    def refused(self, sender: TrialSender, lack: MissingPermission, reason: Callable[[], str]) -> None:
         """Note a refused request. ``reason`` returns the entry that decided, if there is one."""
-        if self._is_news("refused", asking, lack):
-            self._add(asking, lack.operation, resource_of(lack), "refused", reason())
+        if self._is_first_in_interval("refused", sender, lack):
+            self._add(sender, lack.operation, resource_of(lack), "refused", reason())
 
-    def used(self, asking: TrialSender, lack: MissingPermission) -> None:
+    def used(self, sender: TrialSender, lack: MissingPermission) -> None:
         """Note that a client reads or writes data."""
-        if self._is_news("allowed", asking, lack):
-            self._add(asking, lack.operation, resource_of(lack), "allowed", "")
+        if self._is_first_in_interval("allowed", sender, lack):
+            self._add(sender, lack.operation, resource_of(lack), "allowed", "")
 
-    def login_failed(self, asking: TrialSender, reason: str) -> None:
+    def login_failed(self, sender: TrialSender, reason: str) -> None:
         """Note a failed login."""
-        self._add(asking, "log-in", "cluster", "failed", reason)
+        self._add(sender, "log-in", "cluster", "failed", reason)
 
     def changed(self, operation: str, resource: str, detail: str) -> None:
         """Note a change of the cluster."""
         self._add(acting.get(), operation, resource, "done", detail)
 
-    def _is_news(self, outcome: str, asking: TrialSender, lack: MissingPermission) -> bool:
+    def _is_first_in_interval(self, outcome: str, sender: TrialSender, lack: MissingPermission) -> bool:
         now_ms = self._now_ms()
         if now_ms >= self._forget_at_ms:
             self._noted.clear()
             self._forget_at_ms = now_ms + AGAIN_MS
-        key = (outcome, asking.principal, asking.host, lack)
+        key = (outcome, sender.principal, sender.host, lack)
         if key in self._noted:
             return False
         if len(self._noted) >= KNOWN_MAX:
@@ -84,14 +84,14 @@ class Audit:
         self._noted.add(key)
         return True
 
-    def _add(self, asking: TrialSender | None, operation: str, resource: str, outcome: str, detail: str) -> None:
+    def _add(self, sender: TrialSender | None, operation: str, resource: str, outcome: str, detail: str) -> None:
         if len(self._waiting) >= WAITING_MAX:
             self.dropped += 1
             return
-        if asking is None:
+        if sender is None:
             principal, host, program, port = "Node", "", "", ""
         else:
-            principal, host, program, port = asking.principal, asking.host, asking.program[:TEXT_MAX], asking.port
+            principal, host, program, port = sender.principal, sender.host, sender.program[:TEXT_MAX], sender.port
         self._waiting.append(
             AuditLine(self._now_ms(), principal, host, program, port, operation, resource, outcome, detail)
         )
@@ -133,17 +133,17 @@ class SecurityLog:
         self.failed = FailedLogins(clock.monotonic)
         self.hashing = Hashing()
 
-    def not_logged_in(self, mode: Mode, asking: TrialSender) -> None:
+    def not_logged_in(self, mode: Mode, sender: TrialSender) -> None:
         """Note a request without a login, which is refused or would be in mode ``on``."""
         if mode == "trial":
-            self.trial.note(asking, NO_LOGIN)
+            self.trial.note(sender, NO_LOGIN)
         elif mode == "on":
-            self.audit.refused(asking, NO_LOGIN, str)
+            self.audit.refused(sender, NO_LOGIN, str)
 
-    def login_failed(self, asking: TrialSender, user: str, reason: str) -> None:
+    def login_failed(self, sender: TrialSender, user: str, reason: str) -> None:
         """Note a failed login as this user."""
         self.audit.login_failed(
-            Attempt(f"User:{user}" if user else "", asking.host, asking.program, asking.port), reason
+            Attempt(f"User:{user}" if user else "", sender.host, sender.program, sender.port), reason
         )
 
     def mode_is(self, mode: Mode) -> None:

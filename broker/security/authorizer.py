@@ -103,7 +103,7 @@ class Authorizer:
         denying: list[AclEntry] = []
         known = roles and roles & self._roles  # tokens may have hundreds of roles that no entry names
         named = (principal, EVERYBODY, *(ROLE + role for role in known))
-        for who, where in ((each, place) for each in named for place in (host, ANY)):
+        for who, where in ((each, address) for each in named for address in (host, ANY)):
             entries = self._entries.get((resource_type, who, where))
             for entry in () if entries is None else entries.covering(name):
                 if entry.operation in (operation, "all"):

@@ -120,10 +120,10 @@ class HttpLogins:
             try:
                 login = await self._login(kind.lower(), text.strip(), host, has_tls=has_tls)
             except LoginFailed as failed:
-                nobody = self.of_login(None, host, program, has_tls=has_tls)
-                self.access.log.login_failed(nobody, failed.user, str(failed))
+                anonymous = self.of_login(None, host, program, has_tls=has_tls)
+                self.access.log.login_failed(anonymous, failed.user, str(failed))
                 if self.access.mode == "trial":
-                    return nobody
+                    return anonymous
                 if is_password:
                     await self._failed.wait(host, failed.user)
                 raise
@@ -203,6 +203,6 @@ class HttpLogins:
         return ScramResult(step.response.decode(), self._sessions.make(step.login, now_ms))
 
     def _exchange(self, first: str, made_ms: int) -> ScramExchange:
-        made = made_ms.to_bytes(8, "big", signed=True)
-        nonce = urlsafe_b64encode(hmac.digest(self._nonces, made + first.encode(), "sha256")[:27]).decode()
+        created = made_ms.to_bytes(8, "big", signed=True)
+        nonce = urlsafe_b64encode(hmac.digest(self._nonces, created + first.encode(), "sha256")[:27]).decode()
         return ScramExchange("SCRAM-SHA-256", self._accounts, nonce)

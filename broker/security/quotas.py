@@ -114,13 +114,13 @@ class QuotaManager:
 
     def use(self, name: str, user: str, client: str, amount: float, now_s: float) -> float:
         """Count what a client uses, and return for how many seconds it is over its quota. 0 if it has none."""
-        asked = _Key(name, user, client)
-        if asked in self._found:
-            found = self._found[asked]
+        lookup_key = _Key(name, user, client)
+        if lookup_key in self._found:
+            found = self._found[lookup_key]
         else:
             if len(self._found) >= KNOWN_MAX:
                 self._found.clear()
-            found = self._found[asked] = quota_of(self._quotas, name, user, client)
+            found = self._found[lookup_key] = quota_of(self._quotas, name, user, client)
         return 0.0 if found is None else self._use(_Key(name, found.user, found.client), amount, found.limit, now_s)
 
     def connect(self, address: str, now_s: float, count: int = 1) -> float:

@@ -72,12 +72,12 @@ class Trial:
         self._distinct = 0
         self.left_out = 0  # requests that would be refused for a reason that is not remembered
 
-    def note(self, asking: TrialSender, lack: tuple[str, str, str], roles: frozenset[str] = NO_ROLES) -> None:
+    def note(self, sender: TrialSender, lack: tuple[str, str, str], roles: frozenset[str] = NO_ROLES) -> None:
         """Count a request that mode ``on`` would refuse to a client with these roles.
 
         ``lack`` has a MissingPermission's fields.
         """
-        source = (asking.principal, asking.program, asking.host)
+        source = (sender.principal, sender.program, sender.host)
         times = self._seen.get(source, _NOTHING).get(lack)
         if times is None:
             if self._distinct >= SHOWN_MAX:
@@ -90,10 +90,10 @@ class Trial:
         times[0] += 1
         times[1] = self._now_ms()
 
-    def logged_in(self, asking: TrialSender, anonymous: str) -> None:
+    def logged_in(self, sender: TrialSender, anonymous: str) -> None:
         """Forget what this program lacked before it logged in. If another one like it does not, it is noted again."""
         if self._seen:
-            lacks = self._seen.pop((anonymous, asking.program, asking.host), None)
+            lacks = self._seen.pop((anonymous, sender.program, sender.host), None)
             self._distinct -= len(lacks or ())
 
     def forget(self) -> None:

@@ -167,7 +167,7 @@ class TransactionComponents:
             manager=manager,
             coordinator=self.coordinator,
             groups=groups,
-            ask=self._peers.ask,
+            send=self._peers.ask,
             commit_timeout_s=timeout_s,
         )
         self.ask = self._peers.ask  # asks another broker, or this one

@@ -50,9 +50,9 @@ def changes_of(body: Body, result: CommandResult, before: MetadataImage) -> Iter
         case CreatePartitions(topic_id=topic_id, new_count=count), _:
             yield AuditedChange("alter", _topic(topic_id, before), f"partitions={count}")
         case AlterConfigs() | AlterConfigs2(), _:
-            place = f"node:{body.broker}" if body.broker else "cluster"
+            resource = f"node:{body.broker}" if body.broker else "cluster"
             yield AuditedChange(
-                "alter-configs", place if body.topic_id is None else _topic(body.topic_id, before), _set(body)
+                "alter-configs", resource if body.topic_id is None else _topic(body.topic_id, before), _set(body)
             )
         case AlterGroupConfigs(group_id=group_id), _:
             yield AuditedChange("alter-configs", f"group:{group_id}", _set(body))
@@ -92,11 +92,11 @@ def _of_security(body: Body, result: CommandResult) -> Iterator[AuditedChange]:
             numbers = {each.number for each in problems}
             for number, quota in enumerate(quotas):
                 if number not in numbers:
-                    whom = ",".join(f"{kind}={name or '*'}" for kind, name in quota.entity)
+                    entity = ",".join(f"{kind}={name or '*'}" for kind, name in quota.entity)
                     limits = " ".join(
                         f"{name}={'' if limit is None else limit}" for name, limit in quota.limits.items()
                     )
-                    yield AuditedChange("alter", f"quota:{whom}", limits)
+                    yield AuditedChange("alter", f"quota:{entity}", limits)
 
 
 def _user(change: UserChange) -> str:

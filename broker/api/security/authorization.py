@@ -60,7 +60,7 @@ class AuthorizedProduce(NamedTuple):
     request: ProduceRequest
     batches: list[memoryview]
     complete: Callable[[ProduceResponse], ProduceResponse] | None
-    why: str  # why the rest is refused, or ""
+    reason: str  # why the rest is refused, or ""
 
 
 class RequestAuthorizer:
@@ -81,7 +81,7 @@ class RequestAuthorizer:
         mode = self.caller.mode
         return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest))
 
-    def try_out(self, request: Request) -> None:
+    def check_in_trial(self, request: Request) -> None:
         """Note what mode ``on`` would refuse of this request, in mode ``trial``. It is answered in full."""
         if type(request) in _OF_ADMINISTRATORS or (isinstance(request, MetadataRequest) and request.topics == ()):
             return
@@ -92,7 +92,7 @@ class RequestAuthorizer:
                 if request.transactional_id:
                     self.caller.is_permitted("write", "transactional-id", request.transactional_id)
             case FetchRequest():
-                self._refused("read", (asked.topic_id for asked in request.partitions))
+                self._refused("read", (requested.topic_id for requested in request.partitions))
             case MetadataRequest():
                 for name in request.topics or ():
                     may = self.caller.is_permitted("describe", "topic", name)
@@ -122,7 +122,7 @@ class RequestAuthorizer:
             if isinstance(request, MetadataRequest):
                 return await self._metadata(request), []
             if isinstance(request, SchemasRequest):
-                access = SchemaAccess(self.caller, self._ask, self._image)
+                access = SchemaAccess(self.caller, self._call, self._image)
                 return await access.handle(request, partial(self._require, request)), []
             self._require(request)
             if isinstance(request, ConsumerGroupHeartbeatRequest) and request.subscribed_topic_regex:
@@ -136,7 +136,7 @@ class RequestAuthorizer:
             return ErrorResponse(refused.error, str(refused)), []
         return self._visible(request, response), parts
 
-    async def _ask(self, request: Request) -> Response:
+    async def _call(self, request: Request) -> Response:
         return (await self._begin(request, NOTHING))[0]
 
     def _is_own(self, request: AddTokenRequest) -> bool:
@@ -278,20 +278,20 @@ class RequestAuthorizer:
 
     async def _fetch(self, request: FetchRequest) -> AuthorizedResponse:
         while True:
-            refused = self._refused("read", (asked.topic_id for asked in request.partitions))
-            allowed = tuple(asked for asked in request.partitions if asked.topic_id not in refused)
+            refused = self._refused("read", (requested.topic_id for requested in request.partitions))
+            allowed = tuple(requested for requested in request.partitions if requested.topic_id not in refused)
             wait_ms = 0 if refused else request.max_wait_ms
             response, parts = await self._begin(replace(request, partitions=allowed, max_wait_ms=wait_ms), NOTHING)
             if not isinstance(response, FetchResponse):
                 return response, parts
-            if self._refused("read", (asked.topic_id for asked in allowed)):
+            if self._refused("read", (requested.topic_id for requested in allowed)):
                 continue  # a permission was withdrawn while the request waited
             results = iter(response.partitions)
             merged = tuple(
                 next(results)
-                if (reason := refused.get(asked.topic_id)) is None
-                else FetchResult(asked.topic_id, asked.partition, reason.error, message=str(reason))
-                for asked in request.partitions
+                if (reason := refused.get(requested.topic_id)) is None
+                else FetchResult(requested.topic_id, requested.partition, reason.error, message=str(reason))
+                for requested in request.partitions
             )
             return FetchResponse(merged), parts
 

@@ -109,13 +109,13 @@ async def delete_acls(controller: ControllerClient, request: DeleteAclsRequest) 
             assert isinstance(result, AclsDeleted)
             removed.update(result.entries)
             more, part = result.more, part + 1
-    return DeleteAclsResponse(index, tuple(map(told_entry, sorted(removed))))
+    return DeleteAclsResponse(index, tuple(map(client_entry, sorted(removed))))
 
 
 def list_acls(security: Security, request: ListAclsRequest) -> ListAclsResponse:
     """Return the selected entries."""
     found = sorted(selected(security.acls, stored_filter(request.selected)))
-    return ListAclsResponse(security.shown_mode, tuple(map(told_entry, found)))
+    return ListAclsResponse(security.shown_mode, tuple(map(client_entry, found)))
 
 
 def stored_entry(entry: ToldEntry) -> AclEntry:
@@ -137,7 +137,7 @@ def stored_filter(wanted: ToldFilter) -> AclFilter:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the filter for ACL entries is not valid: {error}") from error
 
 
-def told_entry(entry: AclEntry) -> ToldEntry:
+def client_entry(entry: AclEntry) -> ToldEntry:
     """Return the entry as clients see it."""
     return ToldEntry(*msgspec.structs.astuple(entry))
 
@@ -237,9 +237,9 @@ async def alter_quotas(controller: ControllerClient, request: AlterQuotasRequest
     """Change quotas. Raises ApiError if the quorum cannot decide."""
     failed: dict[int, QuotaFailure] = {}
     valid: list[tuple[int, QuotaChange]] = []
-    for number, asked in enumerate(request.changes):
+    for number, requested in enumerate(request.changes):
         try:
-            valid.append((number, _stored_quota_change(asked)))
+            valid.append((number, _stored_quota_change(requested)))
         except ApiError as refused:
             failed[number] = QuotaFailure(number, refused.error, str(refused))
     command = AlterQuotas(tuple(change for _, change in valid))
@@ -251,14 +251,14 @@ async def alter_quotas(controller: ControllerClient, request: AlterQuotasRequest
     return QuotasAltered(index, tuple(failed[number] for number in sorted(failed)))
 
 
-def _stored_quota_change(asked: AskedChange) -> QuotaChange:
+def _stored_quota_change(requested: AskedChange) -> QuotaChange:
     """Return the change as the quorum reads it, with addresses in their usual form. Raises ApiError."""
-    types = [kind for kind, _ in asked.entity]
+    types = [kind for kind, _ in requested.entity]
     if len(set(types)) < len(types):
         raise ApiError(ErrorCode.INVALID_REQUEST, "a type of entity is named twice")
-    entity = sorted((kind, _address(name) if kind == "ip" and name else name) for kind, name in asked.entity)
+    entity = sorted((kind, _address(name) if kind == "ip" and name else name) for kind, name in requested.entity)
     try:
-        return msgspec.convert({"entity": entity, "limits": asked.limits}, QuotaChange)
+        return msgspec.convert({"entity": entity, "limits": requested.limits}, QuotaChange)
     except msgspec.ValidationError as error:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the quota is not valid: {error}") from None
 
@@ -361,7 +361,7 @@ def _summary(name: str, user: User) -> UserDescription:
 # --- api --------------------------------------------------------------------------------------------------------------
 
 
-async def _nobody() -> list[str]:
+async def _no_problems() -> list[str]:
     return []
 
 
@@ -379,7 +379,7 @@ class SecurityApi:
         has_secret: bool,
         trial: Trial,
         certificates: Certificates | None = None,
-        without_tls: Callable[[], Awaitable[list[str]]] = _nobody,
+        without_tls: Callable[[], Awaitable[list[str]]] = _no_problems,
         password_length_min: int = 1,
     ) -> None:
         self._password_length_min = password_length_min
@@ -438,4 +438,4 @@ class SecurityApi:
         allowed, entry = self._authorize(security).decide(
             request.principal, request.host, request.operation, request.resource_type, request.name
         )
-        return CheckAclResponse(allowed, None if entry is None else told_entry(entry))
+        return CheckAclResponse(allowed, None if entry is None else client_entry(entry))

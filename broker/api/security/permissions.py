@@ -140,7 +140,7 @@ def _read_by_application(request: Any, image: MetadataImage) -> Iterable[str]:
     return {name for part in parts for name in part.source_topics}
 
 
-def _made_by_application(request: Any, image: MetadataImage) -> Iterable[str]:
+def _created_by_application(request: Any, image: MetadataImage) -> Iterable[str]:
     parts = () if request.topology is None else request.topology.subtopologies
     return {topic.name for part in parts for topic in part.internal_topics} - image.topics.keys()
 
@@ -241,7 +241,7 @@ _ROWS: Mapping[type, SdkPermissions] = {
     StreamsGroupHeartbeatRequest: (
         _READ_GROUP,
         PerName("describe", "topic", _read_by_application),
-        PerName("create", "topic", _made_by_application, or_cluster=True),
+        PerName("create", "topic", _created_by_application, or_cluster=True),
     ),
     OffsetCommitRequest: (
         _READ_GROUP,

@@ -64,13 +64,13 @@ def is_version_read(request: SchemasRequest) -> bool:
 
 
 class SchemaAccess:
-    """Answers one client's requests to the registry. ``ask`` answers without any check."""
+    """Answers one client's requests to the registry. ``send`` answers without any check."""
 
     def __init__(
-        self, caller: Caller, ask: Callable[[SchemasRequest], Awaitable[Response]], image: Callable[[], MetadataImage]
+        self, caller: Caller, send: Callable[[SchemasRequest], Awaitable[Response]], image: Callable[[], MetadataImage]
     ) -> None:
         self._caller = caller
-        self._ask = ask
+        self._send = send
         self._image = image
         self._reads_some: bool | None = None  # since the last wait; finding out takes a look at all ACL entries
 
@@ -88,9 +88,9 @@ class SchemaAccess:
         except _Unavailable as unavailable:
             return unavailable.response
         if request.method != "GET":
-            return await self._ask(request)
+            return await self._send(request)
         with self._caller.while_authorized(require):
-            return await self._ask(request)
+            return await self._send(request)
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -98,9 +98,9 @@ class SchemaAccess:
         lists_subjects = path[3:] in (("subjects",), ("versions",))
         if self._describes(SCHEMA_TOPIC) or (lists_subjects and not self._caller.is_checked):
             with self._caller.while_authorized(lambda: self._require(SCHEMA_TOPIC)):
-                return await self._ask(request)
+                return await self._send(request)
         query = {name: value for name, value in request.query.items() if name not in ("offset", "limit")}
-        response = await self._ask(replace(request, query=query))
+        response = await self._send(replace(request, query=query))
         schema = replace(request, path=request.path[: len(request.path) - len(path) + 3])
         owners, is_visible = await self._find(schema, self._may_use)
         if owners and not is_visible:  # for the audit log, and in mode trial for the list of refusals
@@ -126,7 +126,7 @@ class SchemaAccess:
 
     async def _referenced(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
         """Return a version of a subject that the caller may not describe, if a visible schema refers to it."""
-        response = await self._ask(request)
+        response = await self._send(request)
         version = replace(request, path=request.path[:-1]) if len(split_path(request.path)[1]) > 4 else request
         if not (await self._find(version, lambda owner: owner.refers and self._may_use(owner)))[1]:
             require()
@@ -139,12 +139,14 @@ class SchemaAccess:
         from ...coordinator.schemas.records import RegistryError
         from ...coordinator.schemas.requests import asked_in, given_in
 
-        asked = asked_in(request)
+        requested = asked_in(request)
         try:
-            references = given_in(asked).references or ()
+            references = given_in(requested).references or ()
         except RegistryError:  # the registry refuses it for the same reason
             return
-        context = context_of("".join(asked.path[2:3] if asked.path[:1] == ("compatibility",) else asked.path[1:2]))
+        context = context_of(
+            "".join(requested.path[2:3] if requested.path[:1] == ("compatibility",) else requested.path[1:2])
+        )
         versions = {(in_context(context, each.subject), each.version) for each in references}
         foreign = sorted((subject, number) for subject, number in versions if not self._owns(subject))
         for index, (subject, number) in enumerate(foreign):
@@ -165,8 +167,8 @@ class SchemaAccess:
             owners = await self._direct_owners(schema)
             return owners, any(map(fits, owners))
         query = {name: value for name, value in schema.query.items() if name in ("subject", "deleted")}
-        for asked in (query, {**query, "current": "true"}):
-            found = await self._list(SchemasRequest("GET", (OWNERS, *schema.path), asked, b""))
+        for requested in (query, {**query, "current": "true"}):
+            found = await self._list(SchemasRequest("GET", (OWNERS, *schema.path), requested, b""))
             owners = msgspec.convert(found, list[SchemaOwner])
             if any(map(fits, owners)):
                 return owners, True
@@ -189,7 +191,7 @@ class SchemaAccess:
 
     async def _list(self, request: SchemasRequest) -> list[Any]:
         """Return the list that the registry answers, which is empty for what does not exist. Raises _Unavailable."""
-        response = await self._ask(request)
+        response = await self._send(request)
         self._reads_some = None
         if not isinstance(response, SchemasResponse) or response.status >= 500:
             raise _Unavailable(response)

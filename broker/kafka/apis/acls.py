@@ -17,7 +17,7 @@ from ottla.protocol.security.requests import (
 )
 from ottla.raft.metadata.security.state import selected
 
-from ...api.security.handlers import stored_entry, stored_filter, told_entry
+from ...api.security.handlers import client_entry, stored_entry, stored_filter
 from ...errors import ApiError
 from ..codec.acls import entry_of, fields_of, filter_of
 from ..codec.frames import RequestHeader
@@ -33,7 +33,7 @@ async def describe_acls(
 ) -> ResponseFields:
     """Answer DescribeAcls: the entries of each pattern together."""
     try:
-        found = await view.ask(ListAclsRequest(filter_of(request)), ListAclsResponse)
+        found = await view.call(ListAclsRequest(filter_of(request)), ListAclsResponse)
     except ApiError as refused:
         return {**_refused(refused), "resources": []}
     patterns = groupby(map(fields_of, found.entries), lambda entry: [entry[name] for name in _PATTERN])
@@ -52,12 +52,12 @@ async def create_acls(
     valid: list[tuple[int, AclEntry]] = []
     async for number, creation in in_turns(enumerate(request.creations)):
         try:
-            valid.append((number, told_entry(stored_entry(entry_of(creation)))))
+            valid.append((number, client_entry(stored_entry(entry_of(creation)))))
         except ApiError as refused:
             results[number] = _refused(refused)
     for piece in pieces(valid, AT_ONCE):
         try:
-            await view.ask(CreateAclsRequest(tuple(entry for _, entry in piece)), ConfigsAltered)
+            await view.call(CreateAclsRequest(tuple(entry for _, entry in piece)), ConfigsAltered)
         except ApiError as refused:
             for number, _ in piece:
                 results[number] = _refused(refused)
@@ -79,7 +79,7 @@ async def delete_acls(
             results[number] = {**_refused(refused), "matching_acls": []}
     for piece in pieces(valid, AT_ONCE):
         try:
-            deleted = await view.ask(DeleteAclsRequest(tuple(wanted for _, wanted in piece)), DeleteAclsResponse)
+            deleted = await view.call(DeleteAclsRequest(tuple(wanted for _, wanted in piece)), DeleteAclsResponse)
         except ApiError as refused:
             for number, _ in piece:
                 results[number] = {**_refused(refused), "matching_acls": []}
@@ -89,7 +89,7 @@ async def delete_acls(
             matching = sorted(selected(entries, stored_filter(wanted)))
             results[number] = {
                 **_DONE,
-                "matching_acls": [{**_DONE, **fields_of(told_entry(each))} for each in matching],
+                "matching_acls": [{**_DONE, **fields_of(client_entry(each))} for each in matching],
             }
     return {"filter_results": results}
 

@@ -64,11 +64,11 @@ def handle_api_versions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, frame: memoryview
 ) -> ResponseBuffers:
     """Return the whole response."""
-    if header.served and not caller.software:
+    if header.is_supported and not caller.software:
         caller.software = _software(header, frame)
         log.debug("kafka.client", software=caller.software, client=caller.client_id, host=caller.host)
-    version = header.version if header.served else UNKNOWN_VERSION
-    error = ErrorCode.NONE if header.served else ErrorCode.UNSUPPORTED_VERSION
+    version = header.version if header.is_supported else UNKNOWN_VERSION
+    error = ErrorCode.NONE if header.is_supported else ErrorCode.UNSUPPORTED_VERSION
     head = response_header(header.key, version, header.correlation_id)
     left_out = frozenset() if wants_telemetry(view.image, view.local) else OF_TELEMETRY
     return (head, encode_api_versions(version, error, view.image.index, level_to_use(view.image) >= 2, left_out))
@@ -113,9 +113,9 @@ def encode_api_versions(
 def _keys(flexible: bool, at_level_2: bool, left_out: frozenset[ApiKey]) -> bytes:
     """Encode the served requests with their versions. Each new connection asks for them."""
     tags = NO_TAGS if flexible else b""
-    served = [key for key in SUPPORTED_VERSIONS if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
-    keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in served)
-    return count(len(served), flexible) + b"".join(keys)
+    supported = [key for key in SUPPORTED_VERSIONS if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
+    keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in supported)
+    return count(len(supported), flexible) + b"".join(keys)
 
 
 def _features(features: list[tuple[str, int, int]]) -> bytes:

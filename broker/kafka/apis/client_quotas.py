@@ -30,7 +30,7 @@ async def describe_quotas(
     """Answer DescribeClientQuotas. A strict filter selects only entities with exactly the named types."""
     try:
         wanted = _filter_of(request.components)
-        found = await view.ask(ListQuotasRequest(), ListQuotasResponse)
+        found = await view.call(ListQuotasRequest(), ListQuotasResponse)
     except ApiError as refused:
         error, message = failed(refused)
         return {"error_code": error, "error_message": message, "entries": None}
@@ -85,9 +85,9 @@ async def alter_quotas(
         except ApiError as refused:
             outcomes[number] = failed(refused)
     for piece in pieces(valid, AT_ONCE):
-        asked = AlterQuotasRequest(tuple(change for _, change in piece), validate_only=request.validate_only)
+        internal_request = AlterQuotasRequest(tuple(change for _, change in piece), validate_only=request.validate_only)
         try:
-            for each in (await view.ask(asked, QuotasAltered, checked=True)).failed:
+            for each in (await view.call(internal_request, QuotasAltered, checked=True)).failed:
                 outcomes[piece[each.number][0]] = each.error, each.message
         except ApiError as refused:
             for number, _ in piece:

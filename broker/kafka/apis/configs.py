@@ -28,7 +28,7 @@ from ...errors import ApiError
 from ...settings import Settings, setting_name
 from ..codec.frames import RequestHeader
 from ..codec.messages import KafkaMessage, ResponseFields, field, in_turns, repeated
-from ..request_context import BrokerView, KafkaClient, failed, told_host
+from ..request_context import BrokerView, KafkaClient, advertised_host, failed
 from ..versions import ApiKey
 
 # --- config synonyms --------------------------------------------------------------------------------------------------
@@ -193,8 +193,8 @@ async def describe_configs(
 
     Repeated resources are described once, so that a short request cannot cause a huge response.
     """
-    asked = dict.fromkeys(request.resources)
-    return {"results": [await _described(view, caller, resource, request) async for resource in in_turns(asked)]}
+    resources = dict.fromkeys(request.resources)
+    return {"results": [await _described(view, caller, resource, request) async for resource in in_turns(resources)]}
 
 
 async def _described(
@@ -203,9 +203,9 @@ async def _described(
     configs: list[ResponseFields] = []
     error, message = ErrorCode.NONE, None
     try:
-        whose, wanted = _Resource(resource), resource.configuration_keys  # empty means all
-        entries = [entry for entry in await _entries(view, caller, whose) if not wanted or entry.name in wanted]
-        synonyms_of = await _synonyms(view, whose) if request.include_synonyms else lambda _: []
+        target, wanted = _Resource(resource), resource.configuration_keys  # empty means all
+        entries = [entry for entry in await _entries(view, caller, target) if not wanted or entry.name in wanted]
+        synonyms_of = await _synonyms(view, target) if request.include_synonyms else lambda _: []
         configs = [_config(entry, synonyms_of(entry), request) for entry in entries]
     except ApiError as refused:
         error, message = failed(refused)
@@ -219,25 +219,27 @@ async def _described(
     }
 
 
-async def _entries(view: BrokerView, caller: KafkaClient, whose: _Resource) -> Sequence[ConfigEntry]:
-    asked = DescribeConfigsRequest(whose.topic, whose.broker, whose.group)
-    entries = (await view.ask(asked, DescribeConfigsResponse)).configs
-    if not whose.broker or (broker := view.image.brokers.get(BrokerId(int(whose.broker)))) is None:
+async def _entries(view: BrokerView, caller: KafkaClient, target: _Resource) -> Sequence[ConfigEntry]:
+    internal_request = DescribeConfigsRequest(target.topic, target.broker, target.group)
+    entries = (await view.call(internal_request, DescribeConfigsResponse)).configs
+    if not target.broker or (broker := view.image.brokers.get(BrokerId(int(target.broker)))) is None:
         return entries
     advertised = {
-        each.name: str(Address(told_host(caller, view.local, broker.broker_id, each.host, broker.host), each.port))
+        each.name: str(
+            Address(advertised_host(caller, view.local, broker.broker_id, each.host, broker.host), each.port)
+        )
         for each in broker.listeners
         if each.name in (KAFKA, KAFKA_EXTERNAL)
     }
-    return [*entries, *only_in_kafka(whose.broker, advertised, entries)]
+    return [*entries, *only_in_kafka(target.broker, advertised, entries)]
 
 
-async def _synonyms(view: BrokerView, whose: _Resource) -> Callable[[ConfigEntry], list[Synonym]]:
-    if whose.topic is not None:
+async def _synonyms(view: BrokerView, target: _Resource) -> Callable[[ConfigEntry], list[Synonym]]:
+    if target.topic is not None:
         return partial(of_topic, view.image, view.local)
-    if whose.group is None:
-        return partial(of_broker, view.image, whose.broker)
-    node = await view.ask(DescribeConfigsRequest(None, str(view.local)), DescribeConfigsResponse)
+    if target.group is None:
+        return partial(of_broker, view.image, target.broker)
+    node = await view.call(DescribeConfigsRequest(None, str(view.local)), DescribeConfigsResponse)
     return partial(of_group, {entry.name: entry for entry in node.configs})
 
 
@@ -285,17 +287,17 @@ async def _altered(
 ) -> ResponseFields:
     error, message = ErrorCode.NONE, None
     try:
-        whose = _Resource(resource)
+        target = _Resource(resource)
         if (resource.resource_type, resource.resource_name) in twice:
             raise ApiError(ErrorCode.INVALID_REQUEST, "the resource is in the request twice")
         if again := repeated(config.name for config in resource.configs):
             raise ApiError(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(again))} is in the request twice")
         level = level_to_use(view.image)
-        changes = tuple(change for change in map(_change, resource.configs) if not _is_void(change, whose, level))
+        changes = tuple(change for change in map(_change, resource.configs) if not _is_no_op(change, target, level))
         wanted = AlterConfigsRequest(
-            whose.topic, whose.broker, changes, replace, bool(request.validate_only), group=whose.group
+            target.topic, target.broker, changes, replace, bool(request.validate_only), group=target.group
         )
-        await view.ask(wanted, ConfigsAltered)
+        await view.call(wanted, ConfigsAltered)
     except ApiError as refused:
         error, message = failed(refused)
     return {
@@ -316,16 +318,16 @@ def _change(config: KafkaMessage) -> ConfigOp:
     return ConfigOp(config.name, operation, "" if operation == "delete" else config.value)  # type: ignore[arg-type]
 
 
-def _is_void(change: ConfigOp, whose: _Resource, level: int) -> bool:
+def _is_no_op(change: ConfigOp, target: _Resource, level: int) -> bool:
     """Return whether a change deletes a config that cannot be set there.
 
     The quorum refuses such a change. Kafka ignores it, and its tools delete configs that only some releases know.
     """
-    if whose.group is not None:
+    if target.group is not None:
         return change.op == "delete" and change.key not in group_configs_at(level)
     tables = tables_at(level)
-    rules = tables.broker if whose.topic is None else tables.topic
-    return change.op == "delete" and (change.key not in rules or (bool(whose.broker) and change.key in CLUSTER_ONLY))
+    rules = tables.broker if target.topic is None else tables.topic
+    return change.op == "delete" and (change.key not in rules or (bool(target.broker) and change.key in CLUSTER_ONLY))
 
 
 async def list_config_resources(

@@ -38,9 +38,9 @@ async def create_topics(
             _refuse_name(topic.name, view.image.topics)
             wanted = _creation(topic, validate_only=request.validate_only)
             check_mutations(view, caller, header)
-            made = await view.ask(wanted, TopicChanged)
-            charge(view, caller, MUTATIONS, 0 if request.validate_only else made.partitions)
-            results.append(await _created(view, made, wanted))
+            created = await view.call(wanted, TopicChanged)
+            charge(view, caller, MUTATIONS, 0 if request.validate_only else created.partitions)
+            results.append(await _created(view, created, wanted))
         except ApiError as refused:
             results.append(_not_created(topic.name, refused))
     return {"topics": [result for result in results if result["name"] not in twice] + _once(results, twice)}
@@ -101,10 +101,10 @@ def _configs(configs: tuple[KafkaMessage, ...]) -> dict[str, str]:
     return {config.name: config.value for config in configs}
 
 
-async def _created(view: BrokerView, made: TopicChanged, wanted: CreateTopicRequest) -> ResponseFields:
+async def _created(view: BrokerView, created: TopicChanged, wanted: CreateTopicRequest) -> ResponseFields:
     configs: list[ResponseFields] = []  # never null, because some clients fail on that
     if not wanted.validate_only:
-        described = await view.ask(DescribeConfigsRequest(made.name), DescribeConfigsResponse)
+        described = await view.call(DescribeConfigsRequest(created.name), DescribeConfigsResponse)
         configs = [
             {
                 "name": config.name,
@@ -116,12 +116,12 @@ async def _created(view: BrokerView, made: TopicChanged, wanted: CreateTopicRequ
             for config in described.configs
         ]
     return {
-        "name": made.name,
-        "topic_id": None if wanted.validate_only else uuid_of(made.topic_id),
+        "name": created.name,
+        "topic_id": None if wanted.validate_only else uuid_of(created.topic_id),
         "error_code": ErrorCode.NONE,
         "error_message": None,
-        "num_partitions": made.partitions,
-        "replication_factor": made.replication_factor,
+        "num_partitions": created.partitions,
+        "replication_factor": created.replication_factor,
         "configs": configs,
     }
 
@@ -143,10 +143,12 @@ async def delete_topics(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer DeleteTopics. Topics are named or, from version 6 on, given by id."""
-    asked = field(request, "topics")
-    places = [(name, None) for name in request.topic_names] if asked is None else [(t.name, t.topic_id) for t in asked]
-    named = {place: _topic_name(view, *place) for place in places}
-    twice = repeated(named[place] for place in places)
+    topics = field(request, "topics")
+    references = (
+        [(name, None) for name in request.topic_names] if topics is None else [(t.name, t.topic_id) for t in topics]
+    )
+    named = {reference: _topic_name(view, *reference) for reference in references}
+    twice = repeated(named[reference] for reference in references)
     results = []
     for name, uuid in named:
         known = named[name, uuid]
@@ -159,9 +161,9 @@ async def delete_topics(
                 raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, "there is no topic with this id")
             check_mutations(view, caller, header)
             before = view.image.topics.get(known)
-            gone = await view.ask(DeleteTopicRequest(known), TopicChanged)
+            deleted = await view.call(DeleteTopicRequest(known), TopicChanged)
             charge(view, caller, MUTATIONS, 0 if before is None else len(before.partitions))
-            results.append(_deleted(gone.name, uuid_of(gone.topic_id), ErrorCode.NONE, None))
+            results.append(_deleted(deleted.name, uuid_of(deleted.topic_id), ErrorCode.NONE, None))
         except ApiError as refused:
             results.append(_deleted(name, uuid, *failed(refused)))
     return {"responses": results}
@@ -197,7 +199,7 @@ async def create_partitions(
                 raise _named_twice()
             before = view.image.topics.get(topic.name)
             check_mutations(view, caller, header)
-            await view.ask(wanted, TopicChanged)
+            await view.call(wanted, TopicChanged)
             if before is not None and not request.validate_only:
                 charge(view, caller, MUTATIONS, topic.count - len(before.partitions))
         except ApiError as refused:

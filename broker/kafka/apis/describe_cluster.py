@@ -9,7 +9,7 @@ from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 
 from ..codec.frames import RequestHeader
 from ..codec.messages import KafkaMessage, ResponseFields, field, uuid_of
-from ..request_context import BrokerView, KafkaClient, told_controller
+from ..request_context import BrokerView, KafkaClient, advertised_controller
 from ..versions import ApiKey
 from .metadata import ALL_CLUSTER_OPERATIONS, ALL_TOPIC_OPERATIONS, UNKNOWN_OPERATIONS
 
@@ -25,7 +25,7 @@ async def describe_cluster(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer DescribeCluster. Fenced brokers are included only on request."""
-    response = await view.ask(MetadataRequest(()), MetadataResponse)
+    response = await view.call(MetadataRequest(()), MetadataResponse)
     if (endpoint_type := field(request, "endpoint_type", _BROKERS)) != _BROKERS:
         error = MISMATCHED_ENDPOINT_TYPE if endpoint_type == _CONTROLLERS else UNSUPPORTED_ENDPOINT_TYPE
         return _cluster(error, "the brokers are the controllers: ask for brokers", response, [], -1)
@@ -48,7 +48,7 @@ async def describe_cluster(
         )
     wanted = field(request, "include_cluster_authorized_operations", False)
     operations = ALL_CLUSTER_OPERATIONS if wanted else UNKNOWN_OPERATIONS
-    controller = told_controller(response, addresses)
+    controller = advertised_controller(response, addresses)
     return {**_cluster(ErrorCode.NONE, None, response, brokers, operations), "controller_id": controller}
 
 
@@ -70,7 +70,7 @@ async def describe_quorum(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer DescribeQuorum (KIP-595). Of the voters' progress, this node knows only the commit index."""
-    node = await view.ask(DescribeNodeRequest(), DescribeNodeResponse)
+    node = await view.call(DescribeNodeRequest(), DescribeNodeResponse)
     topics = [
         {
             "topic_name": topic.topic_name,
@@ -85,9 +85,9 @@ async def describe_quorum(
     return {"error_code": ErrorCode.NONE, "error_message": None, "topics": topics, "nodes": nodes}
 
 
-def _quorum(view: BrokerView, node: DescribeNodeResponse, topic: str, asked: KafkaMessage) -> ResponseFields:
-    if topic != METADATA_TOPIC or asked.partition_index != 0:
-        return _quorum_of(asked.partition_index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, -1, -1, -1, [], [])
+def _quorum(view: BrokerView, node: DescribeNodeResponse, topic: str, partition: KafkaMessage) -> ResponseFields:
+    if topic != METADATA_TOPIC or partition.partition_index != 0:
+        return _quorum_of(partition.partition_index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, -1, -1, -1, [], [])
     voters = [number for number, _, _ in node.voters]
     observers = [number for number in sorted(view.image.brokers) if number not in voters]
     if node.quorum_leader is None:
@@ -142,7 +142,7 @@ async def describe_topic_partitions(
     limit = min(max(1, request.response_partition_limit), PAGE_PARTITIONS_MAX)
     first, skipped = ("", 0) if request.cursor is None else (request.cursor.topic_name, request.cursor.partition_index)
     names = [name for name in names if name >= first]
-    response = await view.ask(MetadataRequest(tuple(names[: limit + 1])), MetadataResponse)
+    response = await view.call(MetadataRequest(tuple(names[: limit + 1])), MetadataResponse)
     reachable = view.addresses(caller)
     topics: list[ResponseFields] = []
     cursor: ResponseFields | None = None

@@ -35,7 +35,7 @@ async def list_groups(
     """Answer ListGroups."""
     listing = ListGroupsRequest(field(request, "states_filter", ()), field(request, "types_filter", ()))
     try:
-        response = await view.ask(listing, ListGroupsResponse, checked=True)
+        response = await view.call(listing, ListGroupsResponse, checked=True)
     except ApiError as refused:
         response = ListGroupsResponse(refused.error)
     groups = [
@@ -57,7 +57,7 @@ async def describe_groups(
     groups: list[DescribedGroup] = []
     for some in pieces(request.groups, FEW_MAX):
         try:
-            groups += (await view.ask(DescribeGroupsRequest(some), DescribeGroupsResponse, checked=True)).groups
+            groups += (await view.call(DescribeGroupsRequest(some), DescribeGroupsResponse, checked=True)).groups
         except ApiError as refused:
             groups += (DescribedGroup(group, refused.error, message=str(refused)) for group in some)
     operations = group_operations(field(request, "include_authorized_operations", False))
@@ -107,7 +107,7 @@ async def delete_groups(
     deleted: list[DeletedGroup] = []
     for some in pieces(request.groups_names, FEW_MAX):
         try:
-            deleted += (await view.ask(DeleteGroupsRequest(some), DeleteGroupsResponse, checked=True)).groups
+            deleted += (await view.call(DeleteGroupsRequest(some), DeleteGroupsResponse, checked=True)).groups
         except ApiError as refused:
             deleted += (DeletedGroup(name, refused.error) for name in some)
     return {"results": [{"group_id": each.group_id, "error_code": each.error} for each in deleted]}
@@ -120,7 +120,7 @@ async def consumer_group_describe(
     groups: list[DescribedConsumerGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:
-            described = await view.ask(ConsumerGroupDescribeRequest(some), ConsumerGroupDescribeResponse, checked=True)
+            described = await view.call(ConsumerGroupDescribeRequest(some), ConsumerGroupDescribeResponse, checked=True)
             groups += described.groups
         except ApiError as refused:
             groups += (DescribedConsumerGroup(group, refused.error, message=str(refused)) for group in some)

@@ -192,31 +192,31 @@ async def fetch(
     key, version, correlation_id, _, body_at, _ = header
     read = partial(decode_fetch, frame, body_at, version, view.image.topics, RESPONSE_BYTES_MAX)
     is_large = len(frame) > LARGE_REQUEST_BYTES
-    asked = await run_in_executor(read) if is_large else read()
-    caller.subject = asked.request
-    if asked.is_incremental:
+    decoded = await run_in_executor(read) if is_large else read()
+    caller.subject = decoded.request
+    if decoded.is_incremental:
         return _refusal(header, _FETCH_SESSION_ID_NOT_FOUND)
     head = response_header(key, version, correlation_id)
     if view.api.meter.is_set and (pause_ms := charge(view, caller, CONSUME, 0)):
         return encode_fetch(head, version, (), FetchResponse(()), (), NO_TAGS, pause_ms)
-    refused = _refused(view, caller, version, asked) if caller.is_judged else None
+    refused = _refused(view, caller, version, decoded) if caller.evaluates_acls else None
     if refused is not None and caller.is_checked:
-        response, parts = await _fetch_permitted(view, caller, version, asked, refused, polls)
+        response, parts = await _fetch_permitted(view, caller, version, decoded, refused, polls)
     else:
-        response, parts = await view.api.fetch(asked.request, polls)
+        response, parts = await view.api.fetch(decoded.request, polls)
     end_tags = NO_TAGS
     if [each for each in response.partitions if each.error or each.diverging is not None]:
         response = FetchResponse(tuple(map(_without_unknown_epoch, response.partitions)))
         leaders = (each.leader for each in response.partitions if each.leader is not None and each.error)
         end_tags = node_endpoints(view, caller, leaders) if version >= 16 else NO_TAGS
     pause_ms = charge(view, caller, CONSUME, sum(map(len, parts))) if view.api.meter.is_set else 0
-    write = partial(encode_fetch, head, version, asked.labels, response, parts, end_tags, pause_ms)
+    write = partial(encode_fetch, head, version, decoded.labels, response, parts, end_tags, pause_ms)
     return await run_in_executor(write) if is_large else write()
 
 
-def _refused(view: BrokerView, caller: KafkaClient, version: int, asked: DecodedFetch) -> frozenset[bytes]:
+def _refused(view: BrokerView, caller: KafkaClient, version: int, decoded: DecodedFetch) -> frozenset[bytes]:
     """Return the labels of the topics that the client may not read."""
-    names = {label: topic_name(view.image, label, version) for label in asked.labels}
+    names = {label: topic_name(view.image, label, version) for label in decoded.labels}
     return frozenset(
         label for label, name in names.items() if name is not None and not caller.is_permitted("read", "topic", name)
     )
@@ -226,23 +226,23 @@ async def _fetch_permitted(
     view: BrokerView,
     caller: KafkaClient,
     version: int,
-    asked: DecodedFetch,
+    decoded: DecodedFetch,
     refused: frozenset[bytes],
     polls: LongPolls,
 ) -> tuple[FetchResponse, Sequence[Content]]:
     """Fetch the topics that the client may read, and refuse the others."""
-    wanted = asked.request.partitions
-    allowed = [index for index, label in enumerate(asked.labels) if label not in refused]
-    request = replace(asked.request, partitions=tuple(wanted[index] for index in allowed))
+    wanted = decoded.request.partitions
+    allowed = [index for index, label in enumerate(decoded.labels) if label not in refused]
+    request = replace(decoded.request, partitions=tuple(wanted[index] for index in allowed))
     if len(allowed) < len(wanted):
         request = replace(request, max_wait_ms=0)  # errors are answered at once
     response, data = await view.api.fetch(request, polls)
     results = [FetchResult(each.topic_id, each.partition, ErrorCode.TOPIC_AUTHORIZATION_FAILED) for each in wanted]
     parts: list[Content] = [b""] * len(wanted)
     if allowed:
-        refused = _refused(view, caller, version, asked)  # permissions may be gone, if the fetch has waited
+        refused = _refused(view, caller, version, decoded)  # permissions may be gone, if the fetch has waited
     for index, result, part in zip(allowed, response.partitions, data, strict=True):
-        if asked.labels[index] not in refused:
+        if decoded.labels[index] not in refused:
             results[index], parts[index] = result, part
     return FetchResponse(tuple(results)), parts
 

@@ -33,7 +33,7 @@ from ..versions import ApiKey
 _OF_GROUPS, _OF_TRANSACTIONS = 0, 1
 MEMBER_ID_REQUIRED_SINCE = 4
 NULL_PROTOCOL_SINCE = 7
-PROTOCOL_SAID_SINCE = 5
+PROTOCOL_REQUIRED_SINCE = 5
 """First version of SyncGroup that must contain the protocol (KIP-559)."""
 
 
@@ -52,7 +52,7 @@ async def find_coordinator(
             _coordinator(view, caller, c.group_id, c.error, c.message or None, c.node_id)
             for some in pieces(keys, FEW_MAX)
             for c in (
-                await view.ask(FindCoordinatorRequest(some, transactions), FindCoordinatorResponse, checked=True)
+                await view.call(FindCoordinatorRequest(some, transactions), FindCoordinatorResponse, checked=True)
             ).coordinators
         ]
     except ApiError as refused:
@@ -98,7 +98,7 @@ async def join_group(
         needs_member_id=header.version >= MEMBER_ID_REQUIRED_SINCE,
     )
     try:
-        joined = await view.ask(join, JoinGroupResponse, checked=True)
+        joined = await view.call(join, JoinGroupResponse, checked=True)
     except ApiError as refused:
         joined = JoinGroupResponse(refused.error, message=str(refused))
     nothing = None if header.version >= NULL_PROTOCOL_SINCE else ""
@@ -131,11 +131,11 @@ async def sync_group(
         assignments=tuple(MemberAssignment(each.member_id, bytes(each.assignment)) for each in request.assignments),
     )
     try:
-        if header.version >= PROTOCOL_SAID_SINCE and None in (sync.protocol_type, sync.protocol_name):
+        if header.version >= PROTOCOL_REQUIRED_SINCE and None in (sync.protocol_type, sync.protocol_name):
             raise ApiError(
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the request must contain the group's protocol type and name"
             )
-        synced = await view.ask(sync, SyncGroupResponse, checked=True)
+        synced = await view.call(sync, SyncGroupResponse, checked=True)
     except ApiError as refused:
         synced = SyncGroupResponse(refused.error, message=str(refused))
     return {
@@ -154,7 +154,7 @@ async def heartbeat(
         request.group_id, request.generation_id, request.member_id, field(request, "group_instance_id")
     )
     try:
-        return {"error_code": (await view.ask(beat, HeartbeatResponse, checked=True)).error}
+        return {"error_code": (await view.call(beat, HeartbeatResponse, checked=True)).error}
     except ApiError as refused:
         return {"error_code": refused.error}
 
@@ -170,7 +170,7 @@ async def leave_group(
         else tuple(LeavingMember(m.member_id, m.group_instance_id, field(m, "reason") or "") for m in several)
     )
     try:
-        left = await view.ask(LeaveGroupRequest(request.group_id, leaving), LeaveGroupResponse, checked=True)
+        left = await view.call(LeaveGroupRequest(request.group_id, leaving), LeaveGroupResponse, checked=True)
     except ApiError as refused:
         return {"error_code": refused.error, "members": []}
     error = left.error
@@ -213,7 +213,7 @@ async def consumer_group_heartbeat(
     try:
         if request.member_epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
             raise ApiError(ErrorCode.INVALID_REQUEST, "only a member with an instance id can leave with epoch -2")
-        response = await view.ask(beat, ConsumerGroupHeartbeatResponse, checked=True)
+        response = await view.call(beat, ConsumerGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
         response = ConsumerGroupHeartbeatResponse(refused.error, message=str(refused))
     return {

@@ -40,61 +40,66 @@ async def list_offsets(
 ) -> ResponseFields:
     """Answer ListOffsets."""
     if len(view.image.brokers) > 1:  # the client may know a new partition from another node
-        named = [(topic.name, asked.partition_index) for topic in request.topics for asked in topic.partitions]
+        named = [(topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions]
         await view.api.new_partitions.wait_for_metadata(named)
-    queries = tuple(_query(view, topic.name, asked) for topic in request.topics for asked in topic.partitions)
+    queries = tuple(_query(view, topic.name, partition) for topic in request.topics for partition in topic.partitions)
     committed = field(request, "isolation_level", 0) == READ_COMMITTED
-    response = await view.ask(ListOffsetsRequest(queries, committed), ListOffsetsResponse)
+    response = await view.call(ListOffsetsRequest(queries, committed), ListOffsetsResponse)
     results = iter(response.partitions)
-    twice = repeated((topic.name, asked.partition_index) for topic in request.topics for asked in topic.partitions)
+    twice = repeated(
+        (topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions
+    )
 
-    def offset(topic: str, asked: KafkaMessage, result: OffsetResult) -> ResponseFields:
+    def offset(topic: str, partition: KafkaMessage, result: OffsetResult) -> ResponseFields:
         nothing = {"partition_index": result.partition, "timestamp": -1, "offset": -1, "leader_epoch": -1}
-        if (topic, asked.partition_index) in twice:
+        if (topic, partition.partition_index) in twice:
             return {**nothing, "error_code": ErrorCode.INVALID_REQUEST}
-        if header.version < _SINCE.get(asked.timestamp, 0) or asked.timestamp < _LATEST_TIERED:
+        if header.version < _SINCE.get(partition.timestamp, 0) or partition.timestamp < _LATEST_TIERED:
             return {**nothing, "error_code": ErrorCode.UNSUPPORTED_VERSION}
-        return _offset(asked, result, header)
+        return _offset(partition, result, header)
 
     return {
         "topics": [
-            {"name": topic.name, "partitions": [offset(topic.name, asked, next(results)) for asked in topic.partitions]}
+            {
+                "name": topic.name,
+                "partitions": [offset(topic.name, partition, next(results)) for partition in topic.partitions],
+            }
             for topic in request.topics
         ]
     }
 
 
-def _query(view: BrokerView, topic: str, asked: KafkaMessage) -> OffsetQuery:
+def _query(view: BrokerView, topic: str, partition: KafkaMessage) -> OffsetQuery:
     known = view.image.topics.get(topic)
-    epoch = field(asked, "current_leader_epoch", -1)
-    position = AT_TIME if asked.timestamp >= 0 else _POSITIONS.get(asked.timestamp, "")
+    epoch = field(partition, "current_leader_epoch", -1)
+    position = AT_TIME if partition.timestamp >= 0 else _POSITIONS.get(partition.timestamp, "")
     return OffsetQuery(
         topic_id=NO_TOPIC if known is None else known.topic_id,
-        partition=asked.partition_index,
+        partition=partition.partition_index,
         position=position,
         current_leader_epoch=None if epoch < 0 else LeaderEpoch(epoch),
-        timestamp_ms=asked.timestamp if asked.timestamp >= 0 else None,
+        timestamp_ms=partition.timestamp if partition.timestamp >= 0 else None,
     )
 
 
-def _offset(asked: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ResponseFields:
+def _offset(partition: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ResponseFields:
     found = result.offset is not None
-    told = result.timestamp_ms is not None and (asked.timestamp >= 0 or asked.timestamp == _MAX_TIME)
+    has_timestamp = result.timestamp_ms is not None and (partition.timestamp >= 0 or partition.timestamp == _MAX_TIME)
     return {
         "partition_index": result.partition,
-        "error_code": _error(asked, result, header),
-        "timestamp": result.timestamp_ms if told else -1,
+        "error_code": _error(partition, result, header),
+        "timestamp": result.timestamp_ms if has_timestamp else -1,
         "offset": result.offset if found else -1,
         "leader_epoch": result.leader_epoch if found and result.leader_epoch is not None else -1,
     }
 
 
-def _error(asked: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ErrorCode:
+def _error(partition: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ErrorCode:
     """Return the error for the client.
 
     There is no tiered storage, so its latest offset is not found.
     """
-    if result.error is ErrorCode.INVALID_REQUEST and asked.timestamp == _LATEST_TIERED:
+    if result.error is ErrorCode.INVALID_REQUEST and partition.timestamp == _LATEST_TIERED:
         return ErrorCode.NONE
     if result.error is ErrorCode.OFFSET_NOT_AVAILABLE and header.version < NOT_AVAILABLE_SINCE:
         return ErrorCode.LEADER_NOT_AVAILABLE
@@ -114,28 +119,31 @@ async def offset_for_leader_epoch(
     for topic in request.topics:
         known = view.image.topics.get(topic.topic)
         topic_id = NO_TOPIC if known is None else known.topic_id
-        for asked in topic.partitions:
-            current = field(asked, "current_leader_epoch", -1)
+        for partition in topic.partitions:
+            current = field(partition, "current_leader_epoch", -1)
             queries.append(
                 EpochQuery(
                     topic_id,
-                    asked.partition,
-                    LeaderEpoch(asked.leader_epoch),
+                    partition.partition,
+                    LeaderEpoch(partition.leader_epoch),
                     None if current < 0 else LeaderEpoch(current),
                 )
             )
-    response = await view.ask(OffsetForLeaderEpochRequest(tuple(queries)), OffsetForLeaderEpochResponse)
+    response = await view.call(OffsetForLeaderEpochRequest(tuple(queries)), OffsetForLeaderEpochResponse)
     results = iter(response.partitions)
     return {
         "topics": [
-            {"topic": topic.topic, "partitions": [_epoch_end(asked, next(results)) for asked in topic.partitions]}
+            {
+                "topic": topic.topic,
+                "partitions": [_epoch_end(partition, next(results)) for partition in topic.partitions],
+            }
             for topic in request.topics
         ]
     }
 
 
-def _epoch_end(asked: KafkaMessage, result: EpochEnd) -> ResponseFields:
-    known = asked.leader_epoch >= 0
+def _epoch_end(partition: KafkaMessage, result: EpochEnd) -> ResponseFields:
+    known = partition.leader_epoch >= 0
     return {
         "error_code": by_name(result.error),
         "partition": result.partition,
@@ -153,26 +161,28 @@ async def delete_records(
         known = view.image.topics.get(topic.name)
         topic_id = NO_TOPIC if known is None else known.topic_id
         targets += (
-            DeleteRecordsPartition(topic_id, asked.partition_index, None if asked.offset == -1 else asked.offset)
-            for asked in topic.partitions
+            DeleteRecordsPartition(
+                topic_id, partition.partition_index, None if partition.offset == -1 else partition.offset
+            )
+            for partition in topic.partitions
         )
     timeout_ms = max(0, milliseconds(request.timeout))
-    response = await view.ask(DeleteRecordsRequest(timeout_ms, tuple(targets)), DeleteRecordsResponse)
+    response = await view.call(DeleteRecordsRequest(timeout_ms, tuple(targets)), DeleteRecordsResponse)
     results = iter(response.partitions)
     return {
         "topics": [
             {
                 "name": topic.name,
-                "partitions": [_deleted(topic.name, asked, next(results)) for asked in topic.partitions],
+                "partitions": [_deleted(topic.name, partition, next(results)) for partition in topic.partitions],
             }
             for topic in request.topics
         ]
     }
 
 
-def _deleted(topic: str, asked: KafkaMessage, result: DeleteRecordsResult) -> ResponseFields:
+def _deleted(topic: str, partition: KafkaMessage, result: DeleteRecordsResult) -> ResponseFields:
     error = by_name(result.error)
-    if error is ErrorCode.NONE and asked.offset < -1:  # nothing was deleted
+    if error is ErrorCode.NONE and partition.offset < -1:  # nothing was deleted
         error = ErrorCode.OFFSET_OUT_OF_RANGE
     elif topic in INTERNAL_TOPICS and error is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # on any broker, as in Kafka
         error = ErrorCode.INVALID_TOPIC_EXCEPTION

@@ -41,7 +41,7 @@ from ...errors import ApiError
 from ..codec.messages import LARGE_REQUEST_BYTES, LARGE_RESPONSE_ELEMENTS, RunInExecutor
 from ..codec.schema_codec import BoundedCursor
 from ..hidden_parts import allowed_operations
-from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, told_controller
+from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, advertised_controller
 from ..versions import ApiKey, is_flexible
 
 # --- metadata request -------------------------------------------------------------------------------------------------
@@ -113,18 +113,18 @@ NOTHING_HIDDEN = UnauthorizedTopics()
 
 
 def permitted_topics(
-    image: MetadataImage, caller: KafkaClient, asked: DecodedMetadata
+    image: MetadataImage, caller: KafkaClient, decoded: DecodedMetadata
 ) -> tuple[tuple[str, ...], UnauthorizedTopics]:
     """Return the names of the topics to describe, and the hidden ones that the client has asked for.
 
     A missing topic is only created for a client that may do this.
     """
-    if asked.topics is None:
+    if decoded.topics is None:
         return tuple(name for name in sorted(image.topics) if caller.may("describe", "topic", name)), NOTHING_HIDDEN
     names: dict[str, None] = {}
     hidden_names: dict[str, None] = {}
     hidden_ids = []
-    for name, topic_id in asked.topics:
+    for name, topic_id in decoded.topics:
         if topic_id is not None:
             known = image.topic_by_id(topic_id)
             if known is not None and caller.is_permitted("describe", "topic", known.name):
@@ -133,7 +133,7 @@ def permitted_topics(
                 hidden_ids.append(topic_id_bytes(topic_id))
             continue
         name = name or ""
-        creates = asked.allow_auto_creation and name not in image.topics
+        creates = decoded.allow_auto_creation and name not in image.topics
         may = caller.is_permitted("describe", "topic", name)
         if may and creates:
             may = caller.is_permitted("create", "topic", name, or_cluster=True)
@@ -149,7 +149,7 @@ def with_hidden_topics(response: MetadataResponse, hidden: UnauthorizedTopics) -
 
 # --- metadata ---------------------------------------------------------------------------------------------------------
 
-REMEMBERED_BYTES_MAX = 8 << 20
+CACHE_BYTES_MAX = 8 << 20
 """Limit of the cache: the responses and the requests that are their keys."""
 UNKNOWN_OPERATIONS = -(2**31)
 ALL_TOPIC_OPERATIONS = sum(1 << operation for operation in (3, 4, 5, 6, 7, 8, 10, 11))
@@ -172,7 +172,7 @@ class _Key(NamedTuple):
     version: int
     listener: str
     local_host: str
-    asked: bytes
+    request_body: bytes
     client: tuple[str, str] | None  # principal and host, if they decide what is in the response
 
 
@@ -181,7 +181,7 @@ class MetadataHandler:
 
     def __init__(self, view: BrokerView) -> None:
         self._view = view
-        self._remembered: dict[_Key, tuple[_State, bytes, DecodedMetadata]] = {}
+        self._cache: dict[_Key, tuple[_State, bytes, DecodedMetadata]] = {}
         self._bytes = 0
         self._seen: tuple[object, object, object] = (None, None, None)  # topics, brokers and users of the newest image
         self._changes = 0
@@ -192,16 +192,16 @@ class MetadataHandler:
         """Return the response's body. The request's bytes are the key in the cache. Raises Malformed."""
         client = (caller.principal, caller.host) if caller.is_checked else None
         key = _Key(version, caller.listener, caller.local_host, bytes(frame[body_at:]), client)
-        remembered = self._remembered.get(key)
-        if remembered is not None and remembered[0] == self._state(self._view.quorum_leader):
-            if caller.is_tried:
-                permitted_topics(self._view.image, caller, remembered[2])
-            return remembered[1]
+        cached = self._cache.get(key)
+        if cached is not None and cached[0] == self._state(self._view.quorum_leader):
+            if caller.is_in_trial:
+                permitted_topics(self._view.image, caller, cached[2])
+            return cached[1]
         read = partial(decode_metadata, frame, body_at, version)
-        asked = read() if len(frame) <= LARGE_REQUEST_BYTES else await run_in_executor(read)
-        body, state = await self._make(caller, version, asked, run_in_executor)
+        decoded = read() if len(frame) <= LARGE_REQUEST_BYTES else await run_in_executor(read)
+        body, state = await self._build(caller, version, decoded, run_in_executor)
         if state is not None:
-            self._remember(key, state, body, asked)
+            self._store(key, state, body, decoded)
         return body
 
     def _state(self, quorum_leader: int | None) -> _State:
@@ -212,34 +212,34 @@ class MetadataHandler:
             self._changes += 1
         return _State(self._changes, quorum_leader)
 
-    def _remember(self, key: _Key, state: _State, body: bytes, asked: DecodedMetadata) -> None:
-        size = len(body) + 2 * len(key.asked)
-        if size > REMEMBERED_BYTES_MAX // 4:
+    def _store(self, key: _Key, state: _State, body: bytes, decoded: DecodedMetadata) -> None:
+        size = len(body) + 2 * len(key.request_body)
+        if size > CACHE_BYTES_MAX // 4:
             return
         self._bytes += size  # replaced responses count until the cache is cleared
-        if self._bytes > REMEMBERED_BYTES_MAX:
-            self._remembered.clear()
+        if self._bytes > CACHE_BYTES_MAX:
+            self._cache.clear()
             self._bytes = size
-        self._remembered[key] = (state, body, asked)
+        self._cache[key] = (state, body, decoded)
 
-    async def _make(
-        self, caller: KafkaClient, version: int, asked: DecodedMetadata, run_in_executor: RunInExecutor
+    async def _build(
+        self, caller: KafkaClient, version: int, decoded: DecodedMetadata, run_in_executor: RunInExecutor
     ) -> tuple[bytes, _State | None]:
-        names, unknown = _topics(self._view, asked)
+        names, unknown = _topics(self._view, decoded)
         hidden, security = NOTHING_HIDDEN, self._view.image.security
         if caller.is_checked:
-            names, hidden = permitted_topics(self._view.image, caller, asked)
-        elif caller.is_tried:
-            permitted_topics(self._view.image, caller, asked)  # only to note what would be refused
-        request = caller.subject = MetadataRequest(names, asked.allow_auto_creation)
+            names, hidden = permitted_topics(self._view.image, caller, decoded)
+        elif caller.is_in_trial:
+            permitted_topics(self._view.image, caller, decoded)  # only to note what would be refused
+        request = caller.subject = MetadataRequest(names, decoded.allow_auto_creation)
         try:
-            response = await self._view.ask(request, MetadataResponse)
+            response = await self._view.call(request, MetadataResponse)
         except ApiError as refused:
             return _encode_refusal(version, refused), None
         current = response.metadata_index == self._view.image.index and self._view.image.security is security
         state = self._state(response.quorum_leader) if current else None
         addresses = self._view.addresses(caller)
-        wanted = AuthorizedOperations(asked.topic_operations, asked.cluster_operations)
+        wanted = AuthorizedOperations(decoded.topic_operations, decoded.cluster_operations)
         if caller.is_checked:
             response = with_hidden_topics(response, hidden)
             wanted = _allowed(caller, response, wanted)
@@ -269,13 +269,13 @@ def _allowed(caller: KafkaClient, response: MetadataResponse, wanted: Authorized
     )
 
 
-def _topics(view: BrokerView, asked: DecodedMetadata) -> tuple[tuple[str, ...] | None, list[bytes]]:
+def _topics(view: BrokerView, decoded: DecodedMetadata) -> tuple[tuple[str, ...] | None, list[bytes]]:
     """Return the requested topic names (None for all), and the ids that no topic has."""
-    if asked.topics is None:
+    if decoded.topics is None:
         return None, []
     names: list[str] = []
     unknown: list[bytes] = []
-    for name, topic_id in asked.topics:
+    for name, topic_id in decoded.topics:
         if topic_id is None:
             names.append(name or "")
             continue
@@ -309,7 +309,7 @@ def encode_metadata(
     if version >= 2:
         pieces.append(nullable_string(response.cluster_id, flexible))
     if version >= 1:
-        pieces.append(INT32.pack(told_controller(response, addresses)))
+        pieces.append(INT32.pack(advertised_controller(response, addresses)))
     pieces.append(count(len(response.topics) + len(unknown) + len(refused), flexible))
     operations = ALL_TOPIC_OPERATIONS if wanted.topics else UNKNOWN_OPERATIONS
     errors: list[int] = [ErrorCode.UNKNOWN_TOPIC_ID] * len(unknown)
@@ -391,8 +391,8 @@ def _encode_refusal(version: int, refused: ApiError) -> bytes:
 
     Versions below 13 have no field for it: they get no brokers, and clients try again or elsewhere.
     """
-    nobody = MetadataResponse("", 0, BrokerId(0), None, 0, (), ())
-    body = encode_metadata(version, nobody, {}, [], AuthorizedOperations(False, False))
+    empty = MetadataResponse("", 0, BrokerId(0), None, 0, (), ())
+    body = encode_metadata(version, empty, {}, [], AuthorizedOperations(False, False))
     if version >= 13:
         body = body[:-3] + INT16.pack(refused.error) + NO_TAGS
     return with_errors(body, [refused.error])

@@ -35,7 +35,7 @@ from ..codec.frames import RequestHeader
 from ..codec.messages import HandlerResponse, KafkaMessage, ResponseFields, field, id_of, pieces, uuid_of
 from ..request_context import BrokerView, KafkaClient, check_bounds
 from ..versions import JOINS_SINCE, ApiKey
-from .transactions import ask_coordinator
+from .transactions import call_coordinator
 
 NO_GROUP_SINCE = 9
 """First version of OffsetCommit whose clients know GROUP_ID_NOT_FOUND."""
@@ -47,19 +47,19 @@ CommitErrors = dict[tuple[str, int], ErrorCode]
 """Outcomes by topic and partition."""
 
 
-class _Place(NamedTuple):
+class _ResolvedTopic(NamedTuple):
     """A topic of the request, with its present name, or None if no topic has this id."""
 
     name: str | None
     label: ResponseFields
 
 
-def _place(view: BrokerView, topic: KafkaMessage) -> _Place:
+def _resolve_topic(view: BrokerView, topic: KafkaMessage) -> _ResolvedTopic:
     """Return the topic, which the request names by name or, from version 10 on, by id."""
     if not hasattr(topic, "topic_id"):
-        return _Place(topic.name, {"name": topic.name})
+        return _ResolvedTopic(topic.name, {"name": topic.name})
     known = view.image.topic_by_id(id_of(topic.topic_id) or "")  # type: ignore[arg-type]
-    return _Place(None if known is None else known.name, {"topic_id": topic.topic_id})
+    return _ResolvedTopic(None if known is None else known.name, {"topic_id": topic.topic_id})
 
 
 async def offset_commit(
@@ -87,27 +87,29 @@ async def commit_all(
 
     ``known`` returns an error that the client's version knows.
     """
-    places = [_place(view, topic) for topic in topics]
+    resolved_topics = [_resolve_topic(view, topic) for topic in topics]
     named = [
-        (place.name, topic, asked)
-        for place, topic in zip(places, topics, strict=True)
-        if place.name is not None
-        for asked in topic.partitions
+        (resolved.name, topic, partition)
+        for resolved, topic in zip(resolved_topics, topics, strict=True)
+        if resolved.name is not None
+        for partition in topic.partitions
     ]
-    why_not = partial(_why_not, view.image)
-    errors = {(name, asked.partition_index): error for name, _, asked in named if (error := why_not(name, asked))}
-    commits = (_commit(name, topic, asked) for name, topic, asked in named if not why_not(name, asked))
+    error_of = partial(_partition_error, view.image)
+    errors = {
+        (name, partition.partition_index): error for name, _, partition in named if (error := error_of(name, partition))
+    }
+    commits = (_commit(name, topic, partition) for name, topic, partition in named if not error_of(name, partition))
     for some in pieces(commits, MAX_REQUEST_PARTITIONS):
         errors.update(await _committed(view, replace(commit, partitions=some), known))
-    return {"topics": _outcomes(topics, places, errors)}
+    return {"topics": _outcomes(topics, resolved_topics, errors)}
 
 
-def _why_not(image: MetadataImage, topic: str, asked: KafkaMessage) -> ErrorCode:
+def _partition_error(image: MetadataImage, topic: str, partition: KafkaMessage) -> ErrorCode:
     """Return the error that a partition gets whatever the state of the group is."""
     known = image.topics.get(topic)
-    if known is None or not 0 <= asked.partition_index < len(known.partitions):
+    if known is None or not 0 <= partition.partition_index < len(known.partitions):
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    if asked.committed_offset < 0 and level_to_use(image) < NEGATIVE_OFFSETS_LEVEL:
+    if partition.committed_offset < 0 and level_to_use(image) < NEGATIVE_OFFSETS_LEVEL:
         return ErrorCode.INVALID_REQUEST
     return ErrorCode.NONE
 
@@ -123,7 +125,7 @@ async def _committed(
                 partitions=tuple(replace(each, offset=0) if each.offset < 0 else each for each in commit.partitions),
             )
         )
-        response = await view.ask(commit, OffsetCommitResponse)
+        response = await view.call(commit, OffsetCommitResponse)
     except ApiError as refused:
         response = OffsetCommitResponse(refused.error)
     if response.error is not ErrorCode.NONE:
@@ -138,14 +140,14 @@ def _known_to_commits(error: ErrorCode, version: int) -> ErrorCode:
     return ErrorCode.ILLEGAL_GENERATION if missing else error
 
 
-def _commit(name: str, topic: KafkaMessage, asked: KafkaMessage) -> CommitPartition:
-    epoch = field(asked, "committed_leader_epoch", -1)
+def _commit(name: str, topic: KafkaMessage, partition: KafkaMessage) -> CommitPartition:
+    epoch = field(partition, "committed_leader_epoch", -1)
     return CommitPartition(
         topic=name,
-        partition=asked.partition_index,
-        offset=asked.committed_offset,
+        partition=partition.partition_index,
+        offset=partition.committed_offset,
         leader_epoch=None if epoch < 0 else LeaderEpoch(epoch),
-        metadata=asked.committed_metadata or "",
+        metadata=partition.committed_metadata or "",
         topic_id=id_of(field(topic, "topic_id")),
     )
 
@@ -154,19 +156,26 @@ def _errors(done: Iterable[CommittedPartition]) -> CommitErrors:
     return {(each.topic, each.partition): each.error for each in done}
 
 
-def _outcomes(topics: Sequence[KafkaMessage], places: Sequence[_Place], errors: CommitErrors) -> list[ResponseFields]:
-    def outcome(place: _Place, number: int) -> ErrorCode:
-        return ErrorCode.UNKNOWN_TOPIC_ID if place.name is None else errors.get((place.name, number), ErrorCode.NONE)
+def _outcomes(
+    topics: Sequence[KafkaMessage], resolved_topics: Sequence[_ResolvedTopic], errors: CommitErrors
+) -> list[ResponseFields]:
+    def outcome(resolved: _ResolvedTopic, number: int) -> ErrorCode:
+        return (
+            ErrorCode.UNKNOWN_TOPIC_ID if resolved.name is None else errors.get((resolved.name, number), ErrorCode.NONE)
+        )
 
     return [
         {
-            **place.label,
+            **resolved.label,
             "partitions": [
-                {"partition_index": asked.partition_index, "error_code": outcome(place, asked.partition_index)}
-                for asked in topic.partitions
+                {
+                    "partition_index": partition.partition_index,
+                    "error_code": outcome(resolved, partition.partition_index),
+                }
+                for partition in topic.partitions
             ],
         }
-        for place, topic in zip(places, topics, strict=True)
+        for resolved, topic in zip(resolved_topics, topics, strict=True)
     ]
 
 
@@ -194,48 +203,50 @@ async def offset_fetch(
 async def _fetched(
     view: BrokerView,
     header: RequestHeader,
-    asked: KafkaMessage,
+    group: KafkaMessage,
     group_id: str,
     member_id: str | None,
     epoch: int,
     stable: bool,
 ) -> Callable[[], ResponseFields]:
     """Fetch a group's offsets. The result builds the answer, which takes long for many partitions."""
-    places = None if asked.topics is None else [_place(view, topic) for topic in asked.topics]
-    wanted = None if places is None else _wanted(places, asked.topics)
+    resolved_topics = None if group.topics is None else [_resolve_topic(view, topic) for topic in group.topics]
+    wanted = None if resolved_topics is None else _wanted(resolved_topics, group.topics)
     fetch = OffsetFetchRequest(
         group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable, with_negative=True
     )
     try:
-        response = await view.ask(fetch, OffsetFetchResponse, checked=True)
+        response = await view.call(fetch, OffsetFetchResponse, checked=True)
     except ApiError as refused:
         response = OffsetFetchResponse(refused.error)
     error, offsets, known = response.error, response.partitions, view.image.topics
 
     def build() -> ResponseFields:
-        if places is None:
-            topics = _everything(known, offsets, by_id=header.version >= 10)
+        if resolved_topics is None:
+            topics = _all_offsets(known, offsets, by_id=header.version >= 10)
         else:
-            topics = _asked_for(places, asked.topics, offsets, error)
+            topics = _requested_offsets(resolved_topics, group.topics, offsets, error)
         return {"group_id": group_id, "error_code": error, "topics": topics}
 
     return build
 
 
-def _wanted(places: Sequence[_Place], topics: Sequence[KafkaMessage]) -> tuple[OffsetPartition, ...] | None:
+def _wanted(
+    resolved_topics: Sequence[_ResolvedTopic], topics: Sequence[KafkaMessage]
+) -> tuple[OffsetPartition, ...] | None:
     """Return the partitions to ask for, or None for all offsets of the group if the client names very many."""
     if sum(len(topic.partition_indexes) for topic in topics) > NAMED_MAX:
         return None
     return tuple(
-        OffsetPartition(place.name, number)
-        for place, topic in zip(places, topics, strict=True)
-        if place.name is not None
+        OffsetPartition(resolved.name, number)
+        for resolved, topic in zip(resolved_topics, topics, strict=True)
+        if resolved.name is not None
         for number in topic.partition_indexes
         if number >= 0
     )
 
 
-def _everything(known: Mapping[str, Topic], offsets: Sequence[FetchedOffset], by_id: bool) -> list[ResponseFields]:
+def _all_offsets(known: Mapping[str, Topic], offsets: Sequence[FetchedOffset], by_id: bool) -> list[ResponseFields]:
     topics: dict[str, list[FetchedOffset]] = {}
     for offset in offsets:
         topics.setdefault(offset.topic, []).append(offset)
@@ -248,20 +259,23 @@ def _everything(known: Mapping[str, Topic], offsets: Sequence[FetchedOffset], by
     return [{"name": name, "partitions": map(_offset, found)} for name, found in topics.items()]
 
 
-def _asked_for(
-    places: Sequence[_Place], topics: Sequence[KafkaMessage], offsets: Sequence[FetchedOffset], error: ErrorCode
+def _requested_offsets(
+    resolved_topics: Sequence[_ResolvedTopic],
+    topics: Sequence[KafkaMessage],
+    offsets: Sequence[FetchedOffset],
+    error: ErrorCode,
 ) -> list[ResponseFields]:
     found = {(offset.topic, offset.partition): offset for offset in offsets}
 
-    def offset(place: _Place, number: int) -> ResponseFields:
-        if place.name is None:
+    def offset(resolved: _ResolvedTopic, number: int) -> ResponseFields:
+        if resolved.name is None:
             return _offset(FetchedOffset("", number, error=ErrorCode.UNKNOWN_TOPIC_ID))
-        nothing = FetchedOffset(place.name, number, error=error)
-        return _offset(found.get((place.name, number), nothing))
+        nothing = FetchedOffset(resolved.name, number, error=error)
+        return _offset(found.get((resolved.name, number), nothing))
 
     return [
-        {**place.label, "partitions": map(partial(offset, place), topic.partition_indexes)}
-        for place, topic in zip(places, topics, strict=True)
+        {**resolved.label, "partitions": map(partial(offset, resolved), topic.partition_indexes)}
+        for resolved, topic in zip(resolved_topics, topics, strict=True)
     ]
 
 
@@ -279,21 +293,23 @@ async def offset_delete(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer OffsetDelete (KIP-496)."""
-    places = [_place(view, topic) for topic in request.topics]
+    resolved_topics = [_resolve_topic(view, topic) for topic in request.topics]
     named = [OffsetPartition(t.name, p.partition_index) for t in request.topics for p in t.partitions]
     partitions = tuple(each for each in named if _exists(view, each))
     unknown = {(each.topic, each.partition): ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for each in named}
     try:
-        response = await view.ask(OffsetDeleteRequest(request.group_id, partitions), OffsetDeleteResponse, checked=True)
+        response = await view.call(
+            OffsetDeleteRequest(request.group_id, partitions), OffsetDeleteResponse, checked=True
+        )
     except ApiError as refused:
         response = OffsetDeleteResponse(refused.error)
-    topics = _outcomes(request.topics, places, unknown | _errors(response.partitions))
+    topics = _outcomes(request.topics, resolved_topics, unknown | _errors(response.partitions))
     return {"error_code": response.error, "topics": [] if response.error else topics}
 
 
-def _exists(view: BrokerView, asked: OffsetPartition) -> bool:
-    topic = view.image.topics.get(asked.topic)
-    return topic is not None and 0 <= asked.partition < len(topic.partitions)
+def _exists(view: BrokerView, partition: OffsetPartition) -> bool:
+    topic = view.image.topics.get(partition.topic)
+    return topic is not None and 0 <= partition.partition < len(topic.partitions)
 
 
 # --- transaction offsets ----------------------------------------------------------------------------------------------
@@ -310,16 +326,16 @@ async def add_offsets_to_txn(
 ) -> ResponseFields:
     """Answer AddOffsetsToTxn: add the partition that stores the group's offsets to the transaction."""
     find = FindCoordinatorRequest((request.group_id,))  # creates the internal topic if needed
-    [found] = (await view.ask(find, FindCoordinatorResponse, checked=True)).coordinators
+    [found] = (await view.call(find, FindCoordinatorResponse, checked=True)).coordinators
     if found.error is not ErrorCode.NONE:
         return {"error_code": found.error}
     partition = partition_of(request.group_id, len(view.image.topics[INTERNAL_TOPIC].partitions))
-    asked = AddToTransactionRequest(
+    internal_request = AddToTransactionRequest(
         request.transactional_id, request.producer_id, request.producer_epoch, ((INTERNAL_TOPIC, partition),)
     )
-    error = (await ask_coordinator(view, header, asked)).error
+    error = (await call_coordinator(view, header, internal_request)).error
     if not error:
-        view.late_ends.added(asked.transactional_id, caller)
+        view.end_txn_fence.added(internal_request.transactional_id, caller)
     return {"error_code": error}
 
 

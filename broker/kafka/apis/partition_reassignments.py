@@ -39,15 +39,15 @@ async def alter_partition_reassignments(
     outcome: PartitionErrors = {}
     moves = []
     for topic in request.topics:
-        for asked in topic.partitions:
+        for requested in topic.partitions:
             if topic.name not in view.image.topics:
-                outcome[topic.name, asked.partition_index] = _unknown(topic.name)
+                outcome[topic.name, requested.partition_index] = _unknown(topic.name)
                 continue
-            replicas = None if asked.replicas is None else tuple(map(BrokerId, asked.replicas))
-            moves.append(PartitionMove(topic.name, asked.partition_index, replicas))
+            replicas = None if requested.replicas is None else tuple(map(BrokerId, requested.replicas))
+            moves.append(PartitionMove(topic.name, requested.partition_index, replicas))
     for some in pieces(moves, MAX_PLACES):
         wanted = AlterPartitionReassignmentsRequest(some)
-        await _carry_out(view, wanted, [(move.topic, move.partition) for move in some], outcome)
+        await _execute(view, wanted, [(move.topic, move.partition) for move in some], outcome)
     return {
         "allow_replication_factor_change": True,
         "error_code": ErrorCode.NONE,
@@ -56,7 +56,8 @@ async def alter_partition_reassignments(
             {
                 "name": topic.name,
                 "partitions": [
-                    _result("partition_index", outcome, topic.name, asked.partition_index) for asked in topic.partitions
+                    _result("partition_index", outcome, topic.name, requested.partition_index)
+                    for requested in topic.partitions
                 ],
             }
             for topic in request.topics
@@ -69,10 +70,12 @@ async def list_partition_reassignments(
 ) -> ResponseFields:
     """Answer ListPartitionReassignments with the reassignments in progress."""
     image = view.image
-    asked = None if request.topics is None else {topic.name: set(topic.partition_indexes) for topic in request.topics}
+    requested = (
+        None if request.topics is None else {topic.name: set(topic.partition_indexes) for topic in request.topics}
+    )
     topics = []
     for name, topic in sorted(image.topics.items()):
-        if asked is not None and name not in asked:
+        if requested is not None and name not in requested:
             continue
         moving = [
             {
@@ -82,7 +85,7 @@ async def list_partition_reassignments(
                 "removing_replicas": partition.removing,
             }
             for number, partition in enumerate(topic.partitions)
-            if partition.reassigning and (asked is None or number in asked[name])
+            if partition.reassigning and (requested is None or number in requested[name])
         ]
         if moving:
             topics.append({"name": name, "partitions": moving})
@@ -97,17 +100,24 @@ async def elect_leaders(
     Null means all partitions. Those that need no election are then left out of the response.
     """
     everything = request.topic_partitions is None
-    places = list(_every_partition(view.image)) if everything else _named(request.topic_partitions)
+    topic_partitions = list(_every_partition(view.image)) if everything else _named(request.topic_partitions)
     outcome: PartitionErrors = {}
-    known = [place for place in places if place[0] in view.image.topics]
-    outcome.update({place: _unknown(place[0]) for place in places if place[0] not in view.image.topics})
+    known = [topic_partition for topic_partition in topic_partitions if topic_partition[0] in view.image.topics]
+    outcome.update(
+        {
+            topic_partition: _unknown(topic_partition[0])
+            for topic_partition in topic_partitions
+            if topic_partition[0] not in view.image.topics
+        }
+    )
     for some in pieces(known, MAX_PLACES):
         wanted = ElectLeadersRequest(
-            tuple(PartitionName(*place) for place in some), unclean=field(request, "election_type", 0) == _UNCLEAN
+            tuple(PartitionName(*topic_partition) for topic_partition in some),
+            unclean=field(request, "election_type", 0) == _UNCLEAN,
         )
-        await _carry_out(view, wanted, some, outcome)
+        await _execute(view, wanted, some, outcome)
     topics: dict[str, list[ResponseFields]] = {}
-    for name, number in places:
+    for name, number in topic_partitions:
         error = outcome.get((name, number), (ErrorCode.NONE, None))[0]
         if not (everything and error is ErrorCode.ELECTION_NOT_NEEDED):
             topics.setdefault(name, []).append(_result("partition_id", outcome, name, number))
@@ -126,16 +136,16 @@ def _named(topics: tuple[KafkaMessage, ...]) -> list[tuple[str, int]]:
     return list(dict.fromkeys((topic.topic, number) for topic in topics for number in topic.partitions))
 
 
-async def _carry_out(
+async def _execute(
     view: BrokerView,
     wanted: AlterPartitionReassignmentsRequest | ElectLeadersRequest,
-    places: Sequence[tuple[str, int]],
+    topic_partitions: Sequence[tuple[str, int]],
     outcome: PartitionErrors,
 ) -> None:
     try:
-        response = await view.ask(wanted, PartitionsChangedResponse)
+        response = await view.call(wanted, PartitionsChangedResponse)
     except ApiError as refused:
-        outcome.update(dict.fromkeys(places, failed(refused)))
+        outcome.update(dict.fromkeys(topic_partitions, failed(refused)))
         return
     outcome.update({(each.topic, each.partition): (each.error, each.message or None) for each in response.failed})
 
@@ -160,14 +170,16 @@ async def alter_replica_log_dirs(
         for number in topic.partitions
     }
     topics: dict[str, list[ResponseFields]] = {}
-    for some in pieces([ReplicaDirectory(*place, path) for place, path in wanted.items()], MAX_PLACES):
+    for some in pieces(
+        [ReplicaDirectory(*topic_partition, path) for topic_partition, path in wanted.items()], MAX_PLACES
+    ):
         try:
-            response = await view.ask(AlterReplicaLogDirsRequest(some), AlterReplicaLogDirsResponse)
+            response = await view.call(AlterReplicaLogDirsRequest(some), AlterReplicaLogDirsResponse)
             errors = [result.error for result in response.replicas]
         except ApiError as refused:
             errors = [refused.error] * len(some)
-        for asked, error in zip(some, errors, strict=True):
-            topics.setdefault(asked.topic, []).append({"partition_index": asked.partition, "error_code": error})
+        for requested, error in zip(some, errors, strict=True):
+            topics.setdefault(requested.topic, []).append({"partition_index": requested.partition, "error_code": error})
     return {"results": [{"topic_name": name, "partitions": results} for name, results in topics.items()]}
 
 
@@ -175,18 +187,18 @@ async def describe_log_dirs(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer DescribeLogDirs for this broker (KIP-113)."""
-    response = await view.ask(DescribeLogDirsRequest(), DescribeLogDirsResponse)
-    asked = None if request.topics is None else {topic.topic: set(topic.partitions) for topic in request.topics}
+    response = await view.call(DescribeLogDirsRequest(), DescribeLogDirsResponse)
+    requested = None if request.topics is None else {topic.topic: set(topic.partitions) for topic in request.topics}
     return {
         "error_code": ErrorCode.NONE,
-        "results": [_directory(directory, asked) for directory in response.directories],
+        "results": [_directory(directory, requested) for directory in response.directories],
     }
 
 
-def _directory(directory: LogDirectory, asked: dict[str, set[int]] | None) -> ResponseFields:
+def _directory(directory: LogDirectory, requested: dict[str, set[int]] | None) -> ResponseFields:
     topics: dict[str, list[ResponseFields]] = {}
     for log in directory.logs:
-        if asked is None or log.partition in asked.get(log.topic, ()):
+        if requested is None or log.partition in requested.get(log.topic, ()):
             topics.setdefault(log.topic, []).append(
                 {
                     "partition_index": log.partition,

@@ -90,30 +90,30 @@ def begin_produce(
     the client looks for the leader again, as with Kafka. Raises Malformed, and Postponed if this broker may soon lead a
     new partition.
     """
-    asked = decode_produce(frame, header.body_at, header.version)
+    decoded = decode_produce(frame, header.body_at, header.version)
     pause_ms = charge(view, caller, PRODUCE, len(frame)) if view.api.meter.is_set else 0
-    refused = {index: reason for index, reason in enumerate(_refusals(asked, header.version)) if reason is not None}
-    if caller.is_judged:
-        refused |= _not_permitted(caller, asked)
-    wanted = [index for index in range(len(asked.partitions)) if index not in refused]
+    refused = {index: reason for index, reason in enumerate(_refusals(decoded, header.version)) if reason is not None}
+    if caller.evaluates_acls:
+        refused |= _not_permitted(caller, decoded)
+    wanted = [index for index in range(len(decoded.partitions)) if index not in refused]
     topics = view.image.topics
     request = ProduceRequest(
-        acks=asked.acks,
-        timeout_ms=int(WAIT_S_MAX * 1000) if asked.acks == ACKS_NONE else max(0, asked.timeout_ms),
-        partitions=tuple(_target(topics, asked.partitions[index]) for index in wanted),
-        transactional_id=asked.transactional_id or "",
+        acks=decoded.acks,
+        timeout_ms=int(WAIT_S_MAX * 1000) if decoded.acks == ACKS_NONE else max(0, decoded.timeout_ms),
+        partitions=tuple(_target(topics, decoded.partitions[index]) for index in wanted),
+        transactional_id=decoded.transactional_id or "",
         begins=header.version >= _JOINS_SINCE,
     )
     caller.subject = request
-    batches = [_records(asked.partitions[index]) for index in wanted]
+    batches = [_records(decoded.partitions[index]) for index in wanted]
     pending = view.api.begin_produce(request, batches, caller, may_be_forgotten=True)
     if pending.has_refused and isinstance(pending, PendingProduce):
         late = [index for index, result in pending.refused() if view.api.new_partitions.may_come(result)]
         if late:
-            named = [asked.partitions[index] for index in wanted]
-            raise Postponed(_respond_late(view, caller, header, asked, refused, pending, pause_ms, named, late))
-    if asked.acks != ACKS_NONE:
-        return _handle(view, caller, header, asked, refused, pending, pause_ms)
+            named = [decoded.partitions[index] for index in wanted]
+            raise Postponed(_respond_late(view, caller, header, decoded, refused, pending, pause_ms, named, late))
+    if decoded.acks != ACKS_NONE:
+        return _handle(view, caller, header, decoded, refused, pending, pause_ms)
     if refused or pending.failed or pending.deferred:
         return _finish_unacknowledged(view, caller, header, refused, pending)
     return None
@@ -152,7 +152,7 @@ async def _respond_late(
     view: BrokerView,
     caller: KafkaClient,
     header: RequestHeader,
-    asked: DecodedProduce,
+    decoded: DecodedProduce,
     refused: dict[int, tuple[ErrorCode, str]],
     pending: PendingProduce,
     pause_ms: int,
@@ -163,8 +163,8 @@ async def _respond_late(
     await view.api.new_partitions.wait([(named[index].topic, named[index].partition) for index in late])
     topics = view.image.topics
     pending.append_again([_records(named[index]) for index in late], late, tuple(_target(topics, n) for n in named))
-    if asked.acks != ACKS_NONE:
-        return await _handle(view, caller, header, asked, refused, pending, pause_ms)
+    if decoded.acks != ACKS_NONE:
+        return await _handle(view, caller, header, decoded, refused, pending, pause_ms)
     await _finish_unacknowledged(view, caller, header, refused, pending)
     return None
 
@@ -179,10 +179,10 @@ def _records(named: ProducedPartition) -> memoryview:
     return named.records
 
 
-def _refusals(asked: DecodedProduce, version: int) -> Iterable[tuple[ErrorCode, str] | None]:
+def _refusals(decoded: DecodedProduce, version: int) -> Iterable[tuple[ErrorCode, str] | None]:
     """Yield, for each partition, an error that is known without its log, or None."""
-    lacks_id = asked.transactional_id is None and any(map(_is_transactional, asked.partitions))
-    for named in asked.partitions:
+    lacks_id = decoded.transactional_id is None and any(map(_is_transactional, decoded.partitions))
+    for named in decoded.partitions:
         if version < OLDEST:
             yield (
                 ErrorCode.UNSUPPORTED_VERSION,
@@ -213,18 +213,18 @@ def _is_transactional(named: ProducedPartition) -> bool:
     return len(records) > CODEC_AT and bool(records[CODEC_AT] & TRANSACTIONAL)
 
 
-def _not_permitted(caller: KafkaClient, asked: DecodedProduce) -> dict[int, tuple[ErrorCode, str]]:
+def _not_permitted(caller: KafkaClient, decoded: DecodedProduce) -> dict[int, tuple[ErrorCode, str]]:
     """Return the partitions that the client may not write to, by their index in the request."""
-    name = asked.transactional_id if any(map(_is_transactional, asked.partitions)) else None
+    name = decoded.transactional_id if any(map(_is_transactional, decoded.partitions)) else None
     if name and not caller.is_permitted("write", "transactional-id", name):
         reason = (
             ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
             f"{caller.principal} may not use this transactional id",
         )
-        return dict.fromkeys(range(len(asked.partitions)), reason)
+        return dict.fromkeys(range(len(decoded.partitions)), reason)
     return {
         index: (ErrorCode.TOPIC_AUTHORIZATION_FAILED, f"{caller.principal} may not write to this topic")
-        for index, named in enumerate(asked.partitions)
+        for index, named in enumerate(decoded.partitions)
         if not caller.is_permitted("write", "topic", named.topic)
     }
 
@@ -233,7 +233,7 @@ async def _handle(
     view: BrokerView,
     caller: KafkaClient,
     header: RequestHeader,
-    asked: DecodedProduce,
+    decoded: DecodedProduce,
     refused: dict[int, tuple[ErrorCode, str]],
     pending: DelayedProduce,
     pause_ms: int,
@@ -244,9 +244,9 @@ async def _handle(
         ProduceResult(NO_TOPIC, named.partition, refused[index][0], message=refused[index][1])
         if index in refused
         else next(done)
-        for index, named in enumerate(asked.partitions)
+        for index, named in enumerate(decoded.partitions)
     ]
-    by_topic = [(named.topic, result) for named, result in zip(asked.partitions, results, strict=True)]
+    by_topic = [(named.topic, result) for named, result in zip(decoded.partitions, results, strict=True)]
     return encode_response(view, caller, header, by_topic, pause_ms)
 
 

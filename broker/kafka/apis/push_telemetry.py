@@ -155,7 +155,7 @@ def _number(kind: struct.Struct, value: ProtobufValue) -> float:
 
 BYTES_MAX = 1 << 20
 PUSH_MS = 30_000
-ASK_AGAIN_MS = 300_000
+RESUBSCRIBE_MS = 300_000
 """After this time a client asks again whether its metrics are wanted."""
 NOTHING, EVERYTHING = 0, 1
 """The ids of the two subscriptions that there are."""
@@ -172,7 +172,7 @@ async def get_subscriptions(
         "client_instance_id": request.client_instance_id or uuid4(),
         "subscription_id": EVERYTHING if wanted else NOTHING,
         "accepted_compression_types": (),
-        "push_interval": duration(PUSH_MS if wanted else ASK_AGAIN_MS),
+        "push_interval": duration(PUSH_MS if wanted else RESUBSCRIBE_MS),
         "telemetry_max_bytes": BYTES_MAX,
         "delta_temporality": False,
         "requested_metrics": ("",) if wanted else (),

@@ -27,7 +27,7 @@ BATCHES = 0
 """The mode in which a member accepts more records than it wants. Old versions know no other."""
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 """Types of acknowledgements. A gap is an offset for which the member has got no record."""
-_HOW = {
+_ACKNOWLEDGE_TYPES = {
     GAP: AcknowledgeType.ACK,
     ACCEPT: AcknowledgeType.ACK,
     RELEASE: AcknowledgeType.RETRY,
@@ -72,7 +72,7 @@ async def share_fetch(
     if epoch == FINAL:
         errors = await view.api.queues.settle(acknowledgements)
         await view.api.queues.release(keys, member)
-        return _handle(view, caller, group, {}, {}, _ack_errors(acks, errors))
+        return _fetch_response(view, caller, group, {}, {}, _ack_errors(acks, errors))
     only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
     fetch = ShareFetch(
         tuple(key for key in keys if key not in denied),
@@ -84,7 +84,7 @@ async def share_fetch(
         whole_batches=field(request, "share_acquire_mode", BATCHES) == BATCHES,
     )
     try:
-        fetched = await _take_while_authorized(view, caller, group, fetch, acknowledgements)
+        fetched = await _acquire_while_authorized(view, caller, group, fetch, acknowledgements)
     except ApiError as refused:
         if refused.error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
             return _refusal(refused)
@@ -94,14 +94,14 @@ async def share_fetch(
     }
     charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
     failed = {key: error for key, error in fetched.refused.items() if error.error not in _HIDDEN} | denied
-    return _handle(view, caller, group, records, failed, _ack_errors(acks, fetched.settled))
+    return _fetch_response(view, caller, group, records, failed, _ack_errors(acks, fetched.settled))
 
 
 def _denied(
     view: BrokerView, caller: KafkaClient, keys: Sequence[SharePartitionKey]
 ) -> dict[SharePartitionKey, ApiError]:
     """Return the partitions of a session that the client may not read. A request names only those that are new."""
-    if not caller.is_judged:
+    if not caller.evaluates_acls:
         return {}
     topics = filter(None, map(view.image.topic_by_id, {key.topic_id for key in keys}))
     denied = {topic.topic_id for topic in topics if not caller.is_permitted("read", "topic", topic.name)}
@@ -109,7 +109,7 @@ def _denied(
     return {key: refused for key in keys if key.topic_id in denied}
 
 
-async def _take_while_authorized(
+async def _acquire_while_authorized(
     view: BrokerView, caller: KafkaClient, group: str, fetch: ShareFetch, acknowledgements: list[AcknowledgementBatch]
 ) -> ShareFetchResult:
     """Acquire records. Raises ApiError if the client loses a permission meanwhile."""
@@ -212,15 +212,15 @@ def _acknowledgements(
         first, last, types = batch.first_offset, batch.last_offset, batch.acknowledge_types
         if not before < first <= last or last - first >= JOBS_MAX or len(types) not in (1, last - first + 1):
             raise ValueError("offsets that do not rise, or as many types as offsets")
-        if any(kind not in _HOW or (kind == RENEW and not renews) for kind in types):
+        if any(kind not in _ACKNOWLEDGE_TYPES or (kind == RENEW and not renews) for kind in types):
             raise ValueError("an unknown type")
         before = last
         if len(types) == 1:
-            yield AcknowledgementBatch(key, first, last, _HOW[types[0]], member=member)
+            yield AcknowledgementBatch(key, first, last, _ACKNOWLEDGE_TYPES[types[0]], member=member)
             continue
         for kind, group in groupby(enumerate(types, first), key=lambda each: each[1]):
             offsets = [offset for offset, _ in group]
-            yield AcknowledgementBatch(key, offsets[0], offsets[-1], _HOW[kind], member=member)
+            yield AcknowledgementBatch(key, offsets[0], offsets[-1], _ACKNOWLEDGE_TYPES[kind], member=member)
 
 
 def _ack_errors(
@@ -248,7 +248,7 @@ def _refusal(refused: ApiError) -> ResponseFields:
     }
 
 
-def _handle(
+def _fetch_response(
     view: BrokerView,
     caller: KafkaClient,
     group: str,
@@ -260,7 +260,7 @@ def _handle(
     image = view.image
     partitions = {}
     for key in dict.fromkeys((*records, *refused, *acknowledged)):
-        taken, data = records.get(key, ((), b""))
+        acquired, data = records.get(key, ((), b""))
         error = refused.get(key)
         partitions[key] = {
             "partition_index": key.partition,
@@ -271,7 +271,8 @@ def _handle(
             "current_leader": _leader(image, key),
             "records": data,
             "acquired_records": [
-                {"first_offset": each.first, "last_offset": each.last, "delivery_count": each.attempt} for each in taken
+                {"first_offset": each.first, "last_offset": each.last, "delivery_count": each.attempt}
+                for each in acquired
             ],
         }
     return {

@@ -43,7 +43,7 @@ async def share_group_heartbeat(
         client_host=caller.host,
     )
     try:
-        response = await view.ask(beat, ShareGroupHeartbeatResponse, checked=True)
+        response = await view.call(beat, ShareGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
         response = ShareGroupHeartbeatResponse(refused.error, message=str(refused))
     assigned = None
@@ -72,7 +72,9 @@ async def share_group_describe(
     groups: list[DescribedShareGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:
-            groups += (await view.ask(ShareGroupDescribeRequest(some), ShareGroupDescribeResponse, checked=True)).groups
+            groups += (
+                await view.call(ShareGroupDescribeRequest(some), ShareGroupDescribeResponse, checked=True)
+            ).groups
         except ApiError as refused:
             groups += (DescribedShareGroup(group, refused.error, message=str(refused)) for group in some)
     operations = group_operations(request.include_authorized_operations)
@@ -124,8 +126,8 @@ async def _described(view: BrokerView, group: KafkaMessage) -> ResponseFields:
     if group.topics is not None:
         wanted = tuple(OffsetPartition(each.topic_name, number) for each in group.topics for number in each.partitions)
     try:
-        asked = DescribeShareOffsetsRequest(group.group_id, wanted)
-        response = await view.ask(asked, DescribeShareOffsetsResponse, checked=True)
+        internal_request = DescribeShareOffsetsRequest(group.group_id, wanted)
+        response = await view.call(internal_request, DescribeShareOffsetsResponse, checked=True)
     except ApiError as refused:
         response = DescribeShareOffsetsResponse(refused.error, message=str(refused))
     return {
@@ -146,8 +148,8 @@ async def alter_share_group_offsets(
         for each in topic.partitions
     )
     try:
-        asked = AlterShareOffsetsRequest(request.group_id, starts)
-        response = await view.ask(asked, AlterShareOffsetsResponse, checked=True)
+        internal_request = AlterShareOffsetsRequest(request.group_id, starts)
+        response = await view.call(internal_request, AlterShareOffsetsResponse, checked=True)
     except ApiError as refused:
         response = AlterShareOffsetsResponse(refused.error, message=str(refused))
     return {
@@ -182,8 +184,10 @@ async def delete_share_group_offsets(
 ) -> ResponseFields:
     """Answer DeleteShareGroupOffsets."""
     try:
-        asked = DeleteShareOffsetsRequest(request.group_id, tuple(topic.topic_name for topic in request.topics))
-        response = await view.ask(asked, DeleteShareOffsetsResponse, checked=True)
+        internal_request = DeleteShareOffsetsRequest(
+            request.group_id, tuple(topic.topic_name for topic in request.topics)
+        )
+        response = await view.call(internal_request, DeleteShareOffsetsResponse, checked=True)
     except ApiError as refused:
         response = DeleteShareOffsetsResponse(refused.error, message=str(refused))
     topics = [

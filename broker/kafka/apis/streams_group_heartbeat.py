@@ -58,7 +58,7 @@ async def streams_group_heartbeat(
             client_id=header.client_id,
             client_host=caller.host,
         )
-        response = await view.ask(beat, StreamsGroupHeartbeatResponse, checked=True)
+        response = await view.call(beat, StreamsGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
         response = StreamsGroupHeartbeatResponse(refused.error, message=str(refused))
     return {
@@ -146,7 +146,7 @@ async def streams_group_describe(
     groups: list[DescribedStreamsGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:
-            described = await view.ask(StreamsGroupDescribeRequest(some), StreamsGroupDescribeResponse, checked=True)
+            described = await view.call(StreamsGroupDescribeRequest(some), StreamsGroupDescribeResponse, checked=True)
             groups += described.groups
         except ApiError as refused:
             groups += (DescribedStreamsGroup(group, refused.error, message=str(refused)) for group in some)

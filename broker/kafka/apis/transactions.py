@@ -43,10 +43,10 @@ RAISES_EPOCH_SINCE = 5
 """First version of EndTxn that raises the producer's epoch."""
 
 
-async def ask_coordinator(view: BrokerView, header: RequestHeader, request: TransactionRequest) -> TransactionResponse:
+async def call_coordinator(view: BrokerView, header: RequestHeader, request: TransactionRequest) -> TransactionResponse:
     """Return the coordinator's response, with an error that this version's clients know."""
     try:
-        response = await view.ask(request, TransactionResponse, checked=True)
+        response = await view.call(request, TransactionResponse, checked=True)
     except ApiError as refused:
         response = TransactionResponse(refused.error, message=str(refused))
     if response.error is ErrorCode.PRODUCER_FENCED and header.version < _FENCED_SINCE[header.key]:
@@ -68,15 +68,15 @@ async def add_partitions_to_txn(
     }
     error = ErrorCode.OPERATION_NOT_ATTEMPTED
     if not missing:
-        asked = AddToTransactionRequest(
+        internal_request = AddToTransactionRequest(
             request.v3_and_below_transactional_id,
             request.v3_and_below_producer_id,
             request.v3_and_below_producer_epoch,
             tuple(named),
         )
-        error = (await ask_coordinator(view, header, asked)).error
+        error = (await call_coordinator(view, header, internal_request)).error
         if not error:
-            view.late_ends.added(asked.transactional_id, caller)
+            view.end_txn_fence.added(internal_request.transactional_id, caller)
 
     def result(name: str, number: int) -> ResponseFields:
         unknown = (name, number) in missing
@@ -96,18 +96,18 @@ async def end_txn(
 ) -> ResponseFields:
     """Answer EndTxn. Since version 5, it raises the producer's epoch, and the answer has the new one (KIP-890)."""
     raises_epoch = header.version >= RAISES_EPOCH_SINCE
-    if not raises_epoch and view.late_ends.is_late(request.transactional_id, caller):
+    if not raises_epoch and view.end_txn_fence.is_late(request.transactional_id, caller):
         raise CloseConnection(
             f"an EndTxn of {request.transactional_id!r} came over an older connection than its transaction"
         )
-    asked = EndTransactionRequest(
+    internal_request = EndTransactionRequest(
         request.transactional_id,
         request.producer_id,
         request.producer_epoch,
         commits=request.committed,
         version=RAISES_EPOCH if raises_epoch else 0,
     )
-    response = await ask_coordinator(view, header, asked)
+    response = await call_coordinator(view, header, internal_request)
     if not raises_epoch or response.producer_id is None:
         return {"error_code": response.error}
     return {
@@ -121,7 +121,7 @@ async def describe_transactions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer DescribeTransactions for the ids that this broker coordinates (KIP-664)."""
-    listed = await view.ask(ListTransactionsRequest(), ListTransactionsResponse)
+    listed = await view.call(ListTransactionsRequest(), ListTransactionsResponse)
     known = {each.transactional_id: each for each in listed.transactions}
     described = []
     for name in request.transactional_ids:
@@ -159,7 +159,7 @@ async def list_transactions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer ListTransactions for the ids that this broker coordinates (KIP-664, KIP-994)."""
-    listed = await view.ask(ListTransactionsRequest(), ListTransactionsResponse)
+    listed = await view.call(ListTransactionsRequest(), ListTransactionsResponse)
     states, producers = set(request.state_filters), set(request.producer_id_filters)
     older_ms = field(request, "duration_filter", -1)
     pattern = field(request, "transactional_id_pattern")
@@ -203,23 +203,23 @@ async def init_producer_id(
     Producers without transactions raise the epoch of a known id themselves (KIP-360).
     """
     if request.transactional_id is not None:
-        return await _take_over(view, header, request)
+        return await _init_transactional(view, header, request)
     try:
-        given = await view.ask(InitProducerIdRequest(), InitProducerIdResponse)
+        given = await view.call(InitProducerIdRequest(), InitProducerIdResponse)
     except ApiError as refused:
         return _identity(refused.error, -1, -1)
     return _identity(ErrorCode.NONE, given.producer_id, given.producer_epoch)
 
 
-async def _take_over(view: BrokerView, header: RequestHeader, request: KafkaMessage) -> ResponseFields:
+async def _init_transactional(view: BrokerView, header: RequestHeader, request: KafkaMessage) -> ResponseFields:
     """Give a transactional id to this producer."""
     known = (field(request, "producer_id", -1), field(request, "producer_epoch", -1))
-    asked = InitTransactionsRequest(
+    internal_request = InitTransactionsRequest(
         request.transactional_id,
         max(0, milliseconds(request.transaction_timeout)),
         *(number if number >= 0 else None for number in known),
     )
-    given = await ask_coordinator(view, header, asked)
+    given = await call_coordinator(view, header, internal_request)
     if given.producer_id is None or given.producer_epoch is None:
         return _identity(given.error, -1, -1)
     return _identity(given.error, given.producer_id, given.producer_epoch)
@@ -233,11 +233,11 @@ async def describe_producers(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer DescribeProducers (KIP-664)."""
-    asked: list[tuple[TopicId, int]] = []
+    partitions: list[tuple[TopicId, int]] = []
     for topic in request.topics:
         known = view.image.topics.get(topic.name)
-        asked += ((NO_TOPIC if known is None else known.topic_id, number) for number in topic.partition_indexes)
-    response = await view.ask(DescribeProducersRequest(tuple(asked)), DescribeProducersResponse)
+        partitions += ((NO_TOPIC if known is None else known.topic_id, number) for number in topic.partition_indexes)
+    response = await view.call(DescribeProducersRequest(tuple(partitions)), DescribeProducersResponse)
     results = iter(response.partitions)
     return {
         "topics": [
@@ -295,9 +295,9 @@ async def _write(view: BrokerView, marker: KafkaMessage, topic: str, partition: 
         error = ErrorCode.INVALID_REQUEST
     else:
         epochs = marker.producer_epoch, marker.coordinator_epoch
-        asked = AbortHangingRequest(topic, partition, marker.producer_id, *epochs)
+        internal_request = AbortHangingRequest(topic, partition, marker.producer_id, *epochs)
         try:
-            await view.ask(asked, AbortHangingResponse, checked=True)
+            await view.call(internal_request, AbortHangingResponse, checked=True)
         except ApiError as refused:
             error = refused.error
     return {"partition_index": partition, "error_code": error}

@@ -32,14 +32,14 @@ async def describe_credentials(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
 ) -> ResponseFields:
     """Answer DescribeUserScramCredentials: mechanisms and iterations, but no keys."""
-    asked = Counter(user.name for user in request.users or ())
+    requested = Counter(user.name for user in request.users or ())
     try:
-        found = await view.ask(ListUsersRequest(tuple(asked) or None), ListUsersResponse, checked=True)
+        found = await view.call(ListUsersRequest(tuple(requested) or None), ListUsersResponse, checked=True)
     except ApiError as refused:
         error, message = failed(refused)
         return {"error_code": error, "error_message": message, "results": []}
     known = {user.name: user.mechanisms for user in found.users}
-    results = [_described(name, known.get(name), asked[name]) for name in asked or known]
+    results = [_described(name, known.get(name), requested[name]) for name in requested or known]
     return {"error_code": ErrorCode.NONE, "error_message": None, "results": results}
 
 
@@ -49,8 +49,8 @@ def _described(name: str, mechanisms: tuple[tuple[Mechanism, int], ...] | None, 
         result = _result(name, ErrorCode.DUPLICATE_RESOURCE, f"{name} is in the request twice")
     elif mechanisms is None:
         result = _result(name, ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name}")
-    told = () if times > 1 or mechanisms is None else mechanisms
-    infos = [{"mechanism": _NUMBERS[mechanism], "iterations": iterations} for mechanism, iterations in told]
+    reported = () if times > 1 or mechanisms is None else mechanisms
+    infos = [{"mechanism": _NUMBERS[mechanism], "iterations": iterations} for mechanism, iterations in reported]
     return {**result, "credential_infos": infos}
 
 
@@ -71,7 +71,7 @@ async def alter_credentials(
     valid = [change for name, change in changes.items() if name not in results]
     for piece in pieces(valid, AT_ONCE):
         try:
-            altered = await view.ask(AlterUsersRequest(piece), UsersAltered)
+            altered = await view.call(AlterUsersRequest(piece), UsersAltered)
         except ApiError as refused:
             results |= {change.name: _result(change.name, *failed(refused)) for change in piece}
             continue

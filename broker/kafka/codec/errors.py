@@ -47,9 +47,9 @@ def encode_error(key: ApiKey, version: int, error: ErrorCode, request: KafkaMess
 
 
 def refused_element(
-    key: ApiKey, version: int, array: tuple[str, ...], asked: KafkaMessage, error: ErrorCode
+    key: ApiKey, version: int, array: tuple[str, ...], requested: KafkaMessage, error: ErrorCode
 ) -> ResponseFields:
-    """Return the element of a response that refuses ``asked``, one of the things that the request names.
+    """Return the element of a response that refuses ``requested``, one of the things that the request names.
 
     ``array`` is the path to the response's array.
     """
@@ -58,15 +58,15 @@ def refused_element(
     schema = load_response_schema(key, version)
     for name in array:
         schema = next(inner for found, inner in _arrays(schema) if found == name)
-    return _refused(schema, asked, error)
+    return _refused(schema, requested, error)
 
 
-def _each_refused(schema: Any, asked: KafkaMessage, error: ErrorCode) -> ResponseFields | None:
-    """Return the array with an error for each thing that is named in ``asked``, or None if that names nothing."""
+def _each_refused(schema: Any, requested: KafkaMessage, error: ErrorCode) -> ResponseFields | None:
+    """Return the array with an error for each thing that is named in ``requested``, or None if that names nothing."""
     for name, inner in _arrays(schema):
         if not _can_have_errors(inner):
             continue
-        for given in (getattr(asked, name, None), *(getattr(asked, each.name) for each in fields(asked))):
+        for given in (getattr(requested, name, None), *(getattr(requested, each.name) for each in fields(requested))):
             if isinstance(given, tuple) and given:
                 elements = [_refused(inner, each, error) for each in given]
                 return {name: elements} if any(map(_has_error, elements)) else None
@@ -78,20 +78,20 @@ def _has_error(response: ResponseFields) -> bool:
     return any(name in response for name in _ERRORS) or any(_has_error(each) for array in arrays for each in array)
 
 
-def _refused(schema: Any, asked: Any, error: ErrorCode) -> ResponseFields:
-    """Return the fields of one element, with the names and numbers of what was ``asked``, which may be one of them."""
+def _refused(schema: Any, requested: Any, error: ErrorCode) -> ResponseFields:
+    """Return the fields of one element, with the names and numbers of what was ``requested``, which may be one of them."""
     response = {each.name: _nothing(each) for each in fields(schema) if "tag" not in each.metadata}
     if _names_errors(schema):
         response[_error_field(schema)] = error
-    if hasattr(asked, "__dataclass_fields__"):
-        response |= {name: given for name in _plain(schema) if (given := getattr(asked, name, None)) is not None}
-        if hasattr(asked, "partition") and "partition_index" in response:  # in Fetch
-            response["partition_index"] = asked.partition
+    if hasattr(requested, "__dataclass_fields__"):
+        response |= {name: given for name in _plain(schema) if (given := getattr(requested, name, None)) is not None}
+        if hasattr(requested, "partition") and "partition_index" in response:  # in Fetch
+            response["partition_index"] = requested.partition
         if not _names_errors(schema):
-            response |= _each_refused(schema, asked, error) or {}
-    elif asked is not None:
-        kind = str if isinstance(asked, str) else int
-        response[next(name for name in _plain(schema) if isinstance(response.get(name), kind))] = asked
+            response |= _each_refused(schema, requested, error) or {}
+    elif requested is not None:
+        kind = str if isinstance(requested, str) else int
+        response[next(name for name in _plain(schema) if isinstance(response.get(name), kind))] = requested
     return response
 
 

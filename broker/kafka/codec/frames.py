@@ -176,7 +176,7 @@ _KINDS = {
 class RequestHeader(NamedTuple):
     """A request's header.
 
-    ``body_at`` is the position of the body. ``served`` is False for an unsupported version of ApiVersions.
+    ``body_at`` is the position of the body. ``is_supported`` is False for an unsupported version of ApiVersions.
     """
 
     key: ApiKey
@@ -184,7 +184,7 @@ class RequestHeader(NamedTuple):
     correlation_id: int
     client_id: str
     body_at: int
-    served: bool = True
+    is_supported: bool = True
 
 
 def read_header(frame: memoryview) -> RequestHeader:
@@ -203,7 +203,7 @@ def read_header(frame: memoryview) -> RequestHeader:
     oldest, newest, flexible_since = SUPPORTED_VERSIONS[key]
     if not oldest <= version <= newest:
         if key is _API_VERSIONS:
-            return RequestHeader(key, version, correlation_id, "", len(frame), served=False)
+            return RequestHeader(key, version, correlation_id, "", len(frame), is_supported=False)
         if not advertised(key)[0] <= version <= newest:
             raise Malformed(f"{key.name} is supported in versions {oldest} to {newest}, not in {version}")
     client_id = cursor.string(False) or ""  # not compact in any version, so that every broker can read it

@@ -312,9 +312,9 @@ _DURATIONS = {"timedelta_i32": ">i", "timedelta_i64": ">q"}
 _MILLISECOND = timedelta(milliseconds=1)
 
 
-def _time(moment: datetime | None) -> bytes:
+def _time(timestamp: datetime | None) -> bytes:
     """Encode a time in milliseconds since 1970. Kafka writes -1 for none."""
-    return struct.pack(">q", -1 if moment is None else round(moment.timestamp() * 1000))
+    return struct.pack(">q", -1 if timestamp is None else round(timestamp.timestamp() * 1000))
 
 
 def _primitive(kind: str, flexible: bool) -> FieldWriter:

@@ -9,7 +9,7 @@ import uvloop
 from aiohttp import web
 
 from ottla.broker.network import http_listener as guard_module
-from ottla.broker.network.http_listener import ConnectionLimiter, note_speech
+from ottla.broker.network.http_listener import ConnectionLimiter, limiter_middleware
 from ottla.raft.peers.session import has_proved
 
 
@@ -18,7 +18,7 @@ class Gate:
 
     def __init__(self, *, connections_max: int = 2, handshake_s: float = 60, **more: Any) -> None:
         self.guard: ConnectionLimiter | None = None
-        self.app = web.Application(middlewares=[note_speech(lambda: self.guard)])
+        self.app = web.Application(middlewares=[limiter_middleware(lambda: self.guard)])
         self.app.router.add_get("/internal/node", self.be_node)
         self.app.router.add_get("/{tail:.*}", self.hello)
         self.limits = {"connections_max": connections_max, "handshake_s": handshake_s, **more}

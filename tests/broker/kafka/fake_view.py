@@ -28,7 +28,7 @@ class FakeView:
 
     def __init__(self, response: Any = None, *, addresses: dict[int, AdvertisedAddress] | None = None) -> None:
         self.response = response
-        self.late_ends = EndTxnFence()
+        self.end_txn_fence = EndTxnFence()
         self.api = SimpleNamespace(meter=QuotaManager(), now_s=lambda: 0.0)
         self.asked: list[Any] = []
         self._addresses = {BrokerId(n): a for n, a in (addresses or {1: AdvertisedAddress("h", 9092)}).items()}
@@ -44,7 +44,7 @@ class FakeView:
             topic_by_id=lambda topic_id: topic if topic_id == TOPIC_ID else None,
         )
 
-    async def ask(self, request: Any, response: Any, *, checked: bool = False) -> Any:
+    async def call(self, request: Any, response: Any, *, checked: bool = False) -> Any:
         self.asked.append(request)
         if isinstance(self.response, ErrorCode):
             raise ApiError(self.response, "no")

@@ -137,21 +137,21 @@ class FakeDoor:
 
     def closed(self, connection: KafkaConnection) -> None: ...
 
-    def taken(self, size: int) -> bool:
+    def request_received(self, size: int) -> bool:
         self.inflight += size
         return self.has_room is None
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         assert self.has_room is not None
         await self.has_room.wait()
 
-    def given(self, size: int) -> None:
+    def request_completed(self, size: int) -> None:
         self.inflight -= size
 
-    def unsent(self, change: int) -> None:
+    def count_unsent(self, change: int) -> None:
         self.unsent_bytes += change
 
-    def holds(self, change: int) -> None:
+    def count_partial(self, change: int) -> None:
         self.partial += change
 
 
@@ -595,7 +595,7 @@ async def test_a_finishing_connection_ends_once_after_its_last_usual_answer() ->
     story.connection.resume_writing()
     await settle()
     assert story.transport.ended
-    story.connection._go_on()  # the transport refuses a second end
+    story.connection._advance()  # the transport refuses a second end
 
 
 async def test_a_failed_write_ends_the_connection_and_spares_the_replica(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -33,7 +33,7 @@ class Silent:
         self.busy = busy
         self.ended = asyncio.Event()
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         self.ended.set()
 
 
@@ -44,7 +44,7 @@ def door_of(tmp_path: Path, inflight: int = MAX, **served: Any) -> KafkaServer:
     settings = load_settings({"data": str(tmp_path), "kafka": "127.0.0.1:0", "inflight_bytes_max": 256 << 20})
     door = KafkaServer(settings, Metrics(), budgets(inflight))
     view: Any = SimpleNamespace(api=SimpleNamespace(meter=QuotaManager()))
-    door._served = KafkaComponents(view, served.get("has_room", lambda: True), nothing)
+    door._components = KafkaComponents(view, served.get("has_room", lambda: True), nothing)
     door._metadata = view
     return door
 
@@ -93,7 +93,7 @@ async def test_who_was_about_to_come_in_is_not_let_in_where_the_door_finishes(tm
 async def test_the_next_request_waits_for_room_in_the_node(
     tmp_path: Path, inflight: int, disk: bool, room: bool
 ) -> None:
-    assert door_of(tmp_path, inflight, has_room=lambda: disk).taken(5) == room
+    assert door_of(tmp_path, inflight, has_room=lambda: disk).request_received(5) == room
 
 
 @pytest.mark.parametrize("version", [0, 3])
@@ -106,7 +106,7 @@ async def test_a_connection_that_cannot_be_closed_keeps_no_other_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Broken(Silent):
-        def hang_up(self) -> None:
+        def disconnect(self) -> None:
             raise AssertionError("a bug of ours")
 
     monkeypatch.setattr(door_module, "SWEEP_S", 0.0)

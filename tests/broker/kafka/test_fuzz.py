@@ -64,7 +64,7 @@ def swallow(frame: bytes) -> None:
             decode_produce(view, header.body_at, header.version)
         elif header.key is ApiKey.FETCH:
             decode_fetch(view, header.body_at, header.version, {})
-        elif header.served:
+        elif header.is_supported:
             decode(header.key, header.version, view[header.body_at :])
     except Malformed:
         pass

@@ -34,7 +34,7 @@ class FakeView:
     def image(self) -> "FakeView":
         return self
 
-    async def ask(self, request: Any, response: Any) -> MetadataResponse:
+    async def call(self, request: Any, response: Any) -> MetadataResponse:
         self.asked += 1
         leader: Any = self.quorum_leader
         return MetadataResponse("c", self.index, BrokerId(1), leader, 1, (), self.topics)
@@ -100,9 +100,9 @@ async def test_an_answer_is_only_for_the_listener_that_was_asked() -> None:
 
 
 async def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metadata, "REMEMBERED_BYTES_MAX", 4_000)
+    monkeypatch.setattr(metadata, "CACHE_BYTES_MAX", 4_000)
     responses = MetadataHandler(FakeView())  # type: ignore[arg-type]
     for number in range(200):
         await responses.handle(KafkaClient("", ""), 4, request(f"topic-{number}"), 0, aside)
-        held = sum(len(key.asked) + len(body) for key, (_, body, _) in responses._remembered.items())
+        held = sum(len(key.request_body) + len(body) for key, (_, body, _) in responses._cache.items())
         assert 0 < held <= 4_000

@@ -44,7 +44,7 @@ class FakeView:
     def image(self) -> "FakeView":
         return self
 
-    async def ask(self, request: Any, response: Any) -> DescribeConfigsResponse:
+    async def call(self, request: Any, response: Any) -> DescribeConfigsResponse:
         self.asked += 1
         return DescribeConfigsResponse(())
 

@@ -193,7 +193,7 @@ class Slow:
     def finish(self) -> None:
         self.told.append("finish")
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         self.told.append("hang up")
 
 

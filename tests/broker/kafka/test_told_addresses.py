@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.kafka.request_context import AdvertisedAddress, BrokerView, KafkaClient, told_controller
+from ottla.broker.kafka.request_context import AdvertisedAddress, BrokerView, KafkaClient, advertised_controller
 from ottla.log.model import BrokerId
 from ottla.protocol.metadata import MetadataResponse
 from ottla.raft.metadata.image import KAFKA, KAFKA_EXTERNAL, Listener
@@ -71,4 +71,7 @@ def test_there_is_always_a_controller(
     quorum_leader: BrokerId | None, reachable: tuple[int, ...], expected: int
 ) -> None:
     response = MetadataResponse("c", 1, ONE, quorum_leader, 1, (), ())  # type: ignore[arg-type]
-    assert told_controller(response, {BrokerId(number): AdvertisedAddress("h", 1) for number in reachable}) == expected
+    assert (
+        advertised_controller(response, {BrokerId(number): AdvertisedAddress("h", 1) for number in reachable})
+        == expected
+    )

@@ -203,11 +203,11 @@ async def test_barriers_do_not_crowd_the_control_stream(channel, controllers):
         return Slow(node)
 
     channel._dial = dial
-    asking = [asyncio.create_task(channel.barrier(60)) for _ in range(ControlStream.questions_max)]
+    asking = [asyncio.create_task(channel.barrier(60)) for _ in range(ControlStream.requests_max)]
     await turns(20)
-    assert most <= ControlStream.questions_max - RESULT_WINDOW, "there is room for every command"
+    assert most <= ControlStream.requests_max - RESULT_WINDOW, "there is room for every command"
     gate.set()
-    assert await asyncio.gather(*asking) == [7] * ControlStream.questions_max
+    assert await asyncio.gather(*asking) == [7] * ControlStream.requests_max
 
 
 async def test_no_leader_is_waited_for(channel, controllers):

@@ -12,7 +12,7 @@ from aiohttp import ClientSession, web
 from hypothesis import given, strategies as st
 from msgspec.structs import replace
 
-from ottla.broker.kafka.connection import WRONG_DOOR
+from ottla.broker.kafka.connection import WRONG_PORT_RESPONSE
 from ottla.log.environment.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterSet
@@ -348,7 +348,7 @@ async def test_a_moved_node_is_found_whose_vote_is_not_committed_yet(tmp_path: P
 async def test_a_wrong_port_in_the_list_says_so(tmp_path: Path) -> None:
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        writer.write(WRONG_DOOR.format(port=7080).encode())
+        writer.write(WRONG_PORT_RESPONSE.format(port=7080).encode())
         writer.close()
 
     async with starting(tmp_path, b"s") as ((node,), session), await asyncio.start_server(handle, "127.0.0.1") as door:
