@@ -131,7 +131,7 @@ def _accepts(level: int, what: ConfigResourceType, name: str, value: str) -> boo
         return False
     if level >= CANONICAL_CONFIGS_LEVEL:
         value = canonical(rule, value)
-    return rule.why_illegal(value if what == "group" else normalized_value(value, level)) is None
+    return rule.validation_error(value if what == "group" else normalized_value(value, level)) is None
 
 
 # --- configs ----------------------------------------------------------------------------------------------------------
@@ -202,7 +202,7 @@ class ConfigsApi:
         settings = topic_settings(self._manager.image, topic, self._manager.local)
         rules = tables_at(level_to_use(self._manager.image)).topic
         return tuple(
-            ConfigEntry(key, setting.value, setting.source, rules[key].kind, rules[key].says)
+            ConfigEntry(key, setting.value, setting.source, rules[key].kind, rules[key].description)
             for key, setting in settings.items()
             if key != INTERNAL_SEGMENT_BYTES or setting.source == "topic"
         )
@@ -215,7 +215,7 @@ class ConfigsApi:
         for key, rule in sorted(tables_at(level_to_use(self._manager.image)).broker.items()):
             source = "broker" if key in own else "cluster" if key in cluster else "default"
             value = canonical(rule, own.get(key, cluster.get(key, rule.default)))
-            entries.append(ConfigEntry(key, value, source, rule.kind, rule.says))
+            entries.append(ConfigEntry(key, value, source, rule.kind, rule.description))
         return entries
 
     def _of_settings(self) -> list[ConfigEntry]:

@@ -7,7 +7,7 @@ import msgspec
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import MAX_COMMAND_BYTES, Body, Command, decode_command, encode_command
-from ottla.raft.metadata.feature_levels import level_to_use, why_too_early
+from ottla.raft.metadata.feature_levels import feature_level_error, level_to_use
 from ottla.raft.metadata.image import MetadataImage, Topic
 from ottla.raft.metadata.results import CommandResult, Refused as QuorumRefused
 from ottla.raft.metadata.state_machine import UNKNOWN_COMMAND, decide
@@ -52,7 +52,7 @@ class ControllerClient:
 
         Returns its result and index, once this node has applied it. Raises ApiError.
         """
-        if (reason := why_too_early(body, self.level)) is not None:
+        if (reason := feature_level_error(body, self.level)) is not None:
             raise ApiError(ErrorCode.UNSUPPORTED_VERSION, reason)  # an older controller would end the stream
         _refuse_unreadable(body)
         if validate_only:

@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from ottla.broker.errors import ApiError
-from ottla.log.directory.log_move import check_room
+from ottla.log.directory.log_move import check_free_space
 from ottla.log.directory.manager import LogManager
 from ottla.log.environment.scheduling import in_turns
 from ottla.log.errors import LogError
@@ -148,6 +148,6 @@ class LogDirectoriesApi:
         if target is self._logs.home_of(replica.name) or (move is not None and move.target is target):
             return
         try:
-            await self._manager.run_blocking(partial(check_room, target, replica.log.size_bytes))
+            await self._manager.run_blocking(partial(check_free_space, target, replica.log.size_bytes))
         except (LogError, OSError) as error:
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error

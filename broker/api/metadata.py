@@ -9,7 +9,7 @@ from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.raft.metadata.image import ANY_REPLICA, KAFKA, KAFKA_EXTERNAL, Broker, MetadataImage, Topic
-from ottla.raft.metadata.topic_decisions import why_illegal_name
+from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
@@ -164,7 +164,7 @@ class MetadataApi:
 def _missing(name: str, failure: ApiError | None) -> TopicMetadata:
     if failure is not None:
         return TopicMetadata(failure.error, name, None, message=str(failure))
-    if (reason := why_illegal_name(name)) is not None:
+    if (reason := topic_name_error(name)) is not None:
         return TopicMetadata(ErrorCode.INVALID_TOPIC_EXCEPTION, name, None, message=reason)
     return TopicMetadata(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, name, None, message=f"there is no topic {name}")
 

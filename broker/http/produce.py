@@ -16,7 +16,7 @@ from ottla.client.producer import Producer, RecordMetadata
 from ottla.protocol.json_text import documents, plain_words
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.text_files import read_text
-from ottla.raft.metadata.topic_decisions import why_illegal_name
+from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from .authentication import current_caller
 from .memory import parse_body
@@ -185,7 +185,7 @@ def read_transaction(body: bytes) -> list[TopicRecord]:
 
 
 def _placed(place: str, body: RecordBody) -> TopicRecord:
-    reason = "topic is missing" if body.topic is None else why_illegal_name(body.topic)
+    reason = "topic is missing" if body.topic is None else topic_name_error(body.topic)
     if body.topic in INTERNAL_TOPICS:
         reason = f"{body.topic} is an internal topic"
     if reason is not None or body.topic is None:

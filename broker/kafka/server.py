@@ -444,7 +444,7 @@ class KafkaListener:
         session_ms_max = settings.connections_max_reauth_ms
         logins = SaslAuthenticator(lambda: components.manager.image, secret, clock, rng, session_ms_max, issued)
         self.server.serve(
-            KafkaComponents(view, lambda: components.logs.has_room, components.logs.wait_for_room, logins)
+            KafkaComponents(view, lambda: components.logs.has_capacity, components.logs.wait_for_capacity, logins)
         )
         components.on_security.append(self.server.security_changed)
         components.api.clients.ports.append(self.server.connections)

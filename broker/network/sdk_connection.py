@@ -163,10 +163,10 @@ class DiskBackpressure(Protocol):
     """Reports whether the disk keeps up with the appended data."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether more data may be appended now."""
 
-    async def wait_for_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until more data may be appended."""
 
 
@@ -286,7 +286,7 @@ class SdkConnection:
             timing = RequestTiming(self._metrics[None], self._caller, received_s)
             self._respond_later(error.correlation_id, _refusal(str(error)), timing, len(message))
         is_full = self._own.full or (self._total.full and not self._is_node) or not self._stream.writable
-        if is_full or self._pause_s or not self._disk.has_room or self._postponed:
+        if is_full or self._pause_s or not self._disk.has_capacity or self._postponed:
             self._stream.pause()
             self._waiting = asyncio.create_task(self._resume_reading())
 
@@ -306,7 +306,7 @@ class SdkConnection:
             if not self._is_node:
                 await self._total.wait()
             with contextlib.suppress(LogError):  # each produce request reports a failed disk
-                await self._disk.wait_for_room()
+                await self._disk.wait_for_capacity()
         except Exception:  # a bug; the client would wait for ever on a stream that is not read
             log.exception("stream.failed")
             self._stop()

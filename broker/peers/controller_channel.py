@@ -51,7 +51,7 @@ from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, Refused, 
 from ottla.raft.metadata.security.commands import SecurityCommand
 from ottla.raft.peers.feature_levels import KNOWN
 from ottla.raft.peers.handshake import HandshakeRefused
-from ottla.raft.peers.identity import why_strangers
+from ottla.raft.peers.identity import cluster_mismatch
 
 log = structlog.get_logger(__name__)
 
@@ -545,7 +545,7 @@ class NodeIds:
     async def assign(self, cluster_id: str, directory_id: str) -> int:
         """Return the node id of a new node's data directory. Raises JoinDelayed or JoinRefused."""
         if cluster_id != self._formed.name:
-            if (reason := why_strangers(cluster_id, self._formed.name)) is not None:
+            if (reason := cluster_mismatch(cluster_id, self._formed.name)) is not None:
                 raise JoinDelayed(reason)  # one of the two nodes will follow the other's quorum
             raise JoinRefused(f"this node belongs to cluster {self._formed.cluster_id}, not to {cluster_id}")
         if any(voter.directory_id == directory_id for voter in self._formed.voters):

@@ -66,7 +66,7 @@ class DamagedReplicas:
             name = TopicPartition(topic.name, key.partition)
             if state.leader is not None and (key in self._set_aside or self._may_set_aside(name)):
                 if key not in self._set_aside:
-                    await manager.run_blocking(lambda: manager.logs.begin_anew(name, key.topic_id, error))
+                    await manager.run_blocking(lambda: manager.logs.quarantine_log(name, key.topic_id, error))
                     self._set_aside.add(key)
                     log.warning("partition.quarantined", partition=str(name), problem=str(error))
                 await self._channel.submit(ReplicasReturn(manager.local, epoch, (key,)), SUBMIT_S)

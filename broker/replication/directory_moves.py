@@ -112,7 +112,7 @@ class DirectoryMoves:
             else:
                 self.problems[replica] = f"the move to {requested_move.target.path} has failed: {error}"
                 log.error("move.failed", problem=str(error), **about)
-            self.logs.look_now()  # a directory may have failed
+            self.logs.wake_flusher()  # a directory may have failed
         if self._requested_moves.get(replica) is requested_move:
             del self._requested_moves[replica]
         try:

@@ -158,7 +158,7 @@ class LogCleaner:
     def _set_aside(self, partition_log: PartitionLog, count: int) -> list[Segment]:
         """Remove the first segments, also on a full disk. Raises LogError."""
         try:
-            return partition_log.set_aside_first(count)
+            return partition_log.detach_first(count)
         except StorageFull as full:
             if not isinstance(full.__cause__, OSError) or full.__cause__.errno not in NO_SPACE:
                 raise
@@ -166,11 +166,11 @@ class LogCleaner:
                 raise
         self._make_room()  # the active segment can only be removed after a new one was started
         try:
-            return partition_log.set_aside_first(count)
+            return partition_log.detach_first(count)
         except StorageFull:
             if count == 1:
                 raise
-        return partition_log.set_aside_first(count - 1)
+        return partition_log.detach_first(count - 1)
 
     def _note_gone(self, partition_log: PartitionLog, gone: Sequence[Segment]) -> None:
         self.tally.deleted_segments += len(gone)
@@ -315,7 +315,7 @@ class LogCleaner:
     ) -> bool:
         """Compact adjacent segments into one. Returns False if the log has changed meanwhile or disk space is short."""
         needed = sum(segment.size_bytes for segment in group)
-        if await self._run_blocking(self._logs.room_bytes) < needed:
+        if await self._run_blocking(self._logs.usable_bytes) < needed:
             log.warning("cleaning.no_room", partition=str(partition_log.topic_partition), needed_bytes=needed)
             return False
         interval, moves = partition_log.config.index_interval_bytes, partition_log.moves

@@ -680,7 +680,7 @@ def read_data(
     elif skips_empty:
         data = replica.log.read_without_empty(offset, size, limit)
     else:
-        data = replica.log.pass_on(offset, size, limit)
+        data = replica.log.read_zero_copy(offset, size, limit)
     replica.traffic.reads += 1
     return data
 

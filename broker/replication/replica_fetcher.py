@@ -264,7 +264,7 @@ class ReplicaFetcher:
             log.log_end_offset,
             log.latest_epoch,
             self._partition_bytes_max,
-            log.lasting_log_start,
+            log.durable_log_start,
             damaged=key in self._damaged,
         )
 
@@ -336,7 +336,7 @@ class ReplicaFetcher:
             self._damaged.discard(key)
         if not appends and step.wait:
             self._later(key)
-        elif appends or _cuts(step) or follower.reported_log_start != replica.log.lasting_log_start:
+        elif appends or _cuts(step) or follower.reported_log_start != replica.log.durable_log_start:
             self._go_on(key, replica, len(batches))  # the leader must learn what changed
 
     def _refuse_damaged(self, key: TopicIdPartition, error: LogError) -> None:
@@ -405,7 +405,7 @@ class _Named:
         return (
             replica.follower is follower
             and log.latest_epoch == self.last_epoch
-            and follower.reported_log_start == log.lasting_log_start
+            and follower.reported_log_start == log.durable_log_start
             and (not log.may_need_syncs or replica.is_durable)
         )
 

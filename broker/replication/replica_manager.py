@@ -184,7 +184,7 @@ class ReplicaManager:
         self._opener = LogOpener(run_blocking, self._tasks)
         self._remover = LogRemover(logs, run_blocking, self._tasks)
         self._deletions = DeletionWriter(self._tasks, self._write_log_starts, self._report)
-        self._group_sync = GroupSync(run_blocking, logs.look_now, lambda error: self.on_bug(error))
+        self._group_sync = GroupSync(run_blocking, logs.wake_flusher, lambda error: self.on_bug(error))
 
     # --- lookups -----------------------------------------------------------------------------------------------------
 
@@ -244,7 +244,7 @@ class ReplicaManager:
             for number, state in enumerate(topic.partitions)
             if self.local in state.replicas
         }
-        self.logs.set_aside_strays(wanted)
+        self.logs.rename_strays(wanted)
         self.logs.forget_removed(wanted)
         for topic in image.topics.values():
             for number, state in enumerate(topic.partitions):

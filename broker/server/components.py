@@ -329,7 +329,7 @@ class Components(QuorumComponents):
             ),
             beside=(self.scrubber.run, removed.run),
             must_rest=lambda: self.backup_hold.keeps,
-            make_room=self.logs.make_room,
+            make_room=self.logs.free_ballast,
         )
 
     def _make_internal(self, local: PeerIdentity, secret: bytes | None, metrics: Metrics) -> InternalStreams:

@@ -81,7 +81,7 @@ class NodeReporter:
             log_bytes=self._tally.log_bytes,
             free_bytes=self._storage.free_bytes(self._path),
             uptime_s=self._clock.monotonic() - self._started_s,
-            room_bytes=components.logs.room_bytes(),
+            room_bytes=components.logs.usable_bytes(),
             levels=KNOWN,
             cluster_level=components.cluster_level(),
             sealed=components.downgrade_guard.level == components.cluster_level() > 1,
@@ -138,7 +138,7 @@ class NodeReporter:
         yield (
             "ottla_disk_room_bytes",
             "Bytes that fit on the fullest disk above its reserve",
-            components.logs.room_bytes(),
+            components.logs.usable_bytes(),
         )
         yield (
             "ottla_log_unsynced_bytes",

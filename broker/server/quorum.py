@@ -125,7 +125,7 @@ class QuorumComponents(ABC):
             directory=self._raft,
             storage=environment.storage,
             cluster_id=formed.name,
-            look=lambda: None if self.quorum.takes_part else self.quorum.place,
+            get_position=lambda: None if self.quorum.takes_part else self.quorum.position,
             capture=self._capture,
             run_blocking=environment.run_for_raft,
         )
@@ -248,7 +248,7 @@ class QuorumComponents(ABC):
             committed=self._heard_of_commits,
             run_blocking=environment.run_for_raft,
             on_fatal=on_fatal,
-            place=place,
+            position=place,
             applied=applied,
             find_voters=self._find_voters,
         )

@@ -23,9 +23,9 @@ from ottla.raft.membership.unsafe_recovery import (
     RecoveryRefused,
     Survivor,
     SurvivorUnreachable,
-    ask_survivor,
     begin_generation,
-    why_not_lost,
+    query_survivor,
+    recovery_error,
 )
 from ottla.raft.peers.handshake import PeerIdentity
 
@@ -124,13 +124,13 @@ class UnsafeRecovery:
         others = [place for place in self._handler.addresses(self._components.members()) if place != here]
         responses = await asyncio.gather(*map(self._ask, others))
         own = await self.look("")  # only now: there may be a leader since the others were asked
-        reason = why_not_lost(own, [response for response in responses if response is not None])
+        reason = recovery_error(own, [response for response in responses if response is not None])
         if reason is not None:
             raise RecoveryRefused(reason)
         return own
 
     async def _ask(self, address: str) -> Survivor | None:
         try:
-            return await ask_survivor(self._session, url_of(address), self._handler.secret, self._rng)
+            return await query_survivor(self._session, url_of(address), self._handler.secret, self._rng)
         except SurvivorUnreachable:
             return None

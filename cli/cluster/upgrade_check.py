@@ -67,7 +67,7 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     from ottla.raft.peers.feature_levels import KNOWN
 
     level, responses = level_of(cluster), dict(responses_of(cluster))
-    unfit = KNOWN.why_unfit(level)
+    unfit = KNOWN.compatibility_error(level)
     known = f"this release knows levels {KNOWN}, and the cluster is at level {level}"
     yield UpgradeCheck("levels", unfit is None, known if unfit is None else f"This release does not fit: {unfit}.")
     silent = [f"n{node.endpoint.broker_id}" for node in cluster.nodes if node.endpoint.broker_id not in responses]

@@ -182,10 +182,10 @@ async def _survey(servers: str, secret: bytes | None) -> Survivors:
 async def _look(session: "aiohttp.ClientSession", address: str, secret: bytes | None) -> "Survivor | str":
     from ottla.log.environment.randomness import SystemRandomSource
     from ottla.raft.membership.bootstrap import url_of
-    from ottla.raft.membership.unsafe_recovery import SurvivorUnreachable, ask_survivor
+    from ottla.raft.membership.unsafe_recovery import SurvivorUnreachable, query_survivor
 
     try:
-        return await ask_survivor(session, url_of(address), secret, SystemRandomSource())
+        return await query_survivor(session, url_of(address), secret, SystemRandomSource())
     except SurvivorUnreachable as problem:
         return str(problem)
 
@@ -196,12 +196,17 @@ async def _begin(address: str, node: "Survivor", secret: bytes | None) -> None:
 
     from ottla.log.environment.randomness import SystemRandomSource
     from ottla.raft.membership.bootstrap import url_of
-    from ottla.raft.membership.unsafe_recovery import BeginRecovery, RecoveryRefused, SurvivorUnreachable, ask_survivor
+    from ottla.raft.membership.unsafe_recovery import (
+        BeginRecovery,
+        RecoveryRefused,
+        SurvivorUnreachable,
+        query_survivor,
+    )
 
     wish = BeginRecovery(node.challenge, node.cluster_id)
     async with aiohttp.ClientSession() as session:
         try:
-            begun = await ask_survivor(session, url_of(address), secret, SystemRandomSource(), wish)
+            begun = await query_survivor(session, url_of(address), secret, SystemRandomSource(), wish)
         except RecoveryRefused as refused:
             raise OttlaError(f"n{node.node_id} refused: {refused}.", code="OTTLA-RECOVERY-REFUSED") from refused
         except SurvivorUnreachable as problem:

@@ -324,9 +324,9 @@ async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:
 
 
 def _check(options: ProduceOptions) -> None:
-    from ottla.raft.metadata.topic_names import why_illegal_name
+    from ottla.raft.metadata.topic_names import topic_name_error
 
-    if (reason := why_illegal_name(options.topic)) is not None:  # also if the input has no records
+    if (reason := topic_name_error(options.topic)) is not None:  # also if the input has no records
         raise RequestFailed(ErrorCode.INVALID_TOPIC_EXCEPTION, reason)
     if options.files and (options.as_json or options.separator is not None):
         raise UsageProblem(

@@ -156,13 +156,13 @@ def _compress_gzip(data: Buffer, level: int | None) -> bytes:
 def _decompress_gzip(data: Buffer, max_bytes: int) -> bytes:
     """Decompress all members, because Java's GZIPInputStream also reads concatenated ones."""
     restored = []
-    room = max_bytes + 1
+    capacity = max_bytes + 1
     rest: Buffer = data
-    while rest and room > 0:
+    while rest and capacity > 0:
         member = zlib.decompressobj(31)
-        restored.append(member.decompress(rest, room))
-        room -= len(restored[-1])
-        if not member.eof and room > 0:
+        restored.append(member.decompress(rest, capacity))
+        capacity -= len(restored[-1])
+        if not member.eof and capacity > 0:
             raise CorruptBatch("gzip data ends early")
         rest = member.unused_data
     if not restored:
@@ -187,7 +187,7 @@ def _decompress_snappy(data: Buffer, max_bytes: int) -> bytes:
     if view[: len(XERIAL_MAGIC)] != XERIAL_MAGIC:
         return _snappy_block(view, max_bytes, max_bytes)
     parts = []
-    room = max_bytes
+    capacity = max_bytes
     position = len(XERIAL_HEADER)
     if len(view) < position:
         raise CorruptBatch("snappy data ends inside of its header")
@@ -196,16 +196,16 @@ def _decompress_snappy(data: Buffer, max_bytes: int) -> bytes:
         position += 4
         if not 0 < size <= len(view) - position:
             raise CorruptBatch(f"a snappy block claims {size} bytes, which the data does not have")
-        parts.append(_snappy_block(view[position : position + size], room, max_bytes))
-        room -= len(parts[-1])
+        parts.append(_snappy_block(view[position : position + size], capacity, max_bytes))
+        capacity -= len(parts[-1])
         position += size
     return b"".join(parts)
 
 
-def _snappy_block(block: memoryview, room: int, max_bytes: int) -> bytes:
+def _snappy_block(block: memoryview, capacity: int, max_bytes: int) -> bytes:
     import cramjam
 
-    if cramjam.snappy.decompress_raw_len(block) > room:
+    if cramjam.snappy.decompress_raw_len(block) > capacity:
         raise _too_large(Compression.SNAPPY, max_bytes)
     return bytes(cramjam.snappy.decompress_raw(block))
 
@@ -241,13 +241,13 @@ def _decompress_zstd(data: Buffer, max_bytes: int) -> bytes:
 
     decompressor = zstandard.ZstdDecompressor(max_window_size=ZSTD_WINDOW_MAX)
     restored = []
-    room = max_bytes + 1
+    capacity = max_bytes + 1
     with decompressor.stream_reader(data, read_across_frames=True) as reader:
-        while room > 0 and (piece := reader.read(min(room, CHUNK))):
+        while capacity > 0 and (piece := reader.read(min(capacity, CHUNK))):
             restored.append(piece)
-            room -= len(piece)
-    if room > 0:
-        _check_whole_zstd(data, max_bytes + 1 - room)
+            capacity -= len(piece)
+    if capacity > 0:
+        _check_whole_zstd(data, max_bytes + 1 - capacity)
     return b"".join(restored)
 
 

@@ -215,15 +215,15 @@ def _alike(data: bytes, layout: _Layout, count: int, first: int) -> int:
     some that have equal bytes break one of the other two rules.
     """
     position, stride = layout.position, layout.end - layout.position
-    for place in layout.shared:
-        column = data[place : position + count * stride : stride]
+    for index in layout.shared:
+        column = data[index : position + count * stride : stride]
         if column != column[:1] * count:
             count -= len(column.lstrip(column[:1]))
     columns = [(layout.offset_at, FIRST_BYTES)]
     if first >= ONE_BYTE_OFFSETS:
         columns.append((layout.offset_at + 1, SECOND_BYTES))
-    for place, expected in columns:
-        if data[place : position + count * stride : stride] != expected[first : first + count]:
+    for span, expected in columns:
+        if data[span : position + count * stride : stride] != expected[first : first + count]:
             return 0
     return count if data[layout.time_at : position + count * stride : stride].isascii() else 0
 

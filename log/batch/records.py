@@ -31,11 +31,11 @@ from .record_decoder import DecodedColumns, decode_records
 
 _OFFSET = struct.Struct(">q")
 _INT32 = struct.Struct(">i")
-_PLACE = struct.Struct(">qii")
+_LOG_FIELDS = struct.Struct(">qii")
 _CRC = struct.Struct(">I")
 _ATTRIBUTES = struct.Struct(">h")
 CRC_POSITION, ATTRIBUTES_POSITION, MAX_TIMESTAMP_POSITION = 17, 21, 35
-_PLACE_BYTES = _PLACE.size
+_LOG_FIELDS_BYTES = _LOG_FIELDS.size
 _new = object.__new__
 
 
@@ -180,8 +180,8 @@ class RecordBatch:
         self.base_offset, self.leader_epoch = base_offset, leader_epoch
         last_offset: Any = base_offset + self.last_offset_delta  # Offset() would be two more calls for each batch
         self.last_offset, self.next_offset = last_offset, last_offset + 1
-        place = _PLACE.pack(base_offset, self.size_bytes - PREFIX_SIZE, leader_epoch)
-        return place, memoryview(self.buffer)[_PLACE_BYTES:]
+        log_fields = _LOG_FIELDS.pack(base_offset, self.size_bytes - PREFIX_SIZE, leader_epoch)
+        return log_fields, memoryview(self.buffer)[_LOG_FIELDS_BYTES:]
 
     def stamped_header(
         self, base_offset: Offset, leader_epoch: LeaderEpoch, log_append_time_ms: int | None = None
@@ -191,8 +191,8 @@ class RecordBatch:
         Base offset and leader epoch are set; the CRC does not cover them. If ``log_append_time_ms`` is given (topics
         with LogAppendTime), timestamp and CRC are set too.
         """
-        place, rest = self.stamped(base_offset, leader_epoch)
-        header = bytearray(place + rest[: HEADER_SIZE - _PLACE_BYTES])
+        log_fields, rest = self.stamped(base_offset, leader_epoch)
+        header = bytearray(log_fields + rest[: HEADER_SIZE - _LOG_FIELDS_BYTES])
         if log_append_time_ms is not None:
             self._stamp_time(header, log_append_time_ms)
         return bytes(header)

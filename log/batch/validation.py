@@ -63,7 +63,7 @@ class TimestampRange(NamedTuple):
         latest_ms = min(now_ms + config.message_timestamp_after_max_ms, INT64_MAX)
         return cls(now_ms - config.message_timestamp_before_max_ms, latest_ms)
 
-    def why_outside(self, timestamp_ms: int) -> str:
+    def range_error(self, timestamp_ms: int) -> str:
         """Return the reason to refuse a timestamp that is not in the range."""
         if timestamp_ms > self.latest_ms:
             return (
@@ -180,7 +180,7 @@ def _walk(data: bytes, batch: RecordBatch, config: LogConfig, allowed: Timestamp
             elif earliest_ms <= time <= latest_ms or time == NO_TIMESTAMP:
                 continue
             else:
-                code, reason = "INVALID_TIMESTAMP", allowed.why_outside(time)
+                code, reason = "INVALID_TIMESTAMP", allowed.range_error(time)
             invalid += 1
             if invalid <= RECORD_ERRORS_MAX:
                 errors.append((index, reason))
@@ -240,7 +240,7 @@ def validated(data: Buffer, config: LogConfig, now_ms: int, *, by_coordinator: b
     if not -config.message_timestamp_before_max_ms <= newest_ms - now_ms <= config.message_timestamp_after_max_ms:
         allowed = TimestampRange.of(config, now_ms)
         if newest_ms != NO_TIMESTAMP and not allowed.earliest_ms <= newest_ms <= allowed.latest_ms:
-            raise InvalidBatch("INVALID_TIMESTAMP", allowed.why_outside(newest_ms))
+            raise InvalidBatch("INVALID_TIMESTAMP", allowed.range_error(newest_ms))
     if batch.size_bytes > config.segment_bytes:
         raise InvalidBatch(
             "RECORD_LIST_TOO_LARGE",

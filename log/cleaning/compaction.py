@@ -56,7 +56,7 @@ class KeyMap:
     def __len__(self) -> int:
         return len(self._offsets)
 
-    def has_room_for(self, count: int) -> bool:
+    def has_capacity_for(self, count: int) -> bool:
         """Return whether ``count`` records with new keys fit. The first batch always does, so that a pass advances."""
         return not self._offsets or len(self._offsets) + count <= self.keys_max
 
@@ -146,7 +146,7 @@ class CompactionRules:
 def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransactions) -> bool:
     """Add a dirty batch's keys to the map. Returns False and adds none if the map has no room. Raises CorruptBatch."""
     if not batch.is_control and not transactions.is_aborted(batch):
-        if not keys.has_room_for(batch.record_count):
+        if not keys.has_capacity_for(batch.record_count):
             return False
         base, put = batch.base_offset, keys.put
         for span in spans_of(batch)[1]:

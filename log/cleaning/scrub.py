@@ -39,13 +39,13 @@ def scrub(
                 if batch is None:
                     yield
                     continue
-                _check_place(batch, expected, cleaned_to, epochs)
+                _check_offsets(batch, expected, cleaned_to, epochs)
                 expected = batch.next_offset
             if expected != source.next_offset:
                 raise CorruptBatch(f"{source.path}: it ends at offset {expected} and not at {source.next_offset}")
 
 
-def _check_place(batch: RecordBatch, expected: Offset, cleaned_to: Offset, epochs: LeaderEpochCache) -> None:
+def _check_offsets(batch: RecordBatch, expected: Offset, cleaned_to: Offset, epochs: LeaderEpochCache) -> None:
     check_stored(batch)
     if not follows(expected, batch.base_offset, cleaned_to):
         raise CorruptBatch(f"offset {batch.base_offset} follows, but {expected} was expected")
@@ -66,4 +66,4 @@ def check_read(data: Buffer, offset: Offset, epochs: LeaderEpochCache, *, gaps: 
     if batches and (offset > batches[0].last_offset or (offset < batches[0].base_offset and not gaps)):
         raise CorruptBatch(f"a read at offset {offset} returned the batch at offset {batches[0].base_offset}")
     for batch in batches:
-        _check_place(batch, batch.base_offset, _NOWHERE, epochs)
+        _check_offsets(batch, batch.base_offset, _NOWHERE, epochs)

@@ -137,15 +137,15 @@ class LogDirectories:
         unused: Sequence[Path] = (),
         returned: Sequence[LogManager] = (),
         on_probation: Callable[[LogManager], bool] = lambda _: False,
-        make_room: Callable[[], None] = lambda: None,
+        free_ballast: Callable[[], None] = lambda: None,
     ) -> None:
         """``remember`` stores the list of directories. It is called only once the quorum knows which logs are lost.
 
-        ``on_probation`` returns whether a directory has recently replaced another. ``make_room`` deletes the ballast.
+        ``on_probation`` returns whether a directory has recently replaced another. ``free_ballast`` deletes the ballast.
         """
         assert managers
         self.on_probation = on_probation
-        self.make_room = make_room
+        self.free_ballast = free_ballast
         self._remember = remember
         self.managers = list(managers)
         self.broken = dict(broken)
@@ -230,12 +230,12 @@ class LogDirectories:
             if stored != KnownDirectories(now, recent):
                 write_known(storage, data, KnownDirectories(now, recent))
 
-        def make_room() -> None:
+        def free_ballast() -> None:
             with suppress(OSError):  # the write that needs the space reports the error
                 if release_ballast(storage, data):
                     logger.warning("the disk is full, so the ballast file in %s was deleted to remove records", data)
 
-        return cls(managers, broken, lost, remember, moves.unused, returned, lambda m: is_recent(ids[m]), make_room)
+        return cls(managers, broken, lost, remember, moves.unused, returned, lambda m: is_recent(ids[m]), free_ballast)
 
     @property
     def healthy(self) -> list[LogManager]:
@@ -291,13 +291,13 @@ class LogDirectories:
         with self._lock:
             home = self._homes.get(topic_partition)
             if home is None:
-                home = self._homes[topic_partition] = self._place(topic_partition, topic_id)
+                home = self._homes[topic_partition] = self._choose_directory(topic_partition, topic_id)
                 self._held[home] += 1
         if home.failed is not None:
             raise StorageFailed(f"{home.path}: {home.failed}")
         return home.get_or_create(topic_partition, topic_id, config)
 
-    def _place(self, topic_partition: TopicPartition, topic_id: TopicId) -> LogManager:
+    def _choose_directory(self, topic_partition: TopicPartition, topic_id: TopicId) -> LogManager:
         if not self._registered and self.broken:
             where = ", ".join(f"{path} ({problem})" for path, problem in self.broken.items())
             raise StorageFailed(f"{topic_partition} may be in {where}; repair the disk, then restart the node")
@@ -326,33 +326,33 @@ class LogDirectories:
         """Return the manager of the directory that ``path_of`` names."""
         return self._homes.get(topic_partition)
 
-    def hand_over(self, log: PartitionLog, target: LogManager, files: Sequence[File]) -> None:
+    def move_log(self, log: PartitionLog, target: LogManager, files: Sequence[File]) -> None:
         """Let a log continue in its copy in ``target``. See ``PartitionLog.continue_in``."""
-        self._homes[log.topic_partition].hand_over(log, target, files)
+        self._homes[log.topic_partition].move_log(log, target, files)
         with self._lock:
             self._held[self._homes[log.topic_partition]] -= 1
             self._held[target] += 1
             self._homes[log.topic_partition] = target
 
-    def begin_anew(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
+    def quarantine_log(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
         """Set a damaged log aside, so that an empty one can replace it. Blocks."""
-        self._homes[topic_partition].begin_anew(topic_partition, topic_id, error)
+        self._homes[topic_partition].quarantine_log(topic_partition, topic_id, error)
 
     def high_watermark(self, topic_partition: TopicPartition) -> Offset:
         """Return the last checkpointed high watermark; 0 if there is none."""
         home = self._homes.get(topic_partition)
         return Offset(0) if home is None else home.high_watermark(topic_partition)
 
-    def set_aside_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
+    def rename_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
         """Rename partition directories that do not belong to ``current`` topics; returns the new names.
 
         If two directories have the same partition, the one that does not count is a stray too.
         """
-        aside: list[Path] = []
+        renamed: list[Path] = []
         for manager in self.healthy:
             here = {name: topic_id for name, topic_id in current.items() if self._homes.get(name) is manager}
-            aside += manager.set_aside_strays(here)
-        return aside
+            renamed += manager.rename_strays(here)
+        return renamed
 
     def forget_removed(self, current: Container[TopicPartition]) -> None:
         self._each(lambda manager: manager.forget_removed(current))
@@ -396,7 +396,7 @@ class LogDirectories:
         except OSError as error:
             if error.errno not in NO_SPACE:
                 raise
-            self.make_room()
+            self.free_ballast()
             self._each(LogManager.checkpoint_log_starts)
 
     def damage_reported(self, *, store_replacements: bool = True) -> None:
@@ -424,9 +424,9 @@ class LogDirectories:
         for manager in self.managers:
             manager.close()
 
-    def room_bytes(self) -> int:
+    def usable_bytes(self) -> int:
         """Return the bytes that fit into the fullest directory before its reserve is touched."""
-        return min((manager.room_bytes() for manager in self.healthy), default=0)
+        return min((manager.usable_bytes() for manager in self.healthy), default=0)
 
     def _each(self, work: Callable[[LogManager], None]) -> None:
         for manager in self.healthy:
@@ -454,27 +454,27 @@ class LogDirectories:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     @property
-    def has_room(self) -> bool:
-        """Whether ``wait_for_room`` would return at once."""
+    def has_capacity(self) -> bool:
+        """Whether ``wait_for_capacity`` would return at once."""
         managers = self.managers
-        return managers[0].has_room if len(managers) == 1 else all(manager.has_room for manager in managers)
+        return managers[0].has_capacity if len(managers) == 1 else all(manager.has_capacity for manager in managers)
 
-    async def wait_for_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until every healthy directory has less unsynced bytes than its limit.
 
         Raises StorageFailed if no directory is healthy.
         """
         for manager in self.healthy or self.managers[:1]:
             try:
-                await manager.wait_for_room()
+                await manager.wait_for_capacity()
             except StorageFailed:
                 if not self.healthy:
                     raise
 
-    def look_now(self) -> None:
+    def wake_flusher(self) -> None:
         """Wake the flushers, because an fsync outside of them has failed."""
         for manager in self.managers:
-            manager.look_now()
+            manager.wake_flusher()
 
 
 Logs = LogManager | LogDirectories
@@ -482,7 +482,7 @@ Logs = LogManager | LogDirectories
 
 def _has_space(manager: LogManager) -> bool:
     try:
-        return manager.room_bytes() > 0
+        return manager.usable_bytes() > 0
     except OSError:
         return False
 

@@ -60,8 +60,8 @@ class DirectoryCheckpoints:
 
     def recovery_point(self, topic_partition: TopicPartition) -> Offset:
         """Return the log's recovery point; 0 if the log is an empty one that replaced a lost log."""
-        begun_anew = topic_partition in self.unreported
-        return Offset(0) if begun_anew else self.recovery_points.get(topic_partition, Offset(0))
+        was_recreated = topic_partition in self.unreported
+        return Offset(0) if was_recreated else self.recovery_points.get(topic_partition, Offset(0))
 
     def note_loss(self, topic_partition: TopicPartition) -> None:
         """Prepare for an empty log that replaces a lost one.

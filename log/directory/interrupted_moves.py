@@ -136,7 +136,7 @@ class InterruptedMoves:
         """
         for manager in self._managers:
             for name in self._storage.listdir(manager.path):
-                self._look_at(manager, manager.path / name)
+                self._inspect(manager, manager.path / name)
         if self._copies or self._moved:
             for manager in self._managers:  # a killed process may have left renames that a power failure would undo
                 self._storage.sync_directory(manager.path)
@@ -152,7 +152,7 @@ class InterruptedMoves:
                 remove_note(self._storage, self.doubtful[-1])
             self.doubtful.pop()
 
-    def _look_at(self, manager: LogManager, path: Path) -> None:
+    def _inspect(self, manager: LogManager, path: Path) -> None:
         move_id, kind = parse_move_name(path.name) or ("", "")
         own_name = PARTITION_NAME.fullmatch(path.name)
         if kind == MOVED:

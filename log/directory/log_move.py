@@ -81,7 +81,7 @@ class LogMove:
         await self._run_blocking(lambda: self._create(size_bytes))
 
     def _create(self, size_bytes: int) -> None:
-        check_room(self._target, size_bytes)
+        check_free_space(self._target, size_bytes)
         self._storage.mkdir(self.copy.path)
         write_note(self._storage, self.copy.path, self._note)
         self._storage.sync_directory(self._target.path)
@@ -138,7 +138,7 @@ class LogMove:
         pieces, piece_bytes = self.copy.follow(files, durable=durable), min(PIECE_BYTES, self.copy.missing_bytes(files))
 
         def next_piece() -> object:
-            check_room(self._target, piece_bytes)
+            check_free_space(self._target, piece_bytes)
             return next(pieces, _END)
 
         while True:
@@ -191,7 +191,7 @@ class LogMove:
             ]
             self._decide()
             undo.pop_all()
-        self._directories.hand_over(log, self._target, opened)
+        self._directories.move_log(log, self._target, opened)
         self.has_switched = True
 
     def _decide(self) -> None:
@@ -209,10 +209,10 @@ class LogMove:
             # If the source has failed, it is unknown whether the rename lasts. The log accepts no records then, so both
             # directories stay equal until the next start decides.
             is_undone = source.failed is None
-            aside = self.copy.path if is_undone else self._target.path / self._note.name(UNDECIDED)
+            renamed = self.copy.path if is_undone else self._target.path / self._note.name(UNDECIDED)
             with self._target.guarded(fatal=True):
-                storage.replace(own_name, aside)
-            self._unused = aside if is_undone else None
+                storage.replace(own_name, renamed)
+            self._unused = renamed if is_undone else None
             raise
 
     def _confirm(self) -> None:
@@ -223,11 +223,11 @@ class LogMove:
         self._unused = self._source.path / self._note.name(MOVED)
 
 
-def check_room(directory: LogManager, size_bytes: int) -> None:
+def check_free_space(directory: LogManager, size_bytes: int) -> None:
     """Raise StorageFull unless so many bytes fit into the directory above its reserve. Blocks. Raises OSError."""
-    room_bytes = directory.room_bytes()
-    if room_bytes < size_bytes:
+    usable_bytes = directory.usable_bytes()
+    if usable_bytes < size_bytes:
         raise StorageFull(
-            f"{directory.path} has {max(0, room_bytes):,} bytes free above its reserve, and the copy needs "
+            f"{directory.path} has {max(0, usable_bytes):,} bytes free above its reserve, and the copy needs "
             f"{size_bytes:,} more; free some space"
         )

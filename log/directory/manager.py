@@ -96,13 +96,13 @@ class Flusher:
         self._flushed.set()
 
     @property
-    def has_room(self) -> bool:
-        """Whether ``wait_for_room`` would return at once."""
+    def has_capacity(self) -> bool:
+        """Whether ``wait_for_capacity`` would return at once."""
         return self._shared.unsynced_bytes < self._unsynced_bytes_max and self._shared.failed is None
 
-    async def wait_for_room(self) -> None:
-        """Wait until unsynced bytes are below the limit. See ``LogManager.wait_for_room``."""
-        while not self.has_room and self._shared.failed is None:
+    async def wait_for_capacity(self) -> None:
+        """Wait until unsynced bytes are below the limit. See ``LogManager.wait_for_capacity``."""
+        while not self.has_capacity and self._shared.failed is None:
             self.wanted.set()
             self._flushed.clear()
             await self._flushed.wait()
@@ -300,7 +300,7 @@ class LogManager:
             return read_partition_metadata(self._storage, directory)
         return None
 
-    def set_aside_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
+    def rename_strays(self, current: Mapping[TopicPartition, TopicId]) -> list[Path]:
         """Rename each partition directory whose topic id is not the ``current`` one; returns the new names.
 
         Nothing is deleted, because missing or late metadata must not cost records (KAFKA-15391).
@@ -337,7 +337,7 @@ class LogManager:
         for name in names:
             try:
                 if self._storage.exists(directory := self.path / str(name)):
-                    outcomes[name] = self._set_aside(name, self._topic_id_in(directory))
+                    outcomes[name] = self._rename_to_stray(name, self._topic_id_in(directory))
             except (LogError, OSError) as error:
                 outcomes[name] = error
         if renamed := [name for name, outcome in outcomes.items() if isinstance(outcome, Path)]:
@@ -359,7 +359,7 @@ class LogManager:
         self._strays.pop(stray.path, None)
 
     @failpoint("log.set_aside")
-    def _set_aside(self, topic_partition: TopicPartition, topic_id: TopicId | None) -> Path:
+    def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None) -> Path:
         log = self._logs.pop(topic_partition, None)
         if log is not None:
             log.close()
@@ -375,7 +375,7 @@ class LogManager:
         """Return the directory that has the partition's log."""
         return self.path
 
-    def begin_anew(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
+    def quarantine_log(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
         """Set a damaged log aside while the node runs. Its next ``get_or_create`` makes an empty one. Blocks."""
         log = self._logs.pop(topic_partition, None)
         if log is not None:
@@ -433,7 +433,7 @@ class LogManager:
         """Write the start offset of such a log again if it has changed. Only then it blocks. Raises OSError."""
         self._checkpoints.expect_start(topic_partition, log_start)
 
-    def hand_over(self, log: PartitionLog, target: "LogManager", files: Sequence[File]) -> None:
+    def move_log(self, log: PartitionLog, target: "LogManager", files: Sequence[File]) -> None:
         """Let a log continue in its copy in ``target``. See ``PartitionLog.continue_in``."""
         name = log.topic_partition
         del self._logs[name]
@@ -463,7 +463,7 @@ class LogManager:
         """
         self._checkpoints.write_log_starts()
 
-    def room_bytes(self) -> int:
+    def usable_bytes(self) -> int:
         """Return the bytes that may be written before the reserve is touched."""
         return self._storage.free_bytes(self.path) - self._shared.reserve_bytes
 
@@ -523,18 +523,18 @@ class LogManager:
         await self._flusher.flush(run_in_executor)
 
     @property
-    def has_room(self) -> bool:
-        """Whether ``wait_for_room`` would return at once."""
-        return self._flusher.has_room
+    def has_capacity(self) -> bool:
+        """Whether ``wait_for_capacity`` would return at once."""
+        return self._flusher.has_capacity
 
-    async def wait_for_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until the directory has less unsynced bytes than its limit.
 
         Raises StorageFailed if the directory has failed.
         """
-        await self._flusher.wait_for_room()
+        await self._flusher.wait_for_capacity()
 
-    def look_now(self) -> None:
+    def wake_flusher(self) -> None:
         """Wake the flusher, because an fsync outside of it has failed."""
         self._flusher.wanted.set()
 
@@ -546,7 +546,7 @@ class LogManager:
 # to start, a node must still write to the metadata log and some small files. The ballast's space is enough for that.
 
 FILE_NAME = "ballast"
-ROOM_FACTOR = 4
+FREE_SPACE_FACTOR = 4
 """The file is written only if so many times its size are free, so that it never fills the disk itself."""
 
 
@@ -554,7 +554,7 @@ def restore_ballast(storage: Storage, directory: Path, size_bytes: int) -> None:
     """Write the file if it is missing and the disk has room. Blocks. After an error, the next call tries again."""
     path = directory / FILE_NAME
     with suppress(OSError):
-        if size_bytes and not storage.exists(path) and storage.free_bytes(directory) >= ROOM_FACTOR * size_bytes:
+        if size_bytes and not storage.exists(path) and storage.free_bytes(directory) >= FREE_SPACE_FACTOR * size_bytes:
             content = hashlib.shake_128().digest(size_bytes)  # zeros would take no space on a compressing file system
             write_atomically(storage, path, content, durable=False)
 

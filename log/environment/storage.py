@@ -320,8 +320,8 @@ class SystemStorage:
             os.close(descriptor)
 
     def free_bytes(self, path: Path) -> int:
-        figures = os.statvfs(path)
-        return figures.f_bavail * figures.f_frsize
+        stats = os.statvfs(path)
+        return stats.f_bavail * stats.f_frsize
 
     def modified_ms(self, path: Path) -> int | None:
         try:

@@ -15,7 +15,7 @@ MAGIC_POSITION = 16
 OFFSETS_AHEAD_MAX = 1 << 31
 
 
-def why_not_torn(
+def corruption_evidence(
     segment: Segment,
     position: int,
     later: Sequence[Segment],

@@ -54,7 +54,7 @@ class DataDirectory:
         self.on_synced: Callable[[float], None] | None = None  # gets the seconds of each sync of a log, in its thread
         self._storage = storage
         self._clock = clock
-        self._room = 0  # bytes that may be appended before free space is checked again
+        self._unchecked_bytes = 0  # bytes that may be appended before free space is checked again
         self._checked_at: float | None = None
 
     def admit(self, size_bytes: int) -> None:
@@ -63,9 +63,13 @@ class DataDirectory:
             self.on_flush_wanted()  # wakes the flusher, which notices the failure now and not only after a second
             raise StorageFailed(self._with_advice(self.failed))
         checked_at = self._checked_at
-        if checked_at is None or size_bytes > self._room or self._clock.monotonic() - checked_at >= RECHECK_SECONDS:
-            self._look(size_bytes)
-        self._room -= size_bytes
+        if (
+            checked_at is None
+            or size_bytes > self._unchecked_bytes
+            or self._clock.monotonic() - checked_at >= RECHECK_SECONDS
+        ):
+            self._check_free_space(size_bytes)
+        self._unchecked_bytes -= size_bytes
 
     def note_appended(self, size_bytes: int, unsynced_in_log: int) -> None:
         """Count ``size_bytes`` appended to a log that now has ``unsynced_in_log`` unsynced bytes."""
@@ -102,12 +106,12 @@ class DataDirectory:
         try:
             yield
         except (OSError, CorruptLog) as error:
-            raise self.as_ours(error, fatal=fatal) from error
+            raise self.translate_error(error, fatal=fatal) from error
 
-    def as_ours(self, error: OSError | CorruptLog, *, fatal: bool = False) -> StorageFull | StorageFailed:
+    def translate_error(self, error: OSError | CorruptLog, *, fatal: bool = False) -> StorageFull | StorageFailed:
         """Return the error that ``guarded`` would raise, for hot paths where a context manager costs too much."""
         if isinstance(error, OSError) and error.errno in NO_SPACE and not fatal:
-            self._room = 0
+            self._unchecked_bytes = 0
             return StorageFull(f"{self.path}: the disk is full ({error}); {StorageFull.ADVICE}")
         if isinstance(error, OSError) and error.errno in NO_FILES and not fatal:
             return StorageFull(f"{self.path}: {error.strerror}")
@@ -122,10 +126,10 @@ class DataDirectory:
         text = str(cause)
         return text if text.endswith(ADVICE) else f"{self.path}: {text}; {ADVICE}"
 
-    def _look(self, size_bytes: int) -> None:
+    def _check_free_space(self, size_bytes: int) -> None:
         free = self._storage.free_bytes(self.path) - self.reserve_bytes
         self._checked_at = self._clock.monotonic()
-        self._room = min(free, max(RECHECK_BYTES, size_bytes))
+        self._unchecked_bytes = min(free, max(RECHECK_BYTES, size_bytes))
         if free < size_bytes:
             raise StorageFull(
                 f"{self.path}: {max(0, free)} bytes are free above the reserve of {self.reserve_bytes}, "

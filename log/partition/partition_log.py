@@ -137,25 +137,25 @@ class LogView:
         segment = active if offset >= active.base_offset else self._segments.containing(offset)
         return segment.read(offset, max_bytes, upper_bound)
 
-    def pass_on(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
+    def read_zero_copy(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
         """Return the same as ``read``, for a caller that does not look at the batches."""
         if not self.log_start_offset <= offset < upper_bound <= self.log_end_offset:
             return self.read(offset, max_bytes, upper_bound)
         active = self._segments.active
         segment = active if offset >= active.base_offset else self._segments.containing(offset)
-        return segment.pass_on(offset, max_bytes, upper_bound)
+        return segment.read_zero_copy(offset, max_bytes, upper_bound)
 
     def read_without_empty(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
-        """Return the same as ``pass_on``, but pass over batches without records, also into later segments.
+        """Return the same as ``read_zero_copy``, but pass over batches without records, also into later segments.
 
         Compaction and restores leave such batches, and some clients cannot read them. If no record follows below
         ``upper_bound``, the last empty batch is returned, so that the reader's position advances.
         """
         if offset >= self.empty_batches_end:
-            return self.pass_on(offset, max_bytes, upper_bound)
+            return self.read_zero_copy(offset, max_bytes, upper_bound)
         data = self.read(offset, max_bytes, upper_bound)
         if (kept := without_empty_batches(data)) is data:  # a piece of the file needs no memory while it is sent
-            return self.pass_on(offset, max_bytes, upper_bound) if len(data) >= PIECE_BYTES_MIN else data
+            return self.read_zero_copy(offset, max_bytes, upper_bound) if len(data) >= PIECE_BYTES_MIN else data
         if kept:
             return kept
         offset = self._skip_empty(offset, upper_bound)
@@ -500,7 +500,7 @@ class LogWriter(LogView):
             self._forget_swap()
             self._durability.lower_recovery_point(Offset(0))
         with self._shared.guarded(fatal=True):
-            self._segments.start_anew_at(offset)
+            self._segments.reset_at(offset)
             self.log_start_offset = self.log_end_offset = self.first_dirty_offset = offset
             self._sync_point.set(offset)
             self._snapshots.drop_all()
@@ -520,7 +520,7 @@ class LogWriter(LogView):
         return True
 
     @property
-    def lasting_log_start(self) -> Offset:
+    def durable_log_start(self) -> Offset:
         """The offset below which no record comes back, not even after a crash."""
         start, written = self.log_start_offset, self.written_log_start
         return start if start < written else written
@@ -566,7 +566,7 @@ class LogWriter(LogView):
             active.append(parts, run)
         except (OSError, CorruptLog) as error:
             self._epochs.take_back(epochs_before)
-            raise self._shared.as_ours(error) from error
+            raise self._shared.translate_error(error) from error
         self.log_end_offset = last.next_offset
         self._is_settled = False
         if active.first_append_ms is None:
@@ -704,7 +704,7 @@ class PartitionLog(LogWriter):
                 condemn(self._storage, self.directory, reason)
 
     @failpoint("log.delete_segments")
-    def set_aside_first(self, count: int) -> list[Segment]:
+    def detach_first(self, count: int) -> list[Segment]:
         """Remove the first ``count`` segments from the log, which then starts above them, and return them.
 
         The caller deletes their files. If these are all segments, a new one is started. Raises StorageFull and
@@ -714,7 +714,7 @@ class PartitionLog(LogWriter):
             if count == self.segment_count:
                 self._segments.roll()
             self.advance_log_start(self.segments[count].base_offset)
-            return self._segments.set_aside_first(count)
+            return self._segments.detach_first(count)
 
     @failpoint("log.roll_old")
     def roll_if_old(self) -> bool:

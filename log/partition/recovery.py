@@ -25,7 +25,7 @@ from ..segment.segment import Segment, follows
 from ..segment.segment_names import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX
 from ..segment.txn_index import AbortedTransaction
 from .checkpoint import read_epochs
-from .damage import why_not_torn
+from .damage import corruption_evidence
 from .epoch_file import EpochFile
 from .leader_epochs import EpochStart, LeaderEpochCache
 from .producer_state import ProducerStateManager
@@ -235,13 +235,13 @@ class _Recovery:
         """Read every batch and build the indexes."""
         position = 0
         segment.reset_indexes()
-        segment.aborted.start_anew()
+        segment.aborted.reset()
         segment.next_offset = segment.base_offset
         has_earlier_markers = False
         segment.cut_unsynced = verify  # a process that died may have cut the segment without a sync
         try:
             for position, batch in segment.scan(content=verify):
-                self._check_place(segment, batch)
+                self._check_offsets(segment, batch)
                 if verify:
                     batch.verify_crc()
                 aborted = self._take(batch)
@@ -265,7 +265,7 @@ class _Recovery:
         start, entries = self._snapshots.newest(segment.base_offset) or (Offset(0), [])
         producers = ProducerStateManager()
         producers.restore(entries, self._now_ms, start)
-        segment.aborted.start_anew()
+        segment.aborted.reset()
         for each in self._segments[: self._segments.index(segment) + 1]:
             if each.next_offset <= start:
                 continue
@@ -295,7 +295,7 @@ class _Recovery:
         self._check_epoch(segment)
         return None
 
-    def _check_place(self, segment: Segment, batch: RecordBatch) -> None:
+    def _check_offsets(self, segment: Segment, batch: RecordBatch) -> None:
         check_stored(batch)
         if not follows(segment.next_offset, batch.base_offset, self._cleaned_to):
             raise CorruptBatch(f"offset {batch.base_offset} follows, but {segment.next_offset} was expected")
@@ -324,7 +324,7 @@ class _Recovery:
     def _judge(self, number: int, position: int, error: CorruptBatch) -> int:
         """Cut off a torn tail and return its size, or raise CorruptLog if the log is damaged."""
         segment, later = self._segments[number], self._segments[number + 1 :]
-        reason = why_not_torn(
+        reason = corruption_evidence(
             segment,
             position,
             later,

@@ -77,7 +77,7 @@ class EntryFile:
         size = self.file_size()
         return size is not None and size % self._entry.size == 0
 
-    def start_anew(self) -> None:
+    def reset(self) -> None:
         """Remove all entries. The file is cut by the next ``flush``."""
         self._written = 0
         self._unwritten.clear()
@@ -214,9 +214,9 @@ class OffsetIndex:
         """Return the size of the file with one more entry."""
         return (len(self.file) + 1) * OFFSET_ENTRY.size
 
-    def start_anew(self) -> None:
+    def reset(self) -> None:
         """Remove all entries, before the index is rebuilt."""
-        self.file.start_anew()
+        self.file.reset()
 
     def flush(self) -> None:
         """Write new entries to the file, without a sync. After an OSError the next flush writes them."""
@@ -294,9 +294,9 @@ class TimeIndex:
         """Return the size of the file with one more entry, and the entry that is added when the segment is rolled."""
         return (len(self.file) + 2) * TIME_ENTRY.size
 
-    def start_anew(self) -> None:
+    def reset(self) -> None:
         """Remove all entries, before the index is rebuilt."""
-        self.file.start_anew()
+        self.file.reset()
         self._last, self._last_is_known = None, True
 
     def flush(self) -> None:

@@ -101,7 +101,7 @@ class SegmentReader:
         self._remember_start(next_offset, start + end)
         return data if end == len(data) else data[:end]
 
-    def pass_on(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
+    def read_zero_copy(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
         """Return the same as ``read``, but as a piece of the file if that is large. The batches are not looked at."""
         if self.tail is None or offset != self.tail[0]:
             start, size = self._extent(offset, max_bytes, upper_bound)
@@ -383,7 +383,7 @@ class Segment(SegmentReader):
             return timestamp_ms - first
         return 0 if self.first_append_ms is None else now_ms - self.first_append_ms
 
-    def has_room_for(self, size_bytes: int, last_offset: Offset, segment_bytes: int) -> bool:
+    def has_capacity_for(self, size_bytes: int, last_offset: Offset, segment_bytes: int) -> bool:
         """Return whether batches of this size, up to ``last_offset``, fit into a segment of ``segment_bytes``."""
         size_bytes += self.size_bytes
         return size_bytes <= segment_bytes and size_bytes <= INT32_MAX and last_offset - self.base_offset <= INT32_MAX
@@ -428,8 +428,8 @@ class Segment(SegmentReader):
 
     def reset_indexes(self) -> None:
         """Clear the indexes of offsets and times, before a scan that calls ``note_batch`` for every batch."""
-        self.index.start_anew()
-        self.time_index.start_anew()
+        self.index.reset()
+        self.time_index.reset()
         self._largest, self._largest_is_known = None, True
         self._unindexed_bytes = self.index_bytes = 0
 

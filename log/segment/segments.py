@@ -67,7 +67,7 @@ class SegmentList:
             return False
         known = self._accepts_until
         if (
-            active.has_room_for(size_bytes, last_offset, config.segment_bytes)
+            active.has_capacity_for(size_bytes, last_offset, config.segment_bytes)
             and active.index_bytes <= config.segment_index_bytes
             and (
                 (known is not None and known[0] is config and known[1] is active and -1 < newest_ms < known[2])
@@ -114,7 +114,9 @@ class SegmentList:
         for batch in batches:
             size = run_bytes + batch.size_bytes
             in_time = not run or batch.max_timestamp - run[0].max_timestamp < self.config.roll_ms
-            if run and not (in_time and self.active.has_room_for(size, batch.last_offset, self.config.segment_bytes)):
+            if run and not (
+                in_time and self.active.has_capacity_for(size, batch.last_offset, self.config.segment_bytes)
+            ):
                 yield run  # the append may roll; the next runs depend on the segment that is active then
                 run, size = [], batch.size_bytes
             run.append(batch)
@@ -131,7 +133,7 @@ class SegmentList:
         self._accepts_until = None  # the active segment may get another first timestamp
         self.active.truncate_to(offset)
 
-    def start_anew_at(self, offset: Offset) -> None:
+    def reset_at(self, offset: Offset) -> None:
         """Remove everything, and start with an empty segment at ``offset``."""
         dropped = list(self._segments)
         for segment in reversed(dropped):
@@ -153,7 +155,7 @@ class SegmentList:
         self.active = self._segments[-1]
         self._sealed_unsynced.append(active)
 
-    def set_aside_first(self, count: int) -> list[Segment]:
+    def detach_first(self, count: int) -> list[Segment]:
         """Remove the first ``count`` segments, never all, from the log and return them.
 
         Their files are renamed, and the next start deletes them if the caller does not. The lowest is renamed first, so

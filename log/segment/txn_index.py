@@ -106,7 +106,7 @@ class TxnIndex:
         del entries[bisect_left(range(len(self)), offset, key=self._last_offset) * ENTRY.size :]
         self._saved = min(self._saved, len(entries))
 
-    def start_anew(self) -> None:
+    def reset(self) -> None:
         """Remove all transactions, before the index is rebuilt."""
         self._entries, self._saved = bytearray(), 0
 

@@ -117,7 +117,9 @@ class _Segment:
         if verdict.start_offset is None:
             verdict.start_offset = verdict.end_offset = self._base
         if verdict.end_offset is not None and self._base < verdict.end_offset:
-            self._say(0, f"the segment begins at offset {self._base}, but the one before ends at {verdict.end_offset}")
+            self._report(
+                0, f"the segment begins at offset {self._base}, but the one before ends at {verdict.end_offset}"
+            )
         verdict.end_offset = self._base
         position = 0
         with closing(self._storage.open(self._path)) as file:
@@ -127,13 +129,13 @@ class _Segment:
                     self._check_batch(position, batch)
                     position += batch.size_bytes
             except CorruptBatch as error:
-                self._say(position, f"{error}; {file.size() - position} bytes follow from there")
+                self._report(position, f"{error}; {file.size() - position} bytes follow from there")
         for _, at in self._positions:
-            self._say(at, "the offset index points here, but no batch starts here")
+            self._report(at, "the offset index points here, but no batch starts here")
         for offset in self._indexed:
-            self._say(0, f"the offset index has offset {offset}, but no batch ends with it")
+            self._report(0, f"the offset index has offset {offset}, but no batch ends with it")
         for timestamp, offset in self._times:
-            self._say(0, f"the time index has offset {self._base + offset} for {timestamp}, but no batch has it")
+            self._report(0, f"the time index has offset {self._base + offset} for {timestamp}, but no batch has it")
 
     def _check_batch(self, position: int, batch: RecordBatch) -> None:
         verdict = self._verdict
@@ -143,14 +145,14 @@ class _Segment:
             check_stored(batch)  # the CRC does not cover the magic and the fields before it
             batch.verify_crc()
         except CorruptBatch as error:
-            self._say(position, str(error))
+            self._report(position, str(error))
         assert verdict.end_offset is not None
         if batch.base_offset < verdict.end_offset:
-            self._say(position, f"offset {batch.base_offset} comes after {verdict.end_offset - 1}")
+            self._report(position, f"offset {batch.base_offset} comes after {verdict.end_offset - 1}")
         known = self._epochs.epoch_of(batch.base_offset) if self._epochs is not None else None
         # Below the first epoch's start, the records were deleted; their segment stays until retention removes it.
         if known is not None and known != batch.leader_epoch:
-            self._say(position, f"the batch has epoch {batch.leader_epoch}, but {EPOCHS_FILE} says {known}")
+            self._report(position, f"the batch has epoch {batch.leader_epoch}, but {EPOCHS_FILE} says {known}")
         self._check_indexes(position, batch)
         verdict.end_offset = batch.next_offset
 
@@ -158,18 +160,20 @@ class _Segment:
         while self._positions and self._positions[0][1] <= position:
             offset, at = self._positions.popleft()
             if at != position or self._base + offset < batch.base_offset:
-                self._say(at, f"the offset index has offset {self._base + offset} here, but it is elsewhere")
+                self._report(at, f"the offset index has offset {self._base + offset} here, but it is elsewhere")
             else:
                 self._indexed.append(self._base + offset)
         # If Kafka wrote one entry for several batches, its offset is the last offset of the last batch.
         while self._indexed and self._indexed[0] <= batch.last_offset:
             offset = self._indexed.popleft()
             if offset != batch.last_offset:
-                self._say(position, f"the offset index has offset {offset}, but no batch ends with it")
+                self._report(position, f"the offset index has offset {offset}, but no batch ends with it")
         while self._times and self._base + self._times[0][1] <= batch.last_offset:
             timestamp, offset = self._times.popleft()
             if self._base + offset < batch.base_offset or timestamp != batch.max_timestamp:
-                self._say(position, f"the time index has the wrong time {timestamp} for offset {self._base + offset}")
+                self._report(
+                    position, f"the time index has the wrong time {timestamp} for offset {self._base + offset}"
+                )
 
     def _entries(self, path: Path, layout: struct.Struct, column: int) -> deque[tuple[int, int]]:
         """Return the entries of an index up to the first whose ``column`` does not rise, which is a problem."""
@@ -187,5 +191,5 @@ class _Segment:
             found.append((entry[0], entry[1]))
         return found
 
-    def _say(self, position: int, problem: str) -> None:
+    def _report(self, position: int, problem: str) -> None:
         self._verdict.add(f"{self._path.name} at byte {position}: {problem}")

@@ -135,13 +135,13 @@ class Compaction(Elections):
         leader's. Otherwise the whole log is dropped: what it has up to there is in the snapshot or was never committed.
         """
         assert self.may_install(snapshot)
-        place = EntryId(snapshot.index, snapshot.term)
-        if not self._wal.holds(place):
-            if place.index <= self.commit_index:
-                raise RaftInvariantBroken(f"a snapshot contradicts committed entry {place.index}")
-            self._wal.reset(place)
+        entry_id = EntryId(snapshot.index, snapshot.term)
+        if not self._wal.holds(entry_id):
+            if entry_id.index <= self.commit_index:
+                raise RaftInvariantBroken(f"a snapshot contradicts committed entry {entry_id.index}")
+            self._wal.reset(entry_id)
             self._history.replaced(voters)
             self._voters_changed()
-        self._jump_to(place.index)
+        self._jump_to(entry_id.index)
         self.snapshot_offer = None
         self.snapshot_taken(snapshot)

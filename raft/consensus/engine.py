@@ -49,11 +49,11 @@ class SafeSyncObj(ReadIndexRounds):
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         self._next_heartbeat = 0.0
-        self._told: tuple[Node, int, int] | None = None  # leader, term and match of the last answer sent
-        self._told_at = 0.0
+        self._last_response: tuple[Node, int, int] | None = None  # leader, term and match of the last answer sent
+        self._last_response_at = 0.0
         super().__init__(*arguments, **keywords)
 
-    def hand_over(self) -> bool:
+    def transfer_leadership(self) -> bool:
         """Ask the most up-to-date follower to take over (Raft thesis, 3.10). Returns False if no follower is ready."""
         ready = [
             (progress.match, node.id, node)
@@ -78,12 +78,12 @@ class SafeSyncObj(ReadIndexRounds):
         Heartbeats and their answers alone, most of an idle node's traffic, need none.
         """
         is_deposed = self._round is not None and not self.is_leader  # its readers must ask the new leader
-        return self._stirred or is_deposed or self.next_deadline() <= self._clock.monotonic()
+        return self._needs_tick or is_deposed or self.next_deadline() <= self._clock.monotonic()
 
     def _turn(self, now: float) -> None:
         try:
             self._campaign_when_due(now)
-            self._take_office_when_elected(now)
+            self._become_leader_when_elected(now)
         except WalFull as full:
             log.warning("no election: %s", full)
         if self.is_leader:
@@ -99,7 +99,7 @@ class SafeSyncObj(ReadIndexRounds):
             self._replicate_all(now)
 
     @failpoint("raft.take_office")
-    def _take_office(self, now: float) -> None:
+    def _become_leader(self, now: float) -> None:
         # Write the no-op first: if the disk has no room for it, this node does not lead.
         last = self._wal.last_index
         self._wal.add(NO_OP_COMMAND, last + 1, self.term)
@@ -109,7 +109,7 @@ class SafeSyncObj(ReadIndexRounds):
         self._next_heartbeat = now
         self._set_role(Role.LEADER)
 
-    def _hear(self, node: Node, message: RaftMessage, now: float) -> None:
+    def _dispatch(self, node: Node, message: RaftMessage, now: float) -> None:
         match message:
             case AppendEntries():
                 self._on_append_entries(node, message, now)
@@ -141,7 +141,7 @@ class SafeSyncObj(ReadIndexRounds):
         self._follow(node, message.term, now)
         decision = decide_append(self._wal, message.prev_index, message.prev_term, message.entries)
         if isinstance(decision, RejectEntries):
-            self._told = None
+            self._last_response = None
             self._barrier.send(node, NextIndex(self.term, decision.next_index, success=False, reset=True))
             return
         if decision.truncate_from is not None:
@@ -151,16 +151,16 @@ class SafeSyncObj(ReadIndexRounds):
         # D1, D3b: only entries that were just compared with the leader's log may be committed, not later ones in this
         # log.
         self._commit(max(self.commit_index, min(message.commit_index, decision.matched)))
-        if message.entries or not self._has_just_told(node, decision.matched, now):
+        if message.entries or not self._has_just_responded(node, decision.matched, now):
             self._accept_up_to(node, decision.matched, now)
 
-    def _has_just_told(self, leader: Node, matched: int, now: float) -> bool:
+    def _has_just_responded(self, leader: Node, matched: int, now: float) -> bool:
         """Return whether the leader already has the answer for ``matched``, so that none is needed.
 
         A missing answer looks like a lost message, which is harmless as long as the leader's patience does not end.
         """
-        known = self._told == (leader, self.term, matched)
-        return known and now - self._told_at < QUIET_HEARTBEATS * self._timing.heartbeat_s
+        known = self._last_response == (leader, self.term, matched)
+        return known and now - self._last_response_at < QUIET_HEARTBEATS * self._timing.heartbeat_s
 
     def _follow(self, leader: Node, term: int, now: float) -> None:
         if self.is_leader and term == self.term:
@@ -185,21 +185,21 @@ class SafeSyncObj(ReadIndexRounds):
         position = max(self._wal.end_of(matched), self._wal.hard_state_end)
         response = NextIndex(self.term, matched + 1, success=True, reset=False)
         if self._barrier.send_after(position, self._wal.synced_position, node, response):
-            self._told, self._told_at = (node, self.term, matched), now
+            self._last_response, self._last_response_at = (node, self.term, matched), now
         else:
-            self._told = None
+            self._last_response = None
             self._barrier.send(node, NextIndex(self.term, 1, success=False, reset=False))
 
     def _on_next_index(self, node: Node, message: NextIndex, now: float) -> None:
         if message.term > self.term:
-            self._hear_of_term(node, message.term, now)
-            self._stirred = True
+            self._observe_term(node, message.term, now)
+            self._needs_tick = True
         progress = self._progress.get(node)
         if message.term != self.term or not self.is_leader or progress is None:
             return  # D4: an answer to an earlier leadership means nothing for this one
         progress.responded_at = now
         # Not for an answer to a mere heartbeat: only other answers can commit something or allow more to be sent.
-        self._stirred |= message.reset or progress.probing or message.next_index - 1 > progress.match
+        self._needs_tick |= message.reset or progress.probing or message.next_index - 1 > progress.match
         if message.success and message.next_index <= self._wal.last_index + 1:
             progress.accepted(message.next_index - 1, now)
         elif message.reset:
@@ -245,13 +245,13 @@ class SafeSyncObj(ReadIndexRounds):
             progress.sent(through, self.commit_index, now)
             sent = True
         commit = min(self.commit_index, progress.match)
-        if not sent and (heartbeat or commit > progress.commit_told):
+        if not sent and (heartbeat or commit > progress.commit_sent):
             # Start from the last entry known to match, not from the last one sent, because this message may overtake
             # bulk data. If that entry is deleted, use entry 1, which every log accepts: the message is then only a sign
             # of life.
             known = progress.match if progress.match >= self._wal.base_index else 1
             self._send_entries(node, max(known, 1), ())
-            progress.commit_told = max(commit, progress.commit_told)
+            progress.commit_sent = max(commit, progress.commit_sent)
 
     def _may_send(self, progress: Progress) -> bool:
         if progress.leaves:
@@ -270,6 +270,6 @@ class SafeSyncObj(ReadIndexRounds):
         self._barrier.send(node, AppendEntries(self.term, self.commit_index, prev_index, prev_term, entries))
 
     def _peer_connected(self, node: Node, now: float) -> None:
-        self._told = None  # messages in transit to this node are lost
+        self._last_response = None  # messages in transit to this node are lost
         if self.is_leader and node in self._progress:
             self._progress[node].restart(self._wal.last_index, now)

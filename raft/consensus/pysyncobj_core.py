@@ -112,7 +112,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         self._history = voters
         self._others: tuple[Node, ...] = ()  # the voters besides this node
         self._votes_itself = True  # whether this node is a voter
-        self._stirred = True  # something was received since the last tick that may need one
+        self._needs_tick = True  # something was received since the last tick that may need one
         self._count_voters(node_id)
         super().__init__(
             Node(node_id),
@@ -193,7 +193,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
             self._absurd.add(node_id)
             return
         # those two set it themselves if needed
-        self._stirred = self._stirred or not isinstance(message, AppendEntries | NextIndex)
+        self._needs_tick = self._needs_tick or not isinstance(message, AppendEntries | NextIndex)
         try:
             self._SyncObj__onMessageReceived(Node(node_id), message)
         except WalFull as full:
@@ -201,7 +201,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     def connected(self, node_id: int, up: bool) -> None:
         """Note that the connection to ``node_id`` is up or lost. Messages in transit on a lost one are gone."""
-        self._stirred = True
+        self._needs_tick = True
         (self._SyncObj__onNodeConnected if up else self._SyncObj__onNodeDisconnected)(Node(node_id))
 
     def propose(self, command: bytes, done: Callable[[Applied], None], *, no_op: bool = False) -> None:
@@ -216,7 +216,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     def released(self) -> None:
         """Send the messages that waited for a sync, after the log was synced."""
-        self._stirred = True
+        self._needs_tick = True
         self._barrier.release(self._wal.synced_position, self.term)
 
     # The voters
@@ -308,7 +308,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     def _turn(self, now: float) -> None:
         raise NotImplementedError
 
-    def _hear(self, node: Node, message: RaftMessage, now: float) -> None:
+    def _dispatch(self, node: Node, message: RaftMessage, now: float) -> None:
         raise NotImplementedError
 
     def _peer_connected(self, node: Node, now: float) -> None:
@@ -321,12 +321,12 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     def _onTick(self, timeToWait: float = 0.0) -> None:
         # Replaced as a whole: the original sends before it syncs, and counts its own unsynced entries (D2).
-        self._stirred = False
+        self._needs_tick = False
         self._turn(self._clock.monotonic())
 
     def _SyncObj__onMessageReceived(self, node: Node, message: RaftMessage) -> None:
         # Replaced as a whole: D1, D4, D5, D10, D13, D14, D17. The log may not name the sender yet.
-        self._hear(node, message, self._clock.monotonic())
+        self._dispatch(node, message, self._clock.monotonic())
 
     def _SyncObj__onNodeConnected(self, node: Node) -> None:
         # D13: what the old connection lost is sent again, from the last entry known to match.
@@ -356,13 +356,13 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
                 return
             command, done = self._SyncObj__commandsQueue.get_nowait()
             if not self.is_leader:
-                _tell(done, Applied(0, None, FAIL_REASON.NOT_LEADER))
+                _notify(done, Applied(0, None, FAIL_REASON.NOT_LEADER))
                 continue
             index = self._wal.last_index + 1
             try:
                 self._add_entry(command, index, self.term)
             except WalFull:
-                _tell(done, Applied(0, None, FAIL_REASON.QUEUE_FULL))
+                _notify(done, Applied(0, None, FAIL_REASON.QUEUE_FULL))
                 continue
             self._expect(index, done)
 
@@ -375,7 +375,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     def _SyncObj__callErrCallback(self, err: int, callback: Any) -> None:
         # D8, D9: a callback that raises does no harm, and no forwarding node needs an answer.
-        _tell(callback, Applied(0, None, err))
+        _notify(callback, Applied(0, None, err))
 
     def _expect(self, index: int, done: Callable[[Applied], None]) -> None:
         """Call ``done`` when the entry that this leader has just appended is applied."""
@@ -394,7 +394,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
             outcome = self._SyncObj__doApplyCommand(command, index, term)
             self._SyncObj__raftLastApplied += 1
             for proposed_term, done in self._SyncObj__commandsWaitingCommit.pop(index, ()):
-                _tell(done, outcome if proposed_term == term else Applied(index, None, FAIL_REASON.DISCARDED))
+                _notify(done, outcome if proposed_term == term else Applied(index, None, FAIL_REASON.DISCARDED))
             if self._clock.monotonic() >= ends_at:
                 return
 
@@ -416,7 +416,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         waiting = self._SyncObj__commandsWaitingCommit
         for passed in sorted(other for other in waiting if other <= index):
             for _, done in waiting.pop(passed):
-                _tell(done, Applied(0, None, FAIL_REASON.LEADER_CHANGED))
+                _notify(done, Applied(0, None, FAIL_REASON.LEADER_CHANGED))
 
     def _SyncObj__tryLogCompaction(self) -> None:
         """Do nothing, because compaction.py decides. The original forks and loses the journal (D3, D3b)."""
@@ -449,7 +449,7 @@ class _NoPoller:
         """Do nothing, because there are no sockets here."""
 
 
-def _tell(done: Callable[[Applied], None] | None, outcome: Applied) -> None:
+def _notify(done: Callable[[Applied], None] | None, outcome: Applied) -> None:
     if done is None:
         return
     try:

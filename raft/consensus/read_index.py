@@ -50,7 +50,7 @@ class ReadIndexRounds(VoterChanges):
         """Queue a read. A later tick calls ``done``, with an index that covers all commits before this call."""
         assert self._queued_read is None
         self._queued_read = done
-        self._stirred = True
+        self._needs_tick = True
 
     def _advance_reads(self, *, heartbeat: bool) -> None:
         """End the present round if it is decided, and begin the next. Requests are repeated with each heartbeat."""

@@ -29,7 +29,7 @@ def has_gone_back(directory: Path, storage: Storage) -> bool:
     return storage.exists(directory / _WENT_BACK)
 
 
-def note_seat(directory: Path, storage: Storage, *, takes_part: bool, went_back: bool = False) -> None:
+def record_role(directory: Path, storage: Storage, *, takes_part: bool, went_back: bool = False) -> None:
     """Note durably whether the node has a seat. Blocks. Raises OSError."""
     if takes_part:
         storage.remove(directory / _LEFT)
@@ -56,9 +56,9 @@ def open_log(
     """
     found = store.recover()
     snapshot = found.snapshot
-    place = EntryId(snapshot.id.index, snapshot.id.term) if snapshot is not None else None
+    entry_id = EntryId(snapshot.id.index, snapshot.id.term) if snapshot is not None else None
     try:
-        wal = WriteAheadLog.open(directory, storage, place, segment_bytes=segment_bytes)
+        wal = WriteAheadLog.open(directory, storage, entry_id, segment_bytes=segment_bytes)
     except WalDamaged as damage:
         if found.damaged:
             raise SnapshotDamaged(f"{found.damaged[0].message}. {damage.message}") from damage

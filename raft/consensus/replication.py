@@ -97,7 +97,7 @@ class Progress:
     window_start: int = 0
     probing: bool = True  # one message at a time, until the follower accepts one
     probe_sent: bool = False
-    commit_told: int = 0  # commit index in the last message sent
+    commit_sent: int = 0  # commit index in the last message sent
     responded_at: float = 0.0  # time of the last answer of this term
     moved_at: float = 0.0  # last time that match rose or sending started over
     leaves: bool = False  # its removal is not committed yet: it gets heartbeats only
@@ -115,7 +115,7 @@ class Progress:
         """Note that a message with the entries up to ``through`` was sent."""
         if not self.waiting:
             self.moved_at = now
-        self.commit_told = min(commit, through)
+        self.commit_sent = min(commit, through)
         if self.probing:
             self.probe_sent = True
         else:
@@ -143,5 +143,5 @@ class Progress:
     def _start_over(self, now: float) -> None:
         self.window_start = self.next - 1
         self.probing, self.probe_sent = True, False
-        self.commit_told = 0
+        self.commit_sent = 0
         self.moved_at = now

@@ -82,10 +82,10 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
         return VoterRecord(self.voters_index, VoterSet.decoded(self.voters)) if self.voters_index else None
 
 
-def snapshot_meta(place: EntryId, cluster_id: str, feature_level: int, voters: VoterRecord) -> SnapshotMeta:
-    """Return the meta of a snapshot after the entry at ``place``, where ``voters`` were in force."""
+def snapshot_meta(entry_id: EntryId, cluster_id: str, feature_level: int, voters: VoterRecord) -> SnapshotMeta:
+    """Return the meta of a snapshot after the entry at ``entry_id``, where ``voters`` were in force."""
     record = voters.voters.encoded() if voters.index else b""
-    return SnapshotMeta(place.index, place.term, cluster_id, feature_level, 0, voters.index, record)
+    return SnapshotMeta(entry_id.index, entry_id.term, cluster_id, feature_level, 0, voters.index, record)
 
 
 class Snapshot(NamedTuple):

@@ -19,7 +19,7 @@ from ..peers.session import PeerSession
 from .barrier import RunSync
 from .compaction import SnapshotOffer
 from .engine import SafeSyncObj
-from .recovery import OpenedLog, note_seat, open_log
+from .recovery import OpenedLog, open_log, record_role
 from .snapshot import (
     Snapshot,
     SnapshotDamaged,
@@ -72,7 +72,7 @@ class StateHooks(NamedTuple):
 class SnapshotManager:
     """Takes, fetches and installs a voter's snapshots.
 
-    Call ``recover``, then ``start``, and ``look`` after each tick of the engine. ``failed`` is called with a job that
+    Call ``recover``, then ``start``, and ``poll`` after each tick of the engine. ``failed`` is called with a job that
     ended with a fatal error. Without ``hooks`` no snapshot is taken or fetched.
     """
 
@@ -108,8 +108,8 @@ class SnapshotManager:
         self.jobs: set[asyncio.Task[None]] = set()
         self.installed = 0  # number of snapshots installed from a leader since the start
         self._saving = asyncio.Lock()  # only one file is written at a time
-        self._taking = self._fetching = False
-        self._asking: tuple[int, asyncio.Timeout] | None = None  # the leader whose answer a fetch waits for
+        self._is_snapshotting = self._fetching = False
+        self._pending_request: tuple[int, asyncio.Timeout] | None = None  # the leader whose answer a fetch waits for
         self._not_before = self._fetch_not_before = 0.0
 
     async def recover(self) -> tuple[WriteAheadLog, SnapshotId | None, VoterHistory]:
@@ -129,23 +129,23 @@ class SnapshotManager:
             raise
         return opened.wal, None if snapshot is None else snapshot.id, voters
 
-    async def seed(self, place: EntryId, voters: VoterRecord) -> None:
-        """Begin, or continue after a gap, with the present state, which is that after the entry at ``place``.
+    async def seed(self, entry_id: EntryId, voters: VoterRecord) -> None:
+        """Begin, or continue after a gap, with the present state, which is that after the entry at ``entry_id``.
 
         Call this before ``recover``. A log that this directory has already keeps its term and vote. Raises WalDamaged,
         SnapshotDamaged and OSError.
         """
         assert self._hooks is not None
         captured = self._hooks.snapshot()
-        await self._run_blocking(lambda: self._begin_log(place.term))
-        meta = snapshot_meta(place, self._cluster_id, captured.feature_level, voters)
+        await self._run_blocking(lambda: self._begin_log(entry_id.term))
+        meta = snapshot_meta(entry_id, self._cluster_id, captured.feature_level, voters)
         await self._save(await self._in_steps(_encode(meta, captured)))
-        await self._run_blocking(lambda: note_seat(self._directory, self._storage, takes_part=True))
+        await self._run_blocking(lambda: record_role(self._directory, self._storage, takes_part=True))
 
     async def leave(self, *, went_back: bool) -> None:
         """Note durably that this node takes no part any more. Its log stays, because its term and vote still count."""
         await self._run_blocking(
-            lambda: note_seat(self._directory, self._storage, takes_part=False, went_back=went_back)
+            lambda: record_role(self._directory, self._storage, takes_part=False, went_back=went_back)
         )
 
     def _begin_log(self, term: int) -> None:
@@ -176,18 +176,20 @@ class SnapshotManager:
         """Set the HTTP session for fetching. It stays the caller's."""
         self._fetcher.session = session
 
-    def look(self, core: SafeSyncObj) -> None:
+    def poll(self, core: SafeSyncObj) -> None:
         """Start a snapshot or a fetch if one is due."""
         hooks, now = self._hooks, self._clock.monotonic()
         if hooks is None:
             return
         due, offer = core.snapshot_due, core.snapshot_offer
-        if due is not None and not self._taking and now >= self._not_before:
-            self._taking = True
+        if due is not None and not self._is_snapshotting and now >= self._not_before:
+            self._is_snapshotting = True
             self._begin(self._take(core, due, core.voters_at(due.index), hooks.snapshot()), "raft-snapshot")
-        if offer is not None and self._asking is not None and self._asking[0] != offer.node_id:
-            self._asking[1].reschedule(0)  # another node leads now, and the previous one may be gone without an answer
-            self._asking = None
+        if offer is not None and self._pending_request is not None and self._pending_request[0] != offer.node_id:
+            self._pending_request[1].reschedule(
+                0
+            )  # another node leads now, and the previous one may be gone without an answer
+            self._pending_request = None
         if offer is not None and not self._fetching and now >= self._fetch_not_before:
             self._fetching = True
             self._begin(self._fetch(core, hooks, offer), "raft-snapshot-fetch")
@@ -202,16 +204,16 @@ class SnapshotManager:
         if not job.cancelled() and job.exception() is not None:
             self._failed(job)
 
-    async def _take(self, core: SafeSyncObj, place: EntryId, voters: VoterRecord, captured: Captured) -> None:
-        meta = snapshot_meta(place, self._cluster_id, captured.feature_level, voters)
+    async def _take(self, core: SafeSyncObj, entry_id: EntryId, voters: VoterRecord, captured: Captured) -> None:
+        meta = snapshot_meta(entry_id, self._cluster_id, captured.feature_level, voters)
         try:
             taken = await self._save(await self._in_steps(_encode(meta, captured)))
         except OSError as error:
             self._complain(error)
             return
         finally:
-            self._taking = False
-        log.info("snapshot at entry %d: %d bytes", place.index, taken.id.size)
+            self._is_snapshotting = False
+        log.info("snapshot at entry %d: %d bytes", entry_id.index, taken.id.size)
         core.snapshot_taken(taken.id)
 
     async def _save(self, data: bytes) -> Snapshot:
@@ -233,7 +235,7 @@ class SnapshotManager:
 
     async def _fetch(self, core: SafeSyncObj, hooks: StateHooks, offer: SnapshotOffer) -> None:
         try:
-            data = await self._ask(offer)
+            data = await self._request_chunk(offer)
             # Decode it before saving it: a file with a state that this release cannot read would prevent the next
             # start.
             put = await self._run_blocking(lambda: self._read(hooks, data))
@@ -254,10 +256,10 @@ class SnapshotManager:
             self._fetching = False
             self._wake()
 
-    async def _ask(self, offer: SnapshotOffer) -> bytes:
+    async def _request_chunk(self, offer: SnapshotOffer) -> bytes:
         try:
             async with asyncio.timeout(None) as timeout:
-                self._asking = (offer.node_id, timeout)
+                self._pending_request = (offer.node_id, timeout)
                 endpoint = self._addresses.get(offer.node_id)
                 if endpoint is None:
                     raise TransferFailed(f"node {offer.node_id} has no address any more")
@@ -265,7 +267,7 @@ class SnapshotManager:
         except TimeoutError:
             raise TransferFailed("another node is the leader now and will be asked instead") from None
         finally:
-            self._asking = None
+            self._pending_request = None
 
     def _read(self, hooks: StateHooks, data: bytes) -> Callable[[], None]:
         return hooks.restore(decode_snapshot(data, self._cluster_id).state)

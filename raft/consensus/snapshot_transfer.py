@@ -60,9 +60,9 @@ class SnapshotHandler:
         if wanted is None or _INDEX.fullmatch(index) is None:
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         offset = int(wanted[1])
-        asked = ("snapshot-request", self._cluster_id, nonce, int(index), offset)
+        request_fields = ("snapshot-request", self._cluster_id, nonce, int(index), offset)
         is_false = is_relayed(self._secret, nonce, request.headers.get(TLS_HEADER, ""), has_tls=request.secure)
-        if is_false or not proves(request.headers.get(PROOF_HEADER, ""), self._secret, *asked):
+        if is_false or not proves(request.headers.get(PROOF_HEADER, ""), self._secret, *request_fields):
             return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
         has_proved()
         found = await self._run_blocking(lambda: self._store.read(int(index), offset, PIECE_BYTES))
@@ -123,7 +123,7 @@ class SnapshotFetcher:
                 shown = response.headers.get(PROOF_HEADER, "")
         except (BodyTooLarge, aiohttp.ClientError, OSError, TimeoutError) as error:
             raise TransferFailed(f"{url}: {type(error).__name__} {error}") from error
-        answered = ("snapshot-piece", nonce, wanted.index, offset, wanted.size, piece)
-        if not piece or not proves(shown, self._secret, *answered):
+        response_fields = ("snapshot-piece", nonce, wanted.index, offset, wanted.size, piece)
+        if not piece or not proves(shown, self._secret, *response_fields):
             raise TransferFailed(f"{url} did not prove its answer; it has another cluster secret or another snapshot")
         return piece

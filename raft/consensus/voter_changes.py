@@ -49,14 +49,14 @@ class VoterChanges(Compaction):
             return voters
         return {**self._learners, **self._leaving(), **voters}
 
-    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
+    def set_learners(self, learners: Mapping[int, VoterEndpoint]) -> None:
         """Send the log to these nodes as well, and to no other learners. Only a leader does so, in its own term."""
         assert len(learners) <= LEARNERS_MAX
         if not self.is_leader:
             return
         self._learners = {node_id: endpoint for node_id, endpoint in learners.items() if node_id not in self.voters}
         self._update_progress()
-        self._stirred = True
+        self._needs_tick = True
 
     def behind(self, node_id: int) -> int | None:
         """Return how many entries a voter or learner lacks, or None if this leader does not know."""
@@ -81,22 +81,24 @@ class VoterChanges(Compaction):
             return self.term < term
         return index > self._wal.base_index and not self._wal.holds(EntryId(index, entry_term))
 
-    def answering(self) -> set[int]:
+    def responsive_nodes(self) -> set[int]:
         """Return the voters and learners that have answered this leader lately, and itself.
 
         A new leader waits for each voter as if it had just answered. Here only those count that have accepted an entry.
         """
         timeout = self._timing.election_max_s + self._timing.heartbeat_s
         now = self._clock.monotonic()
-        heard = (node.id for node, each in self._progress.items() if each.match and now - each.responded_at <= timeout)
-        return {self.selfNode.id, *heard} if self.is_leader else set()
+        responsive = (
+            node.id for node, each in self._progress.items() if each.match and now - each.responded_at <= timeout
+        )
+        return {self.selfNode.id, *responsive} if self.is_leader else set()
 
     def change_voters(self, wanted: VoterSet, done: Callable[[Applied], None]) -> str | None:
         """Append a record of the voters. Returns why that is impossible, or None.
 
         ``done`` is that of ``propose``. It is never called for a refused change.
         """
-        reason = self._why_no_change(wanted)
+        reason = self._change_error(wanted)
         if reason is not None:
             return reason
         index = self._wal.last_index + 1
@@ -105,20 +107,20 @@ class VoterChanges(Compaction):
         except WalFull as full:
             return str(full)
         self._expect(index, done)
-        self._stirred = True
+        self._needs_tick = True
         return None
 
-    def _why_no_change(self, wanted: VoterSet) -> str | None:
+    def _change_error(self, wanted: VoterSet) -> str | None:
         if not self.is_active:
             return "this node does not lead, or has not committed an entry of its term"
         if self._history.newest.index > self.commit_index:
             return "the last change of the voters is not committed yet"
         if self.selfNode.id not in wanted:
             return "a leader does not remove itself; another node must lead first"
-        reason = self.voters.why_not_next(wanted)
+        reason = self.voters.transition_error(wanted)
         if reason is not None:
             return reason
-        answering = self.answering()
+        answering = self.responsive_nodes()
         for node_id in wanted.keys() - self.voters.keys():
             missing = self.behind(node_id)
             if missing is None or missing > BEHIND_MAX:
@@ -172,7 +174,7 @@ class VoterChanges(Compaction):
 
     # --- terms of nodes without a vote -------------------------------------------------------------------------------
 
-    def _hear_of_term(self, node: Node, term: int, now: float) -> None:
+    def _observe_term(self, node: Node, term: int, now: float) -> None:
         """Step down if a voter has a higher term. A node without a vote deposes nobody."""
         if node in self._others:
             self._step_down(term, now)

@@ -72,7 +72,7 @@ class VoterSet(Mapping[int, VoterEndpoint]):
         """Return the set without one of its voters."""
         return VoterSet({other: endpoint for other, endpoint in self.items() if other != node_id})
 
-    def why_not_next(self, wanted: "VoterSet") -> str | None:
+    def transition_error(self, wanted: "VoterSet") -> str | None:
         """Return why ``wanted`` cannot follow this set, or None if it can."""
         if not 0 < len(wanted) <= VOTERS_MAX:
             return f"a quorum has 1 to {VOTERS_MAX} voters, not {len(wanted)}"
@@ -138,7 +138,7 @@ class VoterHistory:
         if command[0] != VOTERS:
             return False
         voters = VoterSet.decoded(memoryview(command)[1:])
-        reason = self.newest.voters.why_not_next(voters)
+        reason = self.newest.voters.transition_error(voters)
         if reason is not None:
             raise BadVoters(f"entry {index} has voters that cannot follow those before it: {reason}")
         self._records.append(VoterRecord(index, voters))

@@ -75,14 +75,14 @@ class Elections(PySyncObjCore):
         for node in self._others:
             self._barrier.send_after(self._wal.hard_state_end, self._wal.synced_position, node, message)
 
-    def _take_office_when_elected(self, now: float) -> None:
+    def _become_leader_when_elected(self, now: float) -> None:
         # D2, D5: each voter counts once, and this node's own vote only once it is durable.
         if not self._is_candidate or not self._wal.hard_state_synced:
             return
         if self._is_majority(self._votes):
-            self._take_office(now)
+            self._become_leader(now)
 
-    def _take_office(self, now: float) -> None:
+    def _become_leader(self, now: float) -> None:
         """Become leader, after a majority voted for this node. Raises WalFull if the disk has no room."""
         raise NotImplementedError
 

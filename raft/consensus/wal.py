@@ -106,12 +106,12 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
 
     def _recall(self, record: WalRecord, end: int, oldest_file: bool) -> None:
         if isinstance(record, FileStart):
-            place = EntryId(record.index, record.term)
-            if (oldest_file or self.last == (place.index, _UNKNOWN_TERM)) and not self._entries:
-                self._base, self._base_end = place, end
-            elif place != self.last:
+            entry_id = EntryId(record.index, record.term)
+            if (oldest_file or self.last == (entry_id.index, _UNKNOWN_TERM)) and not self._entries:
+                self._base, self._base_end = entry_id, end
+            elif entry_id != self.last:
                 raise WalDamaged(
-                    f"the file continues after entry {place.index}, but the one before ends at {self.last.index}."
+                    f"the file continues after entry {entry_id.index}, but the one before ends at {self.last.index}."
                 )
         else:
             self._remember(record, end)
@@ -218,9 +218,9 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
         self._files.unneeded = snapshot.index
         self.on_write()
 
-    def holds(self, place: EntryId) -> bool:
+    def holds(self, entry_id: EntryId) -> bool:
         """Return whether this exact entry is in the log or is its base."""
-        return self._base.index <= place.index <= self.last_index and self.term_at(place.index) == place.term
+        return self._base.index <= entry_id.index <= self.last_index and self.term_at(entry_id.index) == entry_id.term
 
     # For replication
 
@@ -258,9 +258,9 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
 
     def batch(self, first: int, max_bytes: int) -> list[Entry]:
         """Return entries from ``first`` on, up to ``max_bytes`` in the file, but at least one if there is one."""
-        start, place = self.end_of(first - 1), first - 1 - self._base.index
-        stop = bisect.bisect_right(self._ends, start + max_bytes, lo=place)
-        return self._entries[place : max(stop, place + 1)]
+        start, entry_id = self.end_of(first - 1), first - 1 - self._base.index
+        stop = bisect.bisect_right(self._ends, start + max_bytes, lo=entry_id)
+        return self._entries[entry_id : max(stop, entry_id + 1)]
 
     # Interface pysyncobj.journal.Journal. Its positions count from entry 1, even if that entry was dropped.
 

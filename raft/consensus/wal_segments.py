@@ -84,8 +84,8 @@ class Segments:
         """Open the existing files, or create an empty log. Blocks. Raises WalDamaged if an earlier log is missing."""
         segments = cls(directory, storage)
         # the marker says that there was a log, with votes in it (D11)
-        made = directory.parent / f"{directory.name}.made"
-        known = storage.exists(made)
+        staging = directory.parent / f"{directory.name}.made"
+        known = storage.exists(staging)
         names = segments._names() if storage.exists(directory) else []
         if known and not names:
             raise WalDamaged(f"{directory / _name(1)} is missing. {WAL_ADVICE}")
@@ -132,9 +132,9 @@ class Segments:
         directory, storage = self._directory, self._storage
         for named in (directory, directory.parent, directory.parent.parent):  # any of these may be new
             storage.sync_directory(named)
-        made = directory.parent / f"{directory.name}.made"
-        if not storage.exists(made):
-            storage.open(made, create=True).close()
+        staging = directory.parent / f"{directory.name}.made"
+        if not storage.exists(staging):
+            storage.open(staging, create=True).close()
             storage.sync_directory(directory.parent)
 
     def _names(self) -> list[int]:

@@ -131,7 +131,7 @@ class Controller:
     def stream_opened(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:
         """Note a control stream of this run of a broker, which shows that its process is alive."""
         self._streams[broker_id, broker_epoch] += 1
-        self._sessions.pardon(broker_id)
+        self._sessions.mark_reachable(broker_id)
 
     def stream_closed(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:
         """Note that a control stream has ended.
@@ -148,7 +148,9 @@ class Controller:
         """Propose a broker's command, stamped with this node's time. After a cancellation the outcome is UNKNOWN."""
         if not self._quorum.is_active:
             return Submitted(SubmitOutcome.NOT_CONTROLLER, self._leader_id())
-        if (reason := self._levels.why_not_yet(self._machine.image, command.body, self._clock.monotonic())) is not None:
+        if (
+            reason := self._levels.feature_level_error(self._machine.image, command.body, self._clock.monotonic())
+        ) is not None:
             refused = encode_result(Refused("UNSUPPORTED_VERSION", reason))
             return Submitted(SubmitOutcome.OK, self._leader_id(), self._machine.image.index, refused)
         data = encode_command(replace(command, proposed_at_ms=self._clock.now_ms()))
@@ -184,7 +186,7 @@ class Controller:
             while True:
                 self._wake.clear()
                 self._pass()
-                await self._rest()
+                await self._wait_for_next_pass()
         finally:
             await self._stop_tasks()
 
@@ -192,7 +194,7 @@ class Controller:
         """Check every broker once, without an await."""
         now = self._clock.monotonic()
         self._notice_activation()
-        self._forgive_our_own_pause(now)
+        self._reset_sessions_after_pause(now)
         if self._active_term is None:
             return
         image = self._machine.image
@@ -208,7 +210,7 @@ class Controller:
         self._grow_topics(image)
         self._elect_by_logs(image, now)
         if self._voter_manager is not None and image.open_level >= VOTER_CHANGES_LEVEL:
-            self._voter_manager.look(image, self._sessions, self._levels, now)
+            self._voter_manager.poll(image, self._sessions, self._levels, now)
 
     def _open_level(self, image: MetadataImage) -> None:
         """Propose that the cluster may use its level once all members are sealed, with one proposal at a time."""
@@ -261,7 +263,7 @@ class Controller:
                 self._voter_manager.clear()
             self._wake.set()
 
-    def _forgive_our_own_pause(self, now: float) -> None:
+    def _reset_sessions_after_pause(self, now: float) -> None:
         """Restart all sessions after this process was paused, because heartbeats may be waiting unread."""
         if self._last_pass is not None and now - self._last_pass > self._settings.lull_s + self._settings.pause_s:
             self._sessions.clear()
@@ -291,7 +293,7 @@ class Controller:
         accepts = await self._probe(broker.host, broker.port)
         # the broker may have connected again during the probe
         if not accepts and (broker.broker_id, broker.broker_epoch) not in self._streams:
-            self._sessions.condemn(broker)
+            self._sessions.mark_unreachable(broker)
             self._wake.set()
 
     def _start(
@@ -307,7 +309,7 @@ class Controller:
         tasks[broker_id] = task
         task.add_done_callback(lambda _: tasks.pop(broker_id, None))
 
-    async def _rest(self) -> None:
+    async def _wait_for_next_pass(self) -> None:
         """Wait until something happens, or on the leader until the next pass is due."""
         if self._active_term is None:
             await self._wake.wait()  # becoming leader also sets the event

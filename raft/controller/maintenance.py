@@ -117,6 +117,8 @@ def _extended(image: MetadataImage, replicas: tuple[BrokerId, ...], able: list[B
     """Add the first brokers that are on other machines, up to ``REPLICAS``."""
     brokers = image.brokers
     for broker_id in able:
-        if len(replicas) < REPLICAS and all(brokers[broker_id].place != brokers[other].place for other in replicas):
+        if len(replicas) < REPLICAS and all(
+            brokers[broker_id].failure_domain != brokers[other].failure_domain for other in replicas
+        ):
             replicas = (*replicas, broker_id)
     return replicas

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ottla.log.model import BrokerEpoch, BrokerId
 
 from ..metadata.commands import Body, OpenLevel, RetireNode, SetLevel
-from ..metadata.feature_levels import level_of, why_too_early
+from ..metadata.feature_levels import feature_level_error, level_of
 from ..metadata.image import MetadataImage
 from ..peers.feature_levels import SupportedLevels
 from .sessions import Heartbeat
@@ -39,7 +39,7 @@ class MemberLevels:
         """Store what a heartbeat says."""
         self._reports[beat.broker_id] = _Report(beat.broker_epoch, now, beat.levels, beat.sealed_level)
 
-    def why_not_yet(self, image: MetadataImage, body: Body, now: float) -> str | None:
+    def feature_level_error(self, image: MetadataImage, body: Body, now: float) -> str | None:
         """Return why this command must not be proposed yet, and the remedy, or None."""
         if isinstance(body, SetLevel) and body.level > image.feature_level:
             reasons = self.who_prevents(image, body.level, body.retired, now)
@@ -49,9 +49,9 @@ class MemberLevels:
             return None
         without = [body.broker_id] if isinstance(body, RetireNode) else []
         if isinstance(body, OpenLevel | RetireNode) and self.all_sealed(image, without):
-            return why_too_early(body, image.feature_level)
+            return feature_level_error(body, image.feature_level)
         unsealed = ", ".join(f"n{member}" for member in sorted(image.brokers) if not self.is_sealed(image, member))
-        return why_too_early(body, image.feature_level) or (
+        return feature_level_error(body, image.feature_level) or (
             f"this needs level {level_of(body)}, for which {unsealed} must seal the data directory first. Start these "
             "nodes, or remove those that are gone for good: ottla node decommission N"
         )

@@ -82,14 +82,14 @@ class BrokerSessions:
         silence_s = now - session.since
         return silence_s if session.condemned or silence_s >= self._session_s else 0.0
 
-    def condemn(self, broker: Broker) -> None:
+    def mark_unreachable(self, broker: Broker) -> None:
         """End the broker's session, because its port refused connections. A session of another run is kept."""
         session = self._sessions.get(broker.broker_id)
         if session is not None and session.broker_epoch == broker.broker_epoch:
             session.condemned = True
 
-    def pardon(self, broker_id: BrokerId) -> None:
-        """Undo ``condemn``, because the broker has connected again."""
+    def mark_reachable(self, broker_id: BrokerId) -> None:
+        """Undo ``mark_unreachable``, because the broker has connected again."""
         session = self._sessions.get(broker_id)
         if session is not None:
             session.condemned = False

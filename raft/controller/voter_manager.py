@@ -19,9 +19,9 @@ log = logging.getLogger(__name__)
 QUORUM_VOTERS = "quorum.voters"
 QUORUM_REPLACE_MS = "quorum.replace.ms"
 CHANGE_TIMEOUT_S = 10.0
-CALM_AFTER_S = 2.0
-CALM_LOOK_S = 1.0
-"""If the metadata has not changed and no step was due for CALM_AFTER_S, the voters are checked only this often."""
+IDLE_AFTER_S = 2.0
+IDLE_POLL_S = 1.0
+"""If the metadata has not changed and no step was due for IDLE_AFTER_S, the voters are checked only this often."""
 
 
 class VotersPort(Protocol):
@@ -37,7 +37,7 @@ class VotersPort(Protocol):
         """The quorum's leader."""
         ...
 
-    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
+    def set_learners(self, learners: Mapping[int, VoterEndpoint]) -> None:
         """Send the log to these nodes as well."""
         ...
 
@@ -45,11 +45,11 @@ class VotersPort(Protocol):
         """Return how many entries a voter or learner lacks."""
         ...
 
-    def hears(self, node_id: int) -> bool:
+    def is_responsive(self, node_id: int) -> bool:
         """Return whether a voter or learner has answered lately."""
         ...
 
-    def hand_over(self) -> bool:
+    def transfer_leadership(self) -> bool:
         """Ask another voter to lead."""
         ...
 
@@ -59,7 +59,7 @@ class VotersPort(Protocol):
 
 
 class VoterManager:
-    """Takes one step at a time. Only the active controller calls ``look``."""
+    """Takes one step at a time. Only the active controller calls ``poll``."""
 
     def __init__(self, quorum: VotersPort, defaults: VoterPolicy) -> None:
         self._quorum = quorum
@@ -67,9 +67,9 @@ class VoterManager:
         self._learners: Mapping[int, VoterEndpoint] = {}
         self._slow = SlowLearners()
         self._changing: asyncio.Task[None] | None = None
-        self._said = ""
-        self._calm_in: MetadataImage | None = None  # the image in which no step has been due ...
-        self._calm_since = self._looked_at = 0.0  # ... since this time
+        self._last_message = ""
+        self._idle_image: MetadataImage | None = None  # the image in which no step has been due ...
+        self._idle_since = self._polled_at = 0.0  # ... since this time
 
     def wants(self, node_id: int) -> bool:
         """Return whether a node should get the quorum's log."""
@@ -78,30 +78,30 @@ class VoterManager:
     def clear(self) -> None:
         """Forget the learners, because this node becomes or stops being the controller."""
         self._learners, self._slow = {}, SlowLearners()
-        self._calm_in = None
+        self._idle_image = None
         if self._changing is not None:
             self._changing.cancel()
 
-    def look(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> None:
+    def poll(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> None:
         """Take the next step if one is due and none is under way."""
         if self._changing is not None and not self._changing.done():
             return
-        is_calm = image is self._calm_in and self._looked_at - self._calm_since >= CALM_AFTER_S
-        if is_calm and now - self._looked_at < CALM_LOOK_S:
+        is_idle = image is self._idle_image and self._polled_at - self._idle_since >= IDLE_AFTER_S
+        if is_idle and now - self._polled_at < IDLE_POLL_S:
             return
         step = self._next(image, sessions, levels, now)
-        self._looked_at = now
+        self._polled_at = now
         if step != VoterStep({}):
-            self._calm_in = None
-        elif image is not self._calm_in:
-            self._calm_in, self._calm_since = image, now
+            self._idle_image = None
+        elif image is not self._idle_image:
+            self._idle_image, self._idle_since = image, now
         if step.learners != self._learners:
             self._learners = step.learners
-            self._quorum.teach(step.learners)
-        if step.hands_over:
-            self._quorum.hand_over()
+            self._quorum.set_learners(step.learners)
+        if step.transfers_leadership:
+            self._quorum.transfer_leadership()
         elif step.voters is not None:
-            self._changing = asyncio.create_task(self._change(step.voters, step.why), name="quorum-voters")
+            self._changing = asyncio.create_task(self._change(step.voters, step.reason), name="quorum-voters")
 
     def _next(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> VoterStep:
         members = {
@@ -112,7 +112,7 @@ class VoterManager:
                 sessions.silence_s(broker, now),
                 not (broker.draining or broker.drained or broker.fenced) and levels.is_sealed(image, broker.broker_id),
                 self._quorum.behind(int(broker.broker_id)),
-                self._quorum.hears(int(broker.broker_id)),
+                self._quorum.is_responsive(int(broker.broker_id)),
                 broker.machine,
                 broker.eligible,
             )
@@ -138,7 +138,7 @@ class VoterManager:
         except Exception:
             log.exception("changing the quorum's voters failed; a later pass tries again")
             return
-        said = f"{reason}: {proposal.outcome.name} {proposal.reason}".strip()
-        if said != self._said:
-            self._said = said
-            log.info("the quorum's voters are %s; %s", ", ".join(f"n{node}" for node in self._quorum.voters), said)
+        message = f"{reason}: {proposal.outcome.name} {proposal.reason}".strip()
+        if message != self._last_message:
+            self._last_message = message
+            log.info("the quorum's voters are %s; %s", ", ".join(f"n{node}" for node in self._quorum.voters), message)

@@ -30,19 +30,19 @@ class QuorumMember(NamedTuple):
     silent_s: float = 0.0  # since its last heartbeat
     may_vote: bool = True  # it is not being taken out of service, and its release knows the cluster's level
     behind: int | None = None  # entries that it lacks
-    is_heard: bool = True  # a voter answers the leader
+    is_responsive: bool = True  # a voter answers the leader
     machine: str = ""  # only one member of a machine votes; "": it shares none
     eligible: bool = True  # its settings let it vote
     failed_at: float = -inf  # when it was last found to be a learner that does not become ready
 
     @property
-    def place(self) -> str | int:
+    def failure_domain(self) -> str | int:
         """The name that only the members on one machine share."""
         return self.machine or self.node_id
 
     def is_ready(self, behind_max: int) -> bool:
         """Return whether it answers the leader, and lacks at most so many entries."""
-        return self.is_heard and self.behind is not None and self.behind <= behind_max
+        return self.is_responsive and self.behind is not None and self.behind <= behind_max
 
 
 class SlowLearners:
@@ -66,15 +66,15 @@ class SlowLearners:
 
 
 class VoterStep(NamedTuple):
-    """The next step. ``voters`` is the next set, if it is time for one; ``why`` is for the log.
+    """The next step. ``voters`` is the next set, if it is time for one; ``reason`` is for the log.
 
-    ``learners`` get the quorum's log from now on. With ``hands_over`` the leader must first let another voter lead.
+    ``learners`` get the quorum's log from now on. With ``transfers_leadership`` the leader must first let another voter lead.
     """
 
     learners: Mapping[int, VoterEndpoint]
     voters: VoterSet | None = None
-    why: str = ""
-    hands_over: bool = False
+    reason: str = ""
+    transfers_leadership: bool = False
 
 
 class VoterPolicy(NamedTuple):
@@ -109,7 +109,7 @@ def next_step(
     removed = [node_id for node_id in voters if node_id in gone]
     silent = [node_id for node_id in voters if _is_dead(members.get(node_id), members, policy) and node_id not in gone]
     count = len(voters) - len(removed)
-    places = {member.place for member in members.values() if member.eligible or member.node_id in voters}
+    places = {member.failure_domain for member in members.values() if member.eligible or member.node_id in voters}
     wanted = policy.voters or wanted_voters(len(places))
     crowded = _crowded(voters, members, leader)
     is_exchanging = count == wanted + 1 > 2 and crowded is not None
@@ -141,7 +141,7 @@ def next_step(
         reason = f"n{best.node_id} becomes a voter, because rack {best.rack} has none"
         return VoterStep(learners, voters.with_voter(best.node_id, best.endpoint), reason)
     if count > wanted and not silent:
-        unheard = (node_id for node_id in voters if node_id in members and not members[node_id].is_heard)
+        unheard = (node_id for node_id in voters if node_id in members and not members[node_id].is_responsive)
         last = max(unheard, default=None) or crowded or max(node_id for node_id in voters if node_id != leader)
         return _without(voters, last, leader, learners, f"{wanted} suit the cluster")
     return VoterStep(learners)
@@ -151,7 +151,7 @@ def _without(
     voters: VoterSet, node_id: int, leader: int, learners: Mapping[int, VoterEndpoint], reason: str
 ) -> VoterStep:
     if node_id == leader:
-        return VoterStep(learners, None, f"n{node_id} lets another voter lead: {reason}", hands_over=True)
+        return VoterStep(learners, None, f"n{node_id} lets another voter lead: {reason}", transfers_leadership=True)
     return VoterStep(learners, voters.without(node_id), f"n{node_id} is no voter any more: {reason}")
 
 
@@ -168,7 +168,7 @@ def _has_moved(voters: VoterSet, member: QuorumMember) -> bool:
     """Return whether a running voter does not answer the leader because it has another address now."""
     known = voters.get(member.node_id)
     is_elsewhere = known is not None and known[:2] != member.endpoint[:2] and bool(member.endpoint.host)
-    return is_elsewhere and member.silent_s == 0 and not member.is_heard
+    return is_elsewhere and member.silent_s == 0 and not member.is_responsive
 
 
 def _best(
@@ -179,13 +179,13 @@ def _best(
     Slow learners come last. Two votes of one machine would be lost together. So a machine with a voter that is
     ``staying`` gets no other one.
     """
-    taken = {members[node_id].place for node_id in staying if node_id in members}
+    taken = {members[node_id].failure_domain for node_id in staying if node_id in members}
     free = [m for m in members.values() if m.node_id not in voters and m.may_vote and m.eligible and m.silent_s < 1.0]
     chosen: list[QuorumMember] = []
     racks = _racks(members[node_id] for node_id in voters if node_id in members)
-    while (free := [m for m in free if m.place not in taken]) and len(chosen) < count:
+    while (free := [m for m in free if m.failure_domain not in taken]) and len(chosen) < count:
         best = min(free, key=lambda m: (m.failed_at, m.rack in racks, m.behind is None, m.node_id))
-        taken.add(best.place)
+        taken.add(best.failure_domain)
         chosen.append(best)
         racks |= _racks([best])
     return chosen
@@ -203,7 +203,7 @@ def _crowded(voters: VoterSet, members: Mapping[int, QuorumMember], leader: int)
 
 def _of_another_rack(voters: VoterSet, members: Mapping[int, QuorumMember]) -> list[QuorumMember]:
     """Return a member whose rack has no voter, if all voters answer. With its vote, one more rack has one."""
-    if not all(node_id in members and members[node_id].is_heard for node_id in voters):
+    if not all(node_id in members and members[node_id].is_responsive for node_id in voters):
         return []
     racks = _racks(members[node_id] for node_id in voters)
     return [m for m in _best(voters, voters, members, 1) if m.rack is not None and m.rack not in racks]

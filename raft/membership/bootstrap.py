@@ -103,7 +103,7 @@ class BootstrapHandler:
             directory, read_known_voters(directory.path, directory.storage, directory.identity.generation)
         )
         self._askers: set[str] = set()
-        self._answered_at: dict[str, tuple[str, int]] = {}  # where the node with a data directory was found last
+        self._responded_at: dict[str, tuple[str, int]] = {}  # where the node with a data directory was found last
 
     def add_routes(self, app: web.Application) -> None:
         """Register the HTTP route."""
@@ -118,13 +118,13 @@ class BootstrapHandler:
         if not _proved(self.secret, request.headers.get(PROOF_HEADER, ""), b"request", body):
             return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
         try:
-            ask = msgspec.json.decode(body, type=_Ask)
+            query = msgspec.json.decode(body, type=_Ask)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
-        self._note(ask.asker)
-        self.known.learn([ask])
+        self._note(query.asker)
+        self.known.learn([query])
         response = msgspec.json.encode(self.respond())
-        proof = _prove(self.secret, b"answer", ask.nonce.encode(), response)
+        proof = _prove(self.secret, b"answer", query.nonce.encode(), response)
         return web.Response(body=response, content_type="application/json", headers={PROOF_HEADER: proof})
 
     def respond(self) -> BootstrapResponse:
@@ -164,7 +164,7 @@ class BootstrapHandler:
 
     async def find_voters(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> VoterRecord:
         """Ask these nodes, and those that this one knows, for the newest voters, and where they are now."""
-        await self.ask_nodes(session, self.addresses(addresses))
+        await self.query_nodes(session, self.addresses(addresses))
         newest = self.known.newest or VoterRecord(0, founders_of(self.directory.identity.voters))
         return VoterRecord(newest.index, VoterSet({number: self._located(at) for number, at in newest.voters.items()}))
 
@@ -178,20 +178,20 @@ class BootstrapHandler:
         return VoterSet({**{number: self._located(at) for number, at in voters.items()}, **newest.voters})
 
     def _located(self, known: VoterEndpoint) -> VoterEndpoint:
-        host, port = self._answered_at.get(known.directory_id or "", known[:2])
+        host, port = self._responded_at.get(known.directory_id or "", known[:2])
         return known._replace(host=host, port=port)
 
-    async def ask_nodes(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> None:
+    async def query_nodes(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> None:
         """Exchange with these nodes what each knows of the quorum."""
         asked = list(addresses)
-        responses = await asyncio.gather(*(ask_node(self, session, address) for address in asked))
-        told = {
+        responses = await asyncio.gather(*(query_node(self, session, address) for address in asked))
+        peer = {
             address: response
             for address, response in zip(asked, responses, strict=True)
             if not isinstance(response, str)
         }
-        self._answered_at |= {response.directory_id: split_address(address) for address, response in told.items()}
-        self.known.learn(told.values())
+        self._responded_at |= {response.directory_id: split_address(address) for address, response in peer.items()}
+        self.known.learn(peer.values())
 
     def _note(self, tail_client: str) -> None:
         # A new node ends the pause between questions, so that the cluster forms as soon as the last node starts.
@@ -200,7 +200,9 @@ class BootstrapHandler:
             self.asked.set()
 
 
-async def ask_node(handler: BootstrapHandler, session: aiohttp.ClientSession, address: str) -> BootstrapResponse | str:
+async def query_node(
+    handler: BootstrapHandler, session: aiohttp.ClientSession, address: str
+) -> BootstrapResponse | str:
     """Return a node's answer, or why there is none."""
     nonce = handler.rng.token_bytes(16).hex()
     body = handler.ask(nonce)
@@ -319,7 +321,7 @@ async def form(
     said: tuple[str, ...] = ()
     poll_s = POLL_FIRST_S
     while True:
-        match await _ask_all(handler, session):
+        match await _query_all(handler, session):
             case Observe() as observed:
                 return await _become(handler, await _join(handler, observed, session, report), run_blocking)
             case Refuse(code, message):
@@ -364,10 +366,10 @@ async def _has_moved(handler: BootstrapHandler, session: aiohttp.ClientSession) 
     if {split_text(voter.address) for voter in identity.voters} & {split_text(address) for address in join}:
         return False
     for _ in range(MOVED_TRIES):
-        responses = await asyncio.gather(*(ask_node(handler, session, address) for address in join))
-        told = [each for each in responses if isinstance(each, BootstrapResponse)]
-        others = {each.cluster_id for each in told if each.node_nonce != handler.local.node_nonce} - {None}
-        if others or len(told) == len(join):
+        responses = await asyncio.gather(*(query_node(handler, session, address) for address in join))
+        peer = [each for each in responses if isinstance(each, BootstrapResponse)]
+        others = {each.cluster_id for each in peer if each.node_nonce != handler.local.node_nonce} - {None}
+        if others or len(peer) == len(join):
             return others <= {identity.cluster_id}
         await asyncio.sleep(POLL_MAX_S)
     return False
@@ -447,11 +449,11 @@ async def _become(
     return BootstrapResult(cluster_id, decision.node_id, decision.voters, decision.founded_level, generation)
 
 
-async def _ask_all(handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapDecision:
-    responses = await asyncio.gather(*(ask_node(handler, session, address) for address in handler.local.join))
-    told = [response for response in responses if isinstance(response, BootstrapResponse)]
-    handler.known.learn(told)
+async def _query_all(handler: BootstrapHandler, session: aiohttp.ClientSession) -> BootstrapDecision:
+    responses = await asyncio.gather(*(query_node(handler, session, address) for address in handler.local.join))
+    peer = [response for response in responses if isinstance(response, BootstrapResponse)]
+    handler.known.learn(peer)
     handler.found_itself = handler.found_itself or any(
-        response.node_nonce == handler.local.node_nonce for response in told
+        response.node_nonce == handler.local.node_nonce for response in peer
     )
     return decide_bootstrap(handler.local, dict(zip(handler.local.join, responses, strict=True)))

@@ -58,9 +58,11 @@ class LocalState:
     join: tuple[str, ...]
     address: str = ""
 
-    def is_listed(self, told: "Mapping[str, BootstrapResponse]") -> bool:
+    def is_listed(self, responses: "Mapping[str, BootstrapResponse]") -> bool:
         """Return whether the list names this node: an address in it leads here, or equals this node's own."""
-        return self.address in self.join or any(response.node_nonce == self.node_nonce for response in told.values())
+        return self.address in self.join or any(
+            response.node_nonce == self.node_nonce for response in responses.values()
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,20 +133,20 @@ def split_address(address: str) -> tuple[str, int]:
 
 def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapResponse | str]) -> BootstrapDecision:
     """Return what to do after each address of the list gave this answer, or none for the given reason."""
-    told = {address: response for address, response in responses.items() if isinstance(response, BootstrapResponse)}
-    formed = {address: response for address, response in told.items() if response.state == "formed"}
+    peer = {address: response for address, response in responses.items() if isinstance(response, BootstrapResponse)}
+    formed = {address: response for address, response in peer.items() if response.state == "formed"}
     if formed:
         return _join_formed(local, formed)
-    refusal = _check_identities(local, told)
+    refusal = _check_identities(local, peer)
     if refusal is not None:
         return refusal
     missing = [_waiting_phrase(local, address, responses.get(address)) for address in local.join]
     waiting = tuple(phrase for phrase in missing if phrase is not None)
     if waiting:
         return Wait(waiting)
-    if not local.is_listed(told):
+    if not local.is_listed(peer):
         return Wait(tuple(f"{address} (not a cluster yet)" for address in local.join))
-    return _settle(local, told)
+    return _settle(local, peer)
 
 
 def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
@@ -156,7 +158,9 @@ def _join_formed(local: LocalState, formed: Mapping[str, BootstrapResponse]) -> 
         )
     voters, level = sets.pop()
     if level > KNOWN.newest:
-        return Refuse(WRONG_LEVEL, f"this node cannot join {', '.join(sorted(formed))}: {KNOWN.why_unfit(level)}.")
+        return Refuse(
+            WRONG_LEVEL, f"this node cannot join {', '.join(sorted(formed))}: {KNOWN.compatibility_error(level)}."
+        )
     if {response.cluster_id for response in formed.values()} != {cluster_id_of(voters, level)}:
         return Refuse(
             JOIN_MISMATCH, f"{', '.join(sorted(formed))} have a cluster id that does not belong to their voters."
@@ -185,16 +189,16 @@ def split_text(address: str) -> str:
     return address.replace("[", "").replace("]", "").lower()
 
 
-def _check_identities(local: LocalState, told: Mapping[str, BootstrapResponse]) -> Refuse | None:
+def _check_identities(local: LocalState, responses: Mapping[str, BootstrapResponse]) -> Refuse | None:
     by_nonce: dict[str, str] = {}
-    for address, response in sorted(told.items()):
+    for address, response in sorted(responses.items()):
         if response.node_nonce in by_nonce:
             return Refuse(
                 JOIN_MISMATCH,
                 f"{by_nonce[response.node_nonce]} and {address} are the same node. Name each node once in --join.",
             )
         by_nonce[response.node_nonce] = address
-    directories = [response.directory_id for response in told.values()]
+    directories = [response.directory_id for response in responses.values()]
     if len(set(directories)) < len(directories):
         return Refuse(
             JOIN_MISMATCH,
@@ -213,12 +217,12 @@ def _waiting_phrase(local: LocalState, address: str, response: BootstrapResponse
     return None
 
 
-def _settle(local: LocalState, told: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
+def _settle(local: LocalState, responses: Mapping[str, BootstrapResponse]) -> BootstrapDecision:
     first = local.join[0]
-    if told[first].node_nonce != local.node_nonce:
+    if responses[first].node_nonce != local.node_nonce:
         return Wait((f"{first} (it decides)",))
     voters = tuple(
-        Voter(position, *split_address(address), told[address].directory_id)
+        Voter(position, *split_address(address), responses[address].directory_id)
         for position, address in enumerate(local.join, start=1)
     )
-    return WriteVoters(voters, 1, min(response.levels.newest for response in told.values()))
+    return WriteVoters(voters, 1, min(response.levels.newest for response in responses.values()))

@@ -19,7 +19,7 @@ from .identity import LockedDirectory, save_known_voters
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 5.0
+POLL_S = 5.0
 """Seconds between the questions of a node without a leader, and of a leader about silent members."""
 
 PAUSE_S = 1.0
@@ -56,10 +56,14 @@ class PeerGeneration(Protocol):
         ...
 
 
-def voters_told(told: PeerGeneration) -> VoterRecord | None:
+def reported_voters(responses: PeerGeneration) -> VoterRecord | None:
     """Return the newest voters that another node knows. None: the founders."""
     try:
-        return VoterRecord(told.newest_index, VoterSet.decoded(told.newest_voters)) if told.newest_index else None
+        return (
+            VoterRecord(responses.newest_index, VoterSet.decoded(responses.newest_voters))
+            if responses.newest_index
+            else None
+        )
     except BadVoters:  # of a later release, which also refuses this one by its level
         return None
 
@@ -73,11 +77,11 @@ class KnownQuorum:
         self.recovered: RecoveredQuorum | None = None
         self.outdated = asyncio.Event()  # set once ``recovered`` is
 
-    def learn(self, told: Iterable[PeerGeneration]) -> None:
+    def learn(self, responses: Iterable[PeerGeneration]) -> None:
         """Note what others know. A node that belongs to a cluster ignores other clusters and older generations."""
         mine = self._directory.identity
-        for each in told:
-            voters = voters_told(each)
+        for each in responses:
+            voters = reported_voters(each)
             if voters is None or mine.cluster_id not in (None, each.cluster_id):
                 continue
             if mine.cluster_id is None or each.generation == mine.generation:
@@ -116,7 +120,7 @@ def follow(directory: LockedDirectory, recovered: RecoveredQuorum) -> None:
 class GenerationWatch:
     """Follows a newer generation as soon as this node hears of it, and asks around if that seems likely.
 
-    ``ask_all`` asks all nodes that this one knows, and ``on_done`` some addresses. ``silent`` returns the addresses of
+    ``query_all`` asks all nodes that this one knows, and ``on_done`` some addresses. ``silent`` returns the addresses of
     members that a recovered quorum's leader does not hear: they may follow the old one. ``has_leader`` says whether
     this node knows a leader. ``followed`` is called once, when the node must start again.
     """
@@ -127,7 +131,7 @@ class GenerationWatch:
         known: KnownQuorum,
         run_blocking: RunSync,
         *,
-        ask_all: Callable[[], Awaitable[object]],
+        query_all: Callable[[], Awaitable[object]],
         on_done: Callable[[list[str]], Awaitable[object]],
         silent: Callable[[], list[str]],
         has_leader: Callable[[], bool],
@@ -136,29 +140,29 @@ class GenerationWatch:
         self._directory = directory
         self._known = known
         self._run_blocking = run_blocking
-        self._ask_all = ask_all
+        self._query_all = query_all
         self._on_done = on_done
         self._silent = silent
         self._has_leader = has_leader
         self._followed = followed
-        self._asking: asyncio.Task[None] | None = None
+        self._query_task: asyncio.Task[None] | None = None
 
     def refused(self) -> None:
         """Ask around at once, because another node has refused this one for its generation."""
-        if self._asking is None or self._asking.done():
-            self._asking = asyncio.create_task(self._ask_around(), name="generation-ask")
+        if self._query_task is None or self._query_task.done():
+            self._query_task = asyncio.create_task(self._query_peers(), name="generation-ask")
 
-    async def _ask_around(self) -> None:
-        await self._ask_all()
+    async def _query_peers(self) -> None:
+        await self._query_all()
         await asyncio.sleep(PAUSE_S)  # refused nodes dial again and again
 
     async def run(self) -> None:
         """Watch until this node follows a newer generation. Raises OSError if the disk fails."""
-        looking = asyncio.create_task(self._look(), name="generation-look")
+        looking = asyncio.create_task(self._poll(), name="generation-look")
         try:
             await self._known.outdated.wait()
         finally:
-            for task in (looking, self._asking):
+            for task in (looking, self._query_task):
                 if task is not None:
                     task.cancel()
         recovered = self._known.recovered
@@ -167,10 +171,10 @@ class GenerationWatch:
         await self._run_blocking(lambda: follow(self._directory, recovered))
         self._followed(recovered.generation)
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             if not self._has_leader():
-                await self._ask_all()
+                await self._query_all()
             elif silent := self._silent():
                 await self._on_done(silent)

@@ -67,21 +67,21 @@ class JoinHandler:
         if not proves(request.headers.get(PROOF_HEADER, ""), self._secret, "join-request", body):
             return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
         try:
-            ask = msgspec.json.decode(body, type=_Ask)
+            join_request = msgspec.json.decode(body, type=_Ask)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         if self.assign is None:
-            return self._proved(503, ask, b"it is still starting")
+            return self._proved(503, join_request, b"it is still starting")
         try:
-            node_id = await self.assign(ask.cluster_id, ask.directory_id)
+            node_id = await self.assign(join_request.cluster_id, join_request.directory_id)
         except JoinDelayed as delayed:
-            return self._proved(503, ask, str(delayed).encode())
+            return self._proved(503, join_request, str(delayed).encode())
         except JoinRefused as refused:
-            return self._proved(409, ask, str(refused).encode())
-        return self._proved(200, ask, msgspec.json.encode(_Answer(node_id)))
+            return self._proved(409, join_request, str(refused).encode())
+        return self._proved(200, join_request, msgspec.json.encode(_Answer(node_id)))
 
-    def _proved(self, status: int, ask: _Ask, body: bytes) -> web.Response:
-        headers = {PROOF_HEADER: prove(self._secret, "join-answer", ask.nonce, status, body)}
+    def _proved(self, status: int, join_request: _Ask, body: bytes) -> web.Response:
+        headers = {PROOF_HEADER: prove(self._secret, "join-answer", join_request.nonce, status, body)}
         return web.Response(status=status, body=body, headers=headers, content_type="application/json")
 
 
@@ -100,23 +100,23 @@ async def join_cluster(
     A directory always gets the same id. This waits without a limit; ``report`` is called with a line of text whenever
     the reason for waiting changes. Raises JoinRefused.
     """
-    said, pause_s = "", PAUSE_FIRST_S
+    message, pause_s = "", PAUSE_FIRST_S
     while True:
         problems = []
         for url in urls:
             try:
-                return await _ask(session, url, secret, rng, cluster_id, directory_id)
+                return await _request_join(session, url, secret, rng, cluster_id, directory_id)
             except JoinDelayed as delayed:
                 problems.append(f"{url.removeprefix('http://')} ({delayed})")
         line = "waiting for a node id from " + ", ".join(problems)
-        if line != said:
+        if line != message:
             report(line)
-            said = line
+            message = line
         await asyncio.sleep(pause_s)
         pause_s = min(pause_s * 1.5, PAUSE_MAX_S)
 
 
-async def _ask(
+async def _request_join(
     session: aiohttp.ClientSession,
     url: str,
     secret: bytes | None,

@@ -46,7 +46,7 @@ FIRST_ENTRY = EntryId(1, 0)
 class MetadataObserver:
     """An observer of the quorum. ``apply`` and ``state`` are those of MetadataQuorum.
 
-    It begins after ``place``, or with the whole log. ``contacts`` are voters that it knows from an earlier run. If none
+    It begins after ``position``, or with the whole log. ``contacts`` are voters that it knows from an earlier run. If none
     of them answers, it calls ``find_voters``.
 
     ``committed`` returns the highest commit index that this node knows from elsewhere (answers to its heartbeats), or
@@ -70,15 +70,15 @@ class MetadataObserver:
         committed: Callable[[], int],
         run_blocking: RunSync,
         on_fatal: Callable[[BaseException], None],
-        place: LogPosition | None = None,
+        position: LogPosition | None = None,
         applied: AppliedIndex | None = None,
         find_voters: Callable[[], Awaitable[VoterRecord | None]] | None = None,
     ) -> None:
         self._cluster_id = local.cluster_id
         self._local, self._secret, self._rng = local, secret, rng
         self._find_voters = find_voters
-        self.on_courted: Callable[[], None] | None = None  # called when a voter takes this node for one
-        self._history = VoterHistory(founders, None if place is None else place.voters)
+        self.on_contacted_as_voter: Callable[[], None] | None = None  # called when a voter takes this node for one
+        self._history = VoterHistory(founders, None if position is None else position.voters)
         newest = self._history.newest
         self._contacts = newest if contacts is None or contacts.index < newest.index else contacts
         self._clock = clock
@@ -91,7 +91,7 @@ class MetadataObserver:
         self._fetcher = SnapshotFetcher(secret, local.cluster_id, rng)
         self._fetcher.session = session
         self._applied = applied or AppliedIndex()
-        self._last = FIRST_ENTRY if place is None else place.entry
+        self._last = FIRST_ENTRY if position is None else position.entry
         self._view = LeaderAndTerm(0, 0)
         self._commit_index = 0
         self._timeout = _Patience()
@@ -129,7 +129,7 @@ class MetadataObserver:
                 log.info("changing from voter %d to another one: %s", number, problem)
             self._note_silence()
             if self._silent >= len(self._order):
-                await self._look_for_voters()
+                await self._discover_voters()
             self._order = list(self._contacts.voters)
             self._turn = (self._turn + 1) % len(self._order)
             failures = 0 if self._last != before else failures + 1
@@ -159,7 +159,7 @@ class MetadataObserver:
         """Follow one voter until that fails. Raises an exception with the reason."""
         self._timeout = _Patience()
         while True:
-            response = await self._tail_client.ask(url, self._last, self._view)
+            response = await self._tail_client.fetch(url, self._last, self._view)
             self._heard_at, self._silent = self._clock.monotonic(), 0
             if response.snapshot is not None:
                 await self._restore(url, response.snapshot)
@@ -203,7 +203,7 @@ class MetadataObserver:
         found = decode_snapshot(data, self._cluster_id)
         return self._hooks.restore(found.state), found.meta.voter_record
 
-    async def _look_for_voters(self) -> None:
+    async def _discover_voters(self) -> None:
         """Ask other nodes for the newest voters, because all that this node knows may have been replaced."""
         found = None if self._find_voters is None else await self._find_voters()
         if found is not None and found.index >= self._contacts.index:  # the same voters may have moved
@@ -222,7 +222,7 @@ class MetadataObserver:
     # Interface of MetadataQuorum
 
     @property
-    def place(self) -> LogPosition:
+    def position(self) -> LogPosition:
         """The last applied entry, and the voters in force there."""
         return LogPosition(self._last, self._history.newest)
 
@@ -245,8 +245,8 @@ class MetadataObserver:
             log.warning("refused a Raft stream from %s: %s", request.remote, refused)
             return response
         await stream.close()
-        if self.on_courted is not None:
-            self.on_courted()
+        if self.on_contacted_as_voter is not None:
+            self.on_contacted_as_voter()
         return response
 
     async def snapshot_handler(self, request: web.Request) -> web.StreamResponse:

@@ -43,7 +43,7 @@ def read_copy(directory: Path, storage: Storage, cluster_id: str) -> Snapshot | 
 class ObserverSnapshots:
     """Writes copies while the node is an observer.
 
-    ``look`` returns the node's place in the log, or None if it is no observer now. ``capture`` returns the state there.
+    ``get_position`` returns the node's place in the log, or None if it is no observer now. ``capture`` returns the state there.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class ObserverSnapshots:
         directory: Path,
         storage: Storage,
         cluster_id: str,
-        look: Callable[[], LogPosition | None],
+        get_position: Callable[[], LogPosition | None],
         capture: Callable[[], Captured],
         run_blocking: RunSync,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
@@ -60,7 +60,7 @@ class ObserverSnapshots:
         self._directory = directory
         self._storage = storage
         self._cluster_id = cluster_id
-        self._look = look
+        self._get_position = get_position
         self._capture = capture
         self._run_blocking = run_blocking
         self._sleep = sleep
@@ -79,21 +79,21 @@ class ObserverSnapshots:
         """Return the place of the newest state that this node has, in memory or on disk."""
         if self._saved is None:
             self._saved = await self._run_blocking(self._find)
-        place = self._look()
-        return self._saved if place is None or place.entry.index < self._saved.index else place.entry
+        position = self._get_position()
+        return self._saved if position is None or position.entry.index < self._saved.index else position.entry
 
     async def save(self) -> None:
         """Write a copy of the present state, unless the disk has it, or a newer one. Raises OSError.
 
         After a restart without any voter, the node's state is empty, and the copy is all that is left.
         """
-        newest, place = await self.newest(), self._look()
-        if place is None or place.entry != newest or newest == self._saved or newest.index <= FIRST_ENTRY:
+        newest, position = await self.newest(), self._get_position()
+        if position is None or position.entry != newest or newest == self._saved or newest.index <= FIRST_ENTRY:
             return
         captured = self._capture()
-        meta = snapshot_meta(place.entry, self._cluster_id, captured.feature_level, place.voters)
+        meta = snapshot_meta(position.entry, self._cluster_id, captured.feature_level, position.voters)
         await self._run_blocking(lambda: self._write(meta, captured))
-        self._saved = place.entry
+        self._saved = position.entry
 
     def _find(self) -> EntryId:
         try:

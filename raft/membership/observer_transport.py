@@ -46,7 +46,7 @@ class TailClient:
         self._cluster_id = cluster_id
         self._rng = rng
 
-    async def ask(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
+    async def fetch(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
         """Return the entries after ``after`` as soon as there are any, or an answer without entries after WAIT_MS.
 
         Raises TailFailed and Diverged.
@@ -97,8 +97,10 @@ class TailHandler:
     ``changed`` whenever that answer may have changed.
     """
 
-    def __init__(self, look: Callable[[EntryId], TailResponse | None], secret: bytes | None, cluster_id: str) -> None:
-        self._look = look
+    def __init__(
+        self, read_tail: Callable[[EntryId], TailResponse | None], secret: bytes | None, cluster_id: str
+    ) -> None:
+        self._read_tail = read_tail
         self._secret = secret
         self._cluster_id = cluster_id
         self._change = asyncio.Event()
@@ -127,7 +129,7 @@ class TailHandler:
         has_proved()
         index, term, leader, leader_term, wait_ms = numbers
         try:
-            response = await self._news(
+            response = await self._wait_for_update(
                 EntryId(index, term), LeaderAndTerm(leader, leader_term), min(wait_ms, WAIT_MS_MAX) / 1000
             )
         except Diverged as diverged:
@@ -140,13 +142,13 @@ class TailHandler:
         headers = {PROOF_HEADER: prove(self._secret, "tail-answer", nonce, status, body)}
         return web.Response(status=status, body=body, headers=headers, content_type="application/octet-stream")
 
-    async def _news(self, after: EntryId, known: LeaderAndTerm, wait_s: float) -> TailResponse | None:
+    async def _wait_for_update(self, after: EntryId, known: LeaderAndTerm, wait_s: float) -> TailResponse | None:
         """Return an answer as soon as there is news for an observer that knows this much, or after ``wait_s``."""
         self._waiting += 1
         try:
             async with asyncio.timeout(wait_s if self._waiting <= WAITING_MAX else 0):
                 while True:
-                    response = self._look(after)
+                    response = self._read_tail(after)
                     if (
                         response is None
                         or response.entries
@@ -156,7 +158,7 @@ class TailHandler:
                         return response
                     await self._change.wait()
         except TimeoutError:
-            return self._look(after)
+            return self._read_tail(after)
         finally:
             self._waiting -= 1
 

@@ -129,7 +129,7 @@ class MetadataQuorum:
         self._left_at: LogPosition | None = None
         self.newest_voters: VoterRecord | None = None  # in the log when this voter stopped, committed or not
         self._ended = False
-        self._tail = TailHandler(self._look_at_tail, secret, local.cluster_id)
+        self._tail = TailHandler(self._read_tail, secret, local.cluster_id)
         self.add_listener(self._tail.changed)
 
     # Start and stop
@@ -163,19 +163,19 @@ class MetadataQuorum:
         self._tasks = [self._spawn(commit.run(), "raft-sync")]
         self._wake()
 
-    async def seed(self, place: EntryId, voters: VoterRecord) -> None:
-        """Take part from the state that this node has now, after the entry at ``place``. Call this before ``start``.
+    async def seed(self, entry_id: EntryId, voters: VoterRecord) -> None:
+        """Take part from the state that this node has now, after the entry at ``entry_id``. Call this before ``start``.
 
         Raises the same errors as ``start``.
         """
-        await self._snapshot_manager.seed(place, voters)
+        await self._snapshot_manager.seed(entry_id, voters)
 
     async def leave(self, *, went_back: bool = False) -> None:
         """Take no part after the next start. Call this after ``stop``. Raises OSError."""
         await self._snapshot_manager.leave(went_back=went_back)
 
     @property
-    def place(self) -> LogPosition:
+    def position(self) -> LogPosition:
         """The last applied entry, and the voters in force there. ``stop`` does not change it any more."""
         if self._left_at is not None:
             return self._left_at
@@ -187,10 +187,10 @@ class MetadataQuorum:
     async def stop(self) -> None:
         """Stop this voter. A leader first tries for a short time to hand over. Open proposals become UNKNOWN."""
         if self._core is not None and not self._ended:
-            await self._hand_over()
+            await self._transfer_leadership()
         self._end()
         if self._core is not None and self._wal is not None:
-            self._left_at, self.newest_voters = self.place, self._core.newest_voters
+            self._left_at, self.newest_voters = self.position, self._core.newest_voters
         tasks = [*self._tasks, *self._snapshot_manager.jobs]
         for task in tasks:
             task.cancel()
@@ -223,7 +223,7 @@ class MetadataQuorum:
         """Handle the route that observers follow."""
         return await self._tail.handle(request)
 
-    def _look_at_tail(self, after: EntryId) -> TailResponse | None:
+    def _read_tail(self, after: EntryId) -> TailResponse | None:
         if self._core is None or self._wal is None or self._ended:
             return None
         core, view = self._core, LeaderAndTerm(self.leader_id or 0, self.term)
@@ -238,12 +238,12 @@ class MetadataQuorum:
             self.on_went_back()
         return has_forgotten
 
-    async def _hand_over(self) -> None:
+    async def _transfer_leadership(self) -> None:
         assert self._core is not None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._settings.hand_over_s):
                 while self._core.is_leader and len(self.voters) > 1 and not self._ended:
-                    self._core.hand_over()
+                    self._core.transfer_leadership()
                     await asyncio.sleep(self._settings.heartbeat_s / 4)
 
     def _end(self) -> None:
@@ -318,7 +318,7 @@ class MetadataQuorum:
         partners = core.new_partners()
         if partners is not None:
             self._transport.follow(partners)
-        self._snapshot_manager.look(core)
+        self._snapshot_manager.poll(core)
         self._announce(core)
 
     def _synced(self) -> None:
@@ -442,23 +442,23 @@ class MetadataQuorum:
 
     # Changing the voters
 
-    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
+    def set_learners(self, learners: Mapping[int, VoterEndpoint]) -> None:
         """Send the log to these nodes as well, and to no other learners. Only a leader does so."""
         if self._core is not None and not self._ended:
-            self._core.teach(learners)
+            self._core.set_learners(learners)
             self._wake()
 
-    def hand_over(self) -> bool:
+    def transfer_leadership(self) -> bool:
         """Ask another voter to lead. Returns False if none is ready."""
-        return self._core is not None and not self._ended and self._core.hand_over()
+        return self._core is not None and not self._ended and self._core.transfer_leadership()
 
-    def hears(self, node_id: int) -> bool:
+    def is_responsive(self, node_id: int) -> bool:
         """Return whether a voter or learner has answered this leader lately, from its address in the log.
 
         The leader hears itself.
         """
-        is_heard = self._core is not None and not self._ended and node_id in self._core.answering()
-        return is_heard and not self._transport.is_elsewhere(node_id)
+        is_responsive = self._core is not None and not self._ended and node_id in self._core.responsive_nodes()
+        return is_responsive and not self._transport.is_elsewhere(node_id)
 
     def behind(self, node_id: int) -> int | None:
         """Return how many entries a voter or learner lacks, or None if this node does not know."""

@@ -81,18 +81,18 @@ class QuorumRole:
         self._changed = changed
         self._applied = AppliedIndex()
         self._known: VoterRecord | None = None
-        self._now: MetadataQuorum | MetadataObserver = (
+        self._current: MetadataQuorum | MetadataObserver = (
             make_voter(self._applied) if votes else make_observer(self._applied, None, None)
         )
         self._exchange: asyncio.Task[None] | None = None
         self._unwanted_since: float | None = None
         self._not_before = 0.0
         self._is_stopped = False
-        self._applied.add_listener(self._look_at_voters)
+        self._applied.add_listener(self._check_voters)
         self._listen_to_voters()
 
     async def start(self) -> None:
-        await self._now.start()
+        await self._current.start()
 
     async def stop(self) -> None:
         """See MetadataQuorum.stop. A second call does nothing."""
@@ -102,25 +102,25 @@ class QuorumRole:
         if self._exchange is not None:
             self._exchange.cancel()
             await asyncio.gather(self._exchange, return_exceptions=True)
-        await self._now.stop()
+        await self._current.stop()
 
     @property
     def takes_part(self) -> bool:
         """Whether this node is a voter or learner."""
-        return isinstance(self._now, MetadataQuorum)
+        return isinstance(self._current, MetadataQuorum)
 
     @property
-    def place(self) -> LogPosition:
+    def position(self) -> LogPosition:
         """The last applied entry, and the voters in force there."""
-        return self._now.place
+        return self._current.position
 
     @property
     def last_entry(self) -> EntryId:
         """The last entry that this node has, committed or not."""
-        return self._now.last_entry if isinstance(self._now, MetadataQuorum) else self._now.place.entry
+        return self._current.last_entry if isinstance(self._current, MetadataQuorum) else self._current.position.entry
 
-    def _look_at_voters(self) -> None:
-        voters = self._now.place.voters
+    def _check_voters(self) -> None:
+        voters = self._current.position.voters
         if voters is not self._known:
             self._known = voters
             self._changed(voters)
@@ -128,16 +128,16 @@ class QuorumRole:
             self.wanted(takes_part=True)  # the others may need this node's vote before there is a controller again
 
     def _listen_to_voters(self) -> None:
-        if isinstance(self._now, MetadataQuorum):
-            self._now.on_went_back = self._note_went_back
+        if isinstance(self._current, MetadataQuorum):
+            self._current.on_went_back = self._note_went_back
         else:
-            self._now.on_courted = self._courted
+            self._current.on_contacted_as_voter = self._on_contacted_as_voter
 
     def _note_went_back(self) -> None:
         self.went_back = self._lacks_entries = True
         self.leave()
 
-    def _courted(self) -> None:
+    def _on_contacted_as_voter(self) -> None:
         """Take part if the quorum has no leader, and a voter takes this node for another one.
 
         A leader may have ended right after it gave this node a vote. Its heirs need the vote before there is a
@@ -151,7 +151,7 @@ class QuorumRole:
     def wanted(self, takes_part: bool | None) -> None:
         """Note what the controller wants of this node. None: it does not say."""
         now = self._clock.monotonic()
-        if takes_part is None or takes_part == self.takes_part or self._is_busy or self._now.is_leader:
+        if takes_part is None or takes_part == self.takes_part or self._is_busy or self._current.is_leader:
             self._unwanted_since = None
         elif takes_part:
             if now >= self._not_before:
@@ -173,7 +173,7 @@ class QuorumRole:
             if self._node_id not in self.voters:
                 self.leave()  # a learner whose leader is gone
                 continue
-            removal = await find_removal(self._now.place)
+            removal = await find_removal(self._current.position)
             if removal is not None and self.leader_id is None:
                 self.leave(removal)
 
@@ -198,29 +198,29 @@ class QuorumRole:
 
     async def _take_part(self) -> None:
         """Become a learner."""
-        observer = self._now
+        observer = self._current
         if self._lacks_entries:
             log.warning("this node's log went back, so it waits until the other voters have committed a new entry")
             await self._catch_up()
         with self._applied.exchanged():
             await observer.stop()
-            place = observer.place
+            position = observer.position
             voter = self._make_voter(self._applied)
             try:
-                await voter.seed(*place)
+                await voter.seed(*position)
                 await voter.start()
             except (WalDamaged, SnapshotDamaged, WalFull, OSError) as problem:
                 log.warning("this node cannot take part in the quorum now: %s", problem)
                 self._not_before = self._clock.monotonic() + RETRY_S
                 await voter.stop()
-                await self._continue_as_observer(place)
+                await self._continue_as_observer(position)
                 return
-            self._now, self._lacks_entries = voter, False
+            self._current, self._lacks_entries = voter, False
             self._listen_to_voters()
         log.info("this node gets the quorum's log, and may become a voter")
 
     async def _observe(self, contacts: VoterRecord | None) -> None:
-        voter = self._now
+        voter = self._current
         assert isinstance(voter, MetadataQuorum)
         with self._applied.exchanged():
             await voter.stop()
@@ -231,103 +231,103 @@ class QuorumRole:
             newest = voter.newest_voters
             if contacts is None and newest is not None and newest.voters:  # a learner may have no record yet
                 contacts = newest
-            await self._continue_as_observer(voter.place, contacts)
+            await self._continue_as_observer(voter.position, contacts)
         log.info("this node is an observer of the quorum now")
 
-    async def _continue_as_observer(self, place: LogPosition, contacts: VoterRecord | None = None) -> None:
-        self._now = self._make_observer(self._applied, place, contacts)
+    async def _continue_as_observer(self, position: LogPosition, contacts: VoterRecord | None = None) -> None:
+        self._current = self._make_observer(self._applied, position, contacts)
         self._listen_to_voters()
-        await self._now.start()
+        await self._current.start()
 
     # --- the interface of MetadataQuorum -----------------------------------------------------------------------------
 
     async def raft_handler(self, request: web.Request) -> web.StreamResponse:
         """Handle the Raft route."""
-        return await self._now.raft_handler(request)
+        return await self._current.raft_handler(request)
 
     async def snapshot_handler(self, request: web.Request) -> web.StreamResponse:
         """Handle the snapshot route."""
-        return await self._now.snapshot_handler(request)
+        return await self._current.snapshot_handler(request)
 
     async def tail_handler(self, request: web.Request) -> web.StreamResponse:
         """Handle the route that observers follow."""
-        return await self._now.tail_handler(request)
+        return await self._current.tail_handler(request)
 
     def add_listener(self, callback: Callable[[], None]) -> None:
         self._applied.add_listener(callback)
 
     async def propose(self, command: bytes, timeout_s: float | None = None) -> Proposal:
-        return await self._now.propose(command, timeout_s)
+        return await self._current.propose(command, timeout_s)
 
     async def read_barrier(self, timeout_s: float | None = None) -> int:
-        return await self._now.read_barrier(timeout_s)
+        return await self._current.read_barrier(timeout_s)
 
     async def read_index(self, timeout_s: float | None = None) -> int:
-        return await self._now.read_index(timeout_s)
+        return await self._current.read_index(timeout_s)
 
     async def wait_applied(self, index: int, timeout_s: float) -> None:
         await self._applied.wait(index, timeout_s)
 
     async def change_voters(self, wanted: VoterSet, timeout_s: float | None = None) -> Proposal:
-        now = self._now
+        now = self._current
         return await now.change_voters(wanted, timeout_s) if isinstance(now, MetadataQuorum) else failed("NOT_LEADER")
 
-    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
-        if isinstance(self._now, MetadataQuorum):
-            self._now.teach(learners)
+    def set_learners(self, learners: Mapping[int, VoterEndpoint]) -> None:
+        if isinstance(self._current, MetadataQuorum):
+            self._current.set_learners(learners)
 
     def behind(self, node_id: int) -> int | None:
-        return self._now.behind(node_id) if isinstance(self._now, MetadataQuorum) else None
+        return self._current.behind(node_id) if isinstance(self._current, MetadataQuorum) else None
 
-    def hears(self, node_id: int) -> bool:
-        return isinstance(self._now, MetadataQuorum) and self._now.hears(node_id)
+    def is_responsive(self, node_id: int) -> bool:
+        return isinstance(self._current, MetadataQuorum) and self._current.is_responsive(node_id)
 
     def found(self, voters: VoterSet) -> None:
         """See MetadataQuorum.found. An observer finds the voters by itself."""
-        if isinstance(self._now, MetadataQuorum):
-            self._now.found(voters)
+        if isinstance(self._current, MetadataQuorum):
+            self._current.found(voters)
 
     def address_of(self, node_id: int) -> VoterEndpoint | None:
-        return self._now.address_of(node_id)
+        return self._current.address_of(node_id)
 
-    def hand_over(self) -> bool:
-        return isinstance(self._now, MetadataQuorum) and self._now.hand_over()
+    def transfer_leadership(self) -> bool:
+        return isinstance(self._current, MetadataQuorum) and self._current.transfer_leadership()
 
     @property
     def is_leader(self) -> bool:
-        return self._now.is_leader
+        return self._current.is_leader
 
     @property
     def is_active(self) -> bool:
-        return self._now.is_active
+        return self._current.is_active
 
     @property
     def leader_id(self) -> int | None:
-        return self._now.leader_id
+        return self._current.leader_id
 
     @property
     def term(self) -> int:
-        return self._now.term
+        return self._current.term
 
     @property
     def commit_index(self) -> int:
-        return self._now.commit_index
+        return self._current.commit_index
 
     @property
     def applied_index(self) -> int:
-        return self._now.applied_index
+        return self._current.applied_index
 
     @property
     def last_index(self) -> int:
-        return self._now.last_index
+        return self._current.last_index
 
     @property
     def snapshots_installed(self) -> int:
-        return self._now.snapshots_installed
+        return self._current.snapshots_installed
 
     @property
     def voters(self) -> VoterSet:
-        return self._now.voters
+        return self._current.voters
 
 
 # --- removal ----------------------------------------------------------------------------------------------------------
@@ -335,18 +335,18 @@ class QuorumRole:
 
 
 async def find_removal(
-    tail_client: TailClient, endpoints: Iterable[VoterEndpoint], place: LogPosition, node_id: int
+    tail_client: TailClient, endpoints: Iterable[VoterEndpoint], position: LogPosition, node_id: int
 ) -> VoterRecord | None:
-    """Return the newest voters if a later record than that of ``place`` has removed ``node_id``, otherwise None.
+    """Return the newest voters if a later record than that of ``position`` has removed ``node_id``, otherwise None.
 
-    Only committed entries count. If a snapshot has replaced them, the result is the record of ``place``, but only if
+    Only committed entries count. If a snapshot has replaced them, the result is the record of ``position``, but only if
     the others have a leader: an observer gets that snapshot, and the controller says later whether the node votes.
     Without a leader all voters may be looking for each other, and none must leave.
     """
-    newest = place.voters
+    newest = position.voters
     for endpoint in endpoints:
         try:
-            response = await tail_client.ask(endpoint.url, place.entry, LeaderAndTerm(0, 0))
+            response = await tail_client.fetch(endpoint.url, position.entry, LeaderAndTerm(0, 0))
         except (TailFailed, Diverged):
             continue
         if response.snapshot is not None:
@@ -356,6 +356,6 @@ async def find_removal(
         for command, index, _ in response.entries:
             if command[0] == VOTERS and index > newest.index:
                 newest = VoterRecord(index, VoterSet.decoded(memoryview(command)[1:]))
-        if newest.index > place.voters.index:
+        if newest.index > position.voters.index:
             return None if node_id in newest.voters else newest
     return None

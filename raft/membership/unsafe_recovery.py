@@ -92,19 +92,19 @@ def begin_generation(
     assert identity.node_id is not None
     _remove_unfinished(directory)
     end = _inherit(directory, identity.generation.name_of(identity.cluster_id), recoverable)
-    place = EntryId(end.entry.index + INDEX_LEAP, end.term + TERM_LEAP)
+    entry_id = EntryId(end.entry.index + INDEX_LEAP, end.term + TERM_LEAP)
     generation = Generation(identity.generation.number + 1, tag)
-    voters = VoterRecord(place.index, VoterSet({identity.node_id: endpoint}))
+    voters = VoterRecord(entry_id.index, VoterSet({identity.node_id: endpoint}))
     home, name = directory.path / generation.directory, generation.name_of(identity.cluster_id)
-    captured = recoverable.renumbered(place.index)
+    captured = recoverable.renumbered(entry_id.index)
     state = captured.encode()
-    meta = snapshot_meta(place, name, captured.feature_level, voters)
+    meta = snapshot_meta(entry_id, name, captured.feature_level, voters)
     storage.mkdir(home, private=True)  # the metadata has the keys by which passwords are checked
     store = SnapshotStore(home / "snapshots", storage, name)
     store.save(encode_snapshot(meta, *([state] if isinstance(state, bytes) else state)))
     wal = open_log(home / "wal", storage, store).wal
     try:
-        wal.setCurrentTerm(place.term, None)
+        wal.setCurrentTerm(entry_id.term, None)
         wal.sync_file()
     finally:
         wal.close()
@@ -159,7 +159,7 @@ def _inherit(directory: LockedDirectory, name: str, recoverable: RecoverableStat
 # challenge of an earlier answer. A challenge is good for one attempt, so a recorded request has no effect.
 
 RECOVERY_PATH = "/internal/recovery"
-LOOK_TIMEOUT_S = 3.0
+QUERY_TIMEOUT_S = 3.0
 BEGIN_TIMEOUT_S = 60.0
 BODY_BYTES_MAX = 256 << 10
 
@@ -204,7 +204,7 @@ class RecoveryRefused(Exception):
     """A new quorum must not begin now. The message has the reason."""
 
 
-def why_not_lost(own: Survivor, others: Sequence[Survivor]) -> str | None:
+def recovery_error(own: Survivor, others: Sequence[Survivor]) -> str | None:
     """Return why there is a quorum, or will be one without help. None: a majority of the voters does not answer."""
     survivors = (own, *others)
     for each in survivors:
@@ -214,9 +214,9 @@ def why_not_lost(own: Survivor, others: Sequence[Survivor]) -> str | None:
             return f"the quorum has a leader: n{each.node_id} follows n{each.leader_id}"
     voting = {each.node_id for each in survivors if each.is_voter and each.generation == own.generation}
     for each in survivors:  # a node that was away may not know the newest voters
-        answering = sorted(voting & each.voters.keys())
-        if 2 * len(answering) > len(each.voters):
-            names = ", ".join(f"n{number}" for number in answering)
+        responsive = sorted(voting & each.voters.keys())
+        if 2 * len(responsive) > len(each.voters):
+            names = ", ".join(f"n{number}" for number in responsive)
             return f"a majority of the voters answers: {names}. They elect a leader by themselves"
     return None
 
@@ -245,17 +245,17 @@ class RecoveryHandler:
         if not proves(request.headers.get(PROOF_HEADER, ""), self._secret, "recovery-request", body):
             return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
         try:
-            ask = msgspec.json.decode(body, type=_Ask)
+            query = msgspec.json.decode(body, type=_Ask)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         if self.look is None or self.begin is None:
-            return self._proved(503, ask, b"it is not in a cluster yet")
+            return self._proved(503, query, b"it is not in a cluster yet")
         self._challenge = self._challenge or self._rng.token_bytes(16).hex()
         try:
-            found = await (self.look(self._challenge) if ask.begin is None else self._begin(self.begin, ask.begin))
+            found = await (self.look(self._challenge) if query.begin is None else self._begin(self.begin, query.begin))
         except RecoveryRefused as refused:
-            return self._proved(409, ask, str(refused).encode())
-        return self._proved(200, ask, msgspec.json.encode(found))
+            return self._proved(409, query, str(refused).encode())
+        return self._proved(200, query, msgspec.json.encode(found))
 
     async def _begin(self, begin: Callable[[BeginRecovery], Awaitable[Survivor]], policy: BeginRecovery) -> Survivor:
         expected, self._challenge = self._challenge, ""
@@ -263,12 +263,12 @@ class RecoveryHandler:
             raise RecoveryRefused("somebody has tried this since you looked. Look again, and repeat it if needed")
         return await begin(policy)
 
-    def _proved(self, status: int, ask: _Ask, body: bytes) -> web.Response:
-        headers = {PROOF_HEADER: prove(self._secret, "recovery-answer", ask.nonce, status, body)}
+    def _proved(self, status: int, query: _Ask, body: bytes) -> web.Response:
+        headers = {PROOF_HEADER: prove(self._secret, "recovery-answer", query.nonce, status, body)}
         return web.Response(status=status, body=body, headers=headers, content_type="application/json")
 
 
-async def ask_survivor(
+async def query_survivor(
     session: aiohttp.ClientSession,
     url: str,
     secret: bytes | None,
@@ -282,7 +282,7 @@ async def ask_survivor(
     nonce = rng.token_bytes(16).hex()
     body = msgspec.json.encode(_Ask(nonce, begin))
     headers = {PROOF_HEADER: prove(secret, "recovery-request", body)}
-    timeout = aiohttp.ClientTimeout(total=LOOK_TIMEOUT_S if begin is None else BEGIN_TIMEOUT_S)
+    timeout = aiohttp.ClientTimeout(total=QUERY_TIMEOUT_S if begin is None else BEGIN_TIMEOUT_S)
     try:
         async with session.post(url + RECOVERY_PATH, data=body, headers=headers, timeout=timeout) as response:
             data = await read_body(response.content, BODY_BYTES_MAX)

@@ -35,7 +35,7 @@ from .events import (
     PartitionChanged,
 )
 from .image import Broker, MetadataImage, Partition, Rules, Topic
-from .placement import why_together
+from .placement import colocation_error
 from .results import Done, NodeIdAssigned, Registered
 
 MAX_BROKERS = 1000
@@ -85,18 +85,18 @@ def register(context: DecisionContext, body: Registration) -> Decision:
     events: list[Event] = [BrokerRegistered(broker)]
     if old is not None:
         brokers = _with(image, broker)
-        if broker.machine != old.machine and (reason := _why_not_there(context, broker, brokers)) is not None:
+        if broker.machine != old.machine and (reason := _machine_error(context, broker, brokers)) is not None:
             return refuse("INVALID_REQUEST", reason)
         events += _come_back(context, old, body, brokers)
     return Decision(events, Registered(broker.broker_epoch))
 
 
-def _why_not_there(context: DecisionContext, broker: Broker, brokers: Brokers) -> str | None:
+def _machine_error(context: DecisionContext, broker: Broker, brokers: Brokers) -> str | None:
     """Return why a broker cannot be on its new machine, or None if no partition would have two replicas there."""
     for topic in context.replicas.topics_of(broker.broker_id):
         for number, partition in enumerate(topic.partitions):
             for replicas in (partition.target, partition.settled):
-                if broker.broker_id in replicas and (together := why_together(replicas, brokers)) is not None:
+                if broker.broker_id in replicas and (together := colocation_error(replicas, brokers)) is not None:
                     return f"partition {number} of topic {topic.name!a} needs different machines, but {together}"
     return None
 
@@ -311,7 +311,7 @@ def set_level(context: DecisionContext, body: SetLevel) -> Decision:
     if body.level != image.feature_level + 1:
         return refuse("INVALID_REQUEST", f"the cluster is at level {image.feature_level}; levels rise one at a time")
     retired = sorted(set(body.retired) & set(image.brokers))
-    if (reason := _why_needed(image, retired)) is not None:
+    if (reason := _removal_error(image, retired)) is not None:
         return refuse("INVALID_REQUEST", reason)
     return Decision([LevelSet(body.level), *(_retired(image, broker) for broker in retired)], Done())
 
@@ -329,7 +329,7 @@ def retire_node(context: DecisionContext, body: RetireNode) -> Decision:
     image = context.image
     if body.broker_id not in image.brokers:
         return Decision((), Done())
-    if (reason := _why_needed(image, [body.broker_id])) is not None:
+    if (reason := _removal_error(image, [body.broker_id])) is not None:
         return refuse("INVALID_REQUEST", reason)
     return Decision([_retired(image, body.broker_id)], Done())
 
@@ -338,7 +338,7 @@ def _retired(image: MetadataImage, broker: BrokerId) -> BrokerRetired:
     return BrokerRetired(broker, image.brokers[broker].directory_id)
 
 
-def _why_needed(image: MetadataImage, brokers: Iterable[BrokerId]) -> str | None:
+def _removal_error(image: MetadataImage, brokers: Iterable[BrokerId]) -> str | None:
     """Return why one of these nodes cannot be retired yet, or None."""
     needed = {
         replica for topic in image.topics.values() for partition in topic.partitions for replica in partition.replicas

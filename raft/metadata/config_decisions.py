@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
 
 from .commands import AlterConfigs, AlterConfigs2, ConfigChange
-from .config_rules import CLUSTER_ONLY, ConfigRule, canonical, canonical_configs, elements, why_illegal
+from .config_rules import CLUSTER_ONLY, ConfigRule, canonical, canonical_configs, elements, validation_error
 from .config_tables import tables_at
 from .decision import Decision, DecisionContext, ordered_topics, refuse
 from .election import settle
@@ -45,13 +45,13 @@ def altered(
     changed = _changed if level < CANONICAL_CONFIGS_LEVEL else _changed_canonically
     for change in changes:
         if change.key not in rules and change.key not in configs:
-            reason = why_illegal({change.key: ""}, rules, what)
+            reason = validation_error({change.key: ""}, rules, what)
             raise IllegalConfigs(reason)
         value = changed(configs.get(change.key), change, rules[change.key], what)
         configs.pop(change.key, None)
         if value is not None:
             configs[change.key] = value
-    if (reason := why_illegal(configs, rules, what, level)) is not None:
+    if (reason := validation_error(configs, rules, what, level)) is not None:
         raise IllegalConfigs(reason)
     if len(configs) > CONFIGS_MAX:
         raise IllegalConfigs(f"a {what} has at most {CONFIGS_MAX} configs of its own")

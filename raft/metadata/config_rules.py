@@ -30,9 +30,9 @@ class ConfigRule(NamedTuple):
     low: int = 0
     high: int = 0
     choices: tuple[str, ...] = ()
-    says: str = ""  # description for users
+    description: str = ""  # description for users
 
-    def why_illegal(self, value: str) -> str | None:
+    def validation_error(self, value: str) -> str | None:
         """Return what the value should be, or None if it is valid."""
         if self.kind in ("int", "long"):
             legal = _INTEGER.match(value) and self.low <= int(value) <= self.high
@@ -46,17 +46,17 @@ class ConfigRule(NamedTuple):
         return f"is {some} {', '.join(self.choices)}"
 
 
-def _int(default: int, low: int, says: str, high: int = INT_MAX) -> ConfigRule:
-    return ConfigRule("int", str(default), low, high, says=says)
+def _int(default: int, low: int, description: str, high: int = INT_MAX) -> ConfigRule:
+    return ConfigRule("int", str(default), low, high, description=description)
 
 
-def _long(default: int, low: int, says: str) -> ConfigRule:
-    return ConfigRule("long", str(default), low, LONG_MAX, says=says)
+def _long(default: int, low: int, description: str) -> ConfigRule:
+    return ConfigRule("long", str(default), low, LONG_MAX, description=description)
 
 
-def _choice(choices: str, says: str, kind: str = "string") -> ConfigRule:
+def _choice(choices: str, description: str, kind: str = "string") -> ConfigRule:
     named = tuple(choices.split())
-    return ConfigRule(kind, named[0], choices=named, says=says)
+    return ConfigRule(kind, named[0], choices=named, description=description)
 
 
 _DAY_MS = 24 * 3600 * 1000
@@ -81,12 +81,14 @@ TOPIC_CONFIGS: Mapping[str, ConfigRule] = {
     "message.timestamp.before.max.ms": _long(LONG_MAX, 0, "how far behind the leader's clock a record may be"),
     "message.timestamp.type": _choice("CreateTime LogAppendTime", "whose clock a record's timestamp is from"),
     "min.cleanable.dirty.ratio": ConfigRule(
-        "double", "0.5", says="how much of a log is not compacted yet when it is due"
+        "double", "0.5", description="how much of a log is not compacted yet when it is due"
     ),
     "min.compaction.lag.ms": _long(0, 0, "how long a record is safe from compaction"),
     MIN_INSYNC: _int(1, 1, "how many replicas in sync an acks=all record needs; unset: 2 where there are 3, else 1"),
-    "retention.bytes": ConfigRule("long", "-1", -1, LONG_MAX, says="how much of a partition is kept; -1: all"),
-    "retention.ms": ConfigRule("long", str(7 * _DAY_MS), -1, LONG_MAX, says="how long a record is kept; -1: for ever"),
+    "retention.bytes": ConfigRule("long", "-1", -1, LONG_MAX, description="how much of a partition is kept; -1: all"),
+    "retention.ms": ConfigRule(
+        "long", str(7 * _DAY_MS), -1, LONG_MAX, description="how long a record is kept; -1: for ever"
+    ),
     "segment.bytes": _int(1 << 30, 14, "the size at which a log takes its next file"),
     "segment.index.bytes": _int(10 << 20, 12, "the largest index of a file of a log"),
     "segment.jitter.ms": _long(0, 0, "how much earlier than segment.ms a file may end, at random"),
@@ -137,18 +139,20 @@ BROKER_CONFIGS: Mapping[str, ConfigRule] = {
 _NOT_ABOVE = (("min.compaction.lag.ms", "max.compaction.lag.ms"), ("segment.jitter.ms", "segment.ms"))
 
 
-def why_illegal(configs: Mapping[str, str], rules: Mapping[str, ConfigRule], what: str, level: int = 1) -> str | None:
+def validation_error(
+    configs: Mapping[str, str], rules: Mapping[str, ConfigRule], what: str, level: int = 1
+) -> str | None:
     """Return why these configs of a ``what`` ("topic", "broker") are refused by a command of this level, or None."""
     for key, value in sorted(configs.items()):
         rule = rules.get(key)
         if rule is None:
             return f"{what} config {key[:100]!a} is not supported; {suggestion(key, sorted(rules))}"
-        if (should := rule.why_illegal(value)) is not None:
+        if (should := rule.validation_error(value)) is not None:
             return f"{what} config {key} {should}, not {value[:100]!a}"
-    return _why_disagree(configs, level) if what == "topic" else None
+    return _conflict_error(configs, level) if what == "topic" else None
 
 
-def _why_disagree(configs: Mapping[str, str], level: int) -> str | None:
+def _conflict_error(configs: Mapping[str, str], level: int) -> str | None:
     for low, high in _NOT_ABOVE if level < CANONICAL_CONFIGS_LEVEL else _NOT_ABOVE[:1]:  # Kafka accepts any jitter
         if low in configs and int(configs[low]) > int(configs.get(high, TOPIC_CONFIGS[high].default)):
             return f"topic config {low} must not be above {high}"

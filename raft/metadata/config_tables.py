@@ -32,7 +32,7 @@ class GroupListConfig(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
+    def validation_error(self, value: str) -> str | None:
         """Return what the value should be, or None if it is valid."""
         names = value.split(",")
         if not value or (len(names) <= GROUPS_MAX and all(name.strip() for name in names)):
@@ -58,10 +58,13 @@ def _rules(what: str) -> dict[str, ConfigRule]:
     strategies = (BY_TOPIC, BY_RECORD, BY_BOTH)
     return {
         f"confluent.{what}.schema.validation": ConfigRule(
-            "boolean", "false", choices=("true", "false"), says=f"refuse records whose {what} has no registered schema"
+            "boolean",
+            "false",
+            choices=("true", "false"),
+            description=f"refuse records whose {what} has no registered schema",
         ),
         f"confluent.{what}.subject.name.strategy": ConfigRule(
-            "string", BY_TOPIC, choices=strategies, says=f"how the subject with the schemas of {what}s is named"
+            "string", BY_TOPIC, choices=strategies, description=f"how the subject with the schemas of {what}s is named"
         ),
     }
 
@@ -93,7 +96,7 @@ class FixedConfig(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
+    def validation_error(self, value: str) -> str | None:
         """Return what the value should be, or None if it is valid."""
         return None if value == self.default else f"can only be {self.default}"
 
@@ -103,7 +106,7 @@ class ReplicaList(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
+    def validation_error(self, value: str) -> str | None:
         """Return what the value should be, or None if it is valid."""
         return None if _REPLICAS.match(value) else "is *, empty, or a list of PARTITION:BROKER with commas"
 
@@ -113,20 +116,20 @@ class RestoredBackup(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
+    def validation_error(self, value: str) -> str | None:
         """Return what the value should be, or None if it is valid."""
         return None if _RESTORED.match(value) else "is empty, or restoring: or restored: with the name of a backup"
 
 
 def _fixed(kind: ConfigKind, default: str) -> ConfigRule:
-    return FixedConfig(kind, default, says="cannot be changed")
+    return FixedConfig(kind, default, description="cannot be changed")
 
 
 _COMPRESSION = ConfigRule(
     "string",
     "producer",
     choices=("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
-    says="how batches are stored; producer: as their producer compressed them",
+    description="how batches are stored; producer: as their producer compressed them",
 )
 
 _LEVEL_1 = ConfigTables(TOPIC_CONFIGS, BROKER_CONFIGS, TOPIC_DEFAULTS)
@@ -139,10 +142,14 @@ _LEVEL_2 = ConfigTables(
         "compression.lz4.level": _fixed("int", "9"),
         "compression.zstd.level": _fixed("int", "3"),
         "follower.replication.throttled.replicas": ReplicaList(
-            "list", "", says="replicas that receive at most follower.replication.throttled.rate while not in sync"
+            "list",
+            "",
+            description="replicas that receive at most follower.replication.throttled.rate while not in sync",
         ),
         "leader.replication.throttled.replicas": ReplicaList(
-            "list", "", says="leaders that send at most leader.replication.throttled.rate to replicas not in sync"
+            "list",
+            "",
+            description="leaders that send at most leader.replication.throttled.rate to replicas not in sync",
         ),
         "local.retention.bytes": _fixed("long", "-2"),
         "local.retention.ms": _fixed("long", "-2"),
@@ -153,23 +160,26 @@ _LEVEL_2 = ConfigTables(
         RESTORE_BACKUP: RestoredBackup(
             "string",
             "",
-            says="the backup that is being restored into the topic, which takes no other records",
+            description="the backup that is being restored into the topic, which takes no other records",
         ),
         RETENTION_GROUPS: GroupListConfig(
-            "list", "", says="share groups; records are deleted when all have finished them, and not by age"
+            "list", "", description="share groups; records are deleted when all have finished them, and not by age"
         ),
     },
     broker={
         **BROKER_CONFIGS,
         COMPRESSION_TYPE: _COMPRESSION,
         "telemetry.clients": ConfigRule(
-            "string", "off", choices=("off", "on"), says="whether nodes ask Kafka clients for their own metrics"
+            "string", "off", choices=("off", "on"), description="whether nodes ask Kafka clients for their own metrics"
         ),
         "quorum.voters": ConfigRule(
-            "string", "auto", choices=("auto", "1", "3", "5", "7"), says="how many nodes vote in the metadata quorum"
+            "string",
+            "auto",
+            choices=("auto", "1", "3", "5", "7"),
+            description="how many nodes vote in the metadata quorum",
         ),
         "quorum.replace.ms": ConfigRule(
-            "long", "300000", 1000, LONG_MAX, says="how long a voter is silent until another node replaces it"
+            "long", "300000", 1000, LONG_MAX, description="how long a voter is silent until another node replaces it"
         ),
     },
     defaults={**TOPIC_DEFAULTS, COMPRESSION_TYPE: COMPRESSION_TYPE},
@@ -181,7 +191,7 @@ class _Ratio(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
+    def validation_error(self, value: str) -> str | None:
         number = parsed_double(value)
         return None if number is not None and 0 <= number <= 1 else "is a number from 0 to 1"
 
@@ -191,8 +201,8 @@ class _Policies(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
-        return super().why_illegal(value) if value else None
+    def validation_error(self, value: str) -> str | None:
+        return super().validation_error(value) if value else None
 
 
 class _GzipLevel(ConfigRule):
@@ -200,8 +210,10 @@ class _GzipLevel(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
-        return None if value != "0" and super().why_illegal(value) is None else "is a whole number from 1 to 9, or -1"
+    def validation_error(self, value: str) -> str | None:
+        return (
+            None if value != "0" and super().validation_error(value) is None else "is a whole number from 1 to 9, or -1"
+        )
 
 
 class _SparseReplicaList(ConfigRule):
@@ -209,7 +221,7 @@ class _SparseReplicaList(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
+    def validation_error(self, value: str) -> str | None:
         parts = [part for part in value.split(",") if part]
         is_legal = parts == ["*"] or all(map(_REPLICA.fullmatch, parts))
         return None if is_legal else "is *, empty, or a list of PARTITION:BROKER with commas"
@@ -219,33 +231,35 @@ def _changed(name: str, kind: type[ConfigRule] = ConfigRule, **fields: Any) -> d
     return {name: kind(**(_LEVEL_2.topic[name]._asdict() | fields))}
 
 
-def _switch(says: str) -> ConfigRule:
-    return ConfigRule("boolean", "false", choices=("false", "true"), says=says)
+def _switch(description: str) -> ConfigRule:
+    return ConfigRule("boolean", "false", choices=("false", "true"), description=description)
 
 
 _NO_TIERS = "no effect, as there is no remote storage"
 _TOPIC_3: Mapping[str, ConfigRule] = {
     **_LEVEL_2.topic,
-    **_changed("cleanup.policy", _Policies, says="delete what is old, compact by key, both, or empty: keep all"),
+    **_changed("cleanup.policy", _Policies, description="delete what is old, compact by key, both, or empty: keep all"),
     **_changed("follower.replication.throttled.replicas", _SparseReplicaList),
     **_changed("leader.replication.throttled.replicas", _SparseReplicaList),
     **_changed("max.message.bytes", low=0),
     **_changed("min.cleanable.dirty.ratio", _Ratio),
     **_changed("retention.bytes", low=-LONG_MAX - 1),
     **_changed("segment.index.bytes", low=4),
-    "compression.gzip.level": _GzipLevel("int", "-1", -1, 9, says="level at which brokers compress with gzip"),
-    "compression.lz4.level": ConfigRule("int", "9", 1, 17, says="level at which brokers compress with lz4"),
-    "compression.zstd.level": ConfigRule("int", "3", -131072, 22, says="level at which brokers compress with zstd"),
+    "compression.gzip.level": _GzipLevel("int", "-1", -1, 9, description="level at which brokers compress with gzip"),
+    "compression.lz4.level": ConfigRule("int", "9", 1, 17, description="level at which brokers compress with lz4"),
+    "compression.zstd.level": ConfigRule(
+        "int", "3", -131072, 22, description="level at which brokers compress with zstd"
+    ),
     "errors.deadletterqueue.group.enable": _switch("no effect: every topic named dlq.* may take dead letters"),
-    INTERNAL_SEGMENT_BYTES: _LEVEL_2.topic["segment.bytes"]._replace(says="replaces segment.bytes; for tests"),
-    "local.retention.bytes": ConfigRule("long", "-2", -2, LONG_MAX, says=_NO_TIERS),
-    "local.retention.ms": ConfigRule("long", "-2", -2, LONG_MAX, says=_NO_TIERS),
+    INTERNAL_SEGMENT_BYTES: _LEVEL_2.topic["segment.bytes"]._replace(description="replaces segment.bytes; for tests"),
+    "local.retention.bytes": ConfigRule("long", "-2", -2, LONG_MAX, description=_NO_TIERS),
+    "local.retention.ms": ConfigRule("long", "-2", -2, LONG_MAX, description=_NO_TIERS),
     "max.decompressed.message.bytes": ConfigRule(
-        "int", str(INT_MAX - 8), 1, INT_MAX - 8, says="the largest record in a compressed batch"
+        "int", str(INT_MAX - 8), 1, INT_MAX - 8, description="the largest record in a compressed batch"
     ),
     "preallocate": _switch("no effect: segments grow as they are written"),
-    "remote.copy.lag.bytes": ConfigRule("long", "-1", -1, LONG_MAX, says=_NO_TIERS),
-    "remote.copy.lag.ms": ConfigRule("long", "0", -1, LONG_MAX, says=_NO_TIERS),
+    "remote.copy.lag.bytes": ConfigRule("long", "-1", -1, LONG_MAX, description=_NO_TIERS),
+    "remote.copy.lag.ms": ConfigRule("long", "0", -1, LONG_MAX, description=_NO_TIERS),
     "remote.log.copy.disable": _switch(_NO_TIERS),
     "remote.log.delete.on.disable": _switch(_NO_TIERS),
 }

@@ -72,13 +72,13 @@ def moved(
 def moved_each(
     context: DecisionContext,
     broker_id: BrokerId,
-    usual: TraitT,
+    default: TraitT,
     trait: Callable[[TopicIdPartition], TraitT] | None,
     step: Callable[[TraitT, Partition, Rules], ElectionResult],
 ) -> list[Event]:
     """Do the same as ``moved``, for a step that also depends on a trait of the partition's id.
 
-    ``usual`` is the trait of all partitions if ``trait`` is None.
+    ``default`` is the trait of all partitions if ``trait`` is None.
 
     A broker may have 100,000 replicas, but few kinds of them. So a step is taken once for all equal partitions.
     """
@@ -86,7 +86,7 @@ def moved_each(
     taken: dict[tuple[TraitT, frozenset[tuple[str, str]]], dict[Partition, _Change]] = {}
     for topic in context.replicas.topics_of(broker_id):
         configs = frozenset(topic.configs.items())  # the rules follow from them and from the partition
-        kind, steps = usual, taken.setdefault((usual, configs), {})
+        kind, steps = default, taken.setdefault((default, configs), {})
         known: dict[int, _Change] = {}  # by identity, because equal partitions of a topic are usually the same object
         for number, partition in enumerate(topic.partitions):
             done = known.get(id(partition))

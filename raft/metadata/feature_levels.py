@@ -57,7 +57,7 @@ def level_to_use(image: MetadataImage) -> int:
     return image.open_level
 
 
-def why_too_early(body: Body, level: int) -> str | None:
+def feature_level_error(body: Body, level: int) -> str | None:
     """Return why a cluster at this level cannot execute a command, and the remedy, or None."""
     if level_of(body) <= level:
         return None

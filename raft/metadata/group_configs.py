@@ -15,7 +15,7 @@ from .decision import Decision, DecisionContext, refuse
 from .events import GroupConfigsChanged
 from .feature_levels import level_of
 from .results import Done
-from .topic_decisions import why_illegal_name
+from .topic_decisions import topic_name_error
 
 GROUPS_MAX = 10_000
 """Limit of the groups with configs of their own. They are in every node's image, also after the group is gone."""
@@ -30,8 +30,8 @@ class _DeadLetterTopic(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
-        if not value or (value.startswith(DEAD_LETTERS_PREFIX) and why_illegal_name(value) is None):
+    def validation_error(self, value: str) -> str | None:
+        if not value or (value.startswith(DEAD_LETTERS_PREFIX) and topic_name_error(value) is None):
             return None
         return f"is the name of a topic that begins with {DEAD_LETTERS_PREFIX}, or empty"
 
@@ -41,7 +41,7 @@ class _Start(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
+    def validation_error(self, value: str) -> str | None:
         return None if is_start(value) else f"is {START_SHOWN}"
 
 
@@ -50,19 +50,19 @@ class _Topics(ConfigRule):
 
     __slots__ = ()
 
-    def why_illegal(self, value: str) -> str | None:
-        if not value or all(why_illegal_name(name) is None for name in value.split(",")):
+    def validation_error(self, value: str) -> str | None:
+        if not value or all(topic_name_error(name) is None for name in value.split(",")):
             return None
         return "is a list of topics, separated by commas"
 
 
-def _times(default: int, low: int, says: str, high: int = _HOUR_MS) -> ConfigRule:
-    return ConfigRule("int", str(default), low, high, says=says)
+def _times(default: int, low: int, description: str, high: int = _HOUR_MS) -> ConfigRule:
+    return ConfigRule("int", str(default), low, high, description=description)
 
 
-def _choice(choices: str, says: str, kind: str = "string") -> ConfigRule:
+def _choice(choices: str, description: str, kind: str = "string") -> ConfigRule:
     named = tuple(choices.split())
-    return ConfigRule(kind, named[0], choices=named, says=says)
+    return ConfigRule(kind, named[0], choices=named, description=description)
 
 
 GROUP_CONFIGS: Mapping[str, ConfigRule] = {
@@ -72,20 +72,20 @@ GROUP_CONFIGS: Mapping[str, ConfigRule] = {
         "true false", "whether a dead letter has the record's key and value", "boolean"
     ),
     "errors.deadletterqueue.topic.name": _DeadLetterTopic(
-        "string", "", says="where records go that no worker could process; empty: nowhere"
+        "string", "", description="where records go that no worker could process; empty: nowhere"
     ),
-    "share.auto.offset.reset": _Start("string", "latest", says="where a share group begins to read a topic"),
+    "share.auto.offset.reset": _Start("string", "latest", description="where a share group begins to read a topic"),
     "share.delivery.count.limit": ConfigRule(
-        "int", "5", 1, 1_000, says="how often a record is handed out until it is dead"
+        "int", "5", 1, 1_000, description="how often a record is handed out until it is dead"
     ),
     "share.heartbeat.interval.ms": _times(5_000, 100, "time between heartbeats of members of a share group"),
     "share.isolation.level": _choice(
         "read_committed read_uncommitted", "whether records of open and aborted transactions are handed out"
     ),
     "share.partition.max.record.locks": ConfigRule(
-        "int", "2000", 1, 10_000, says="records of one partition that the group's workers can have at a time"
+        "int", "2000", 1, 10_000, description="records of one partition that the group's workers can have at a time"
     ),
-    "share.paused.topics": _Topics("list", "", says="topics of which no records are handed out at the moment"),
+    "share.paused.topics": _Topics("list", "", description="topics of which no records are handed out at the moment"),
     "share.record.lock.duration.ms": _times(
         30_000, 1_000, "a record returns to the group if its worker is silent for so long", 12 * _HOUR_MS
     ),
@@ -100,7 +100,7 @@ GROUP_CONFIGS: Mapping[str, ConfigRule] = {
     "share.session.timeout.ms": _times(45_000, 1_000, "a silent member of a share group is excluded"),
     "streams.heartbeat.interval.ms": _times(5_000, 100, "time between heartbeats with the streams protocol"),
     "streams.initial.rebalance.delay.ms": _times(3_000, 0, "how long the first member waits for others"),
-    "streams.num.standby.replicas": ConfigRule("int", "0", 0, 2, says="copies of each task that has state"),
+    "streams.num.standby.replicas": ConfigRule("int", "0", 0, 2, description="copies of each task that has state"),
     "streams.session.timeout.ms": _times(45_000, 1_000, "a silent member of the streams protocol is excluded"),
 }
 """The configs of level 2."""

@@ -68,7 +68,7 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
     eligible: bool = True  # whether it may become a voter of the quorum
 
     @property
-    def place(self) -> str | BrokerId:
+    def failure_domain(self) -> str | BrokerId:
         """The name that only the brokers of one machine share. Replicas of a partition are in different places."""
         return self.machine or self.broker_id
 

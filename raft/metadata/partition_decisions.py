@@ -52,12 +52,12 @@ def _ineligible(image: MetadataImage, partition: Partition, body: AlterPartition
     if len(set(members)) != len(members) or partition.leader not in members:
         return refuse("INVALID_REQUEST", "an ISR names each member once, and its leader among them")
     for member, broker_epoch in body.new_isr:
-        if (reason := _why_ineligible(image, partition, member, broker_epoch)) is not None:
+        if (reason := _eligibility_error(image, partition, member, broker_epoch)) is not None:
             return refuse("INELIGIBLE_REPLICA", f"broker {member} {reason}")
     return None
 
 
-def _why_ineligible(image: MetadataImage, partition: Partition, member: BrokerId, broker_epoch: int) -> str | None:
+def _eligibility_error(image: MetadataImage, partition: Partition, member: BrokerId, broker_epoch: int) -> str | None:
     if member not in partition.replicas:
         return "is not a replica of the partition"
     if member in partition.offline:

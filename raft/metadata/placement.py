@@ -34,14 +34,14 @@ def load_of(partitions: Iterable[tuple[BrokerId, ...]]) -> Load:
 
 def count_machines(brokers: Mapping[BrokerId, Broker]) -> int:
     """Return on how many machines these brokers are. So many replicas are possible."""
-    return len({broker.place for broker in brokers.values()})
+    return len({broker.failure_domain for broker in brokers.values()})
 
 
-def why_together(replicas: Iterable[BrokerId], brokers: Mapping[BrokerId, Broker]) -> str | None:
+def colocation_error(replicas: Iterable[BrokerId], brokers: Mapping[BrokerId, Broker]) -> str | None:
     """Return which of these registered brokers are on one machine, or None if there are no such."""
     first: dict[str | BrokerId, BrokerId] = {}
     for replica in replicas:
-        other = first.setdefault(brokers[replica].place, replica)
+        other = first.setdefault(brokers[replica].failure_domain, replica)
         if other != replica:
             return f"brokers {other} and {replica} are both on machine {brokers[replica].machine!a}"
     return None
@@ -100,12 +100,14 @@ def _place_one(
         )
 
     chosen = [min(brokers, key=as_leader)]
-    racks, places = {brokers[chosen[0]].rack}, {brokers[chosen[0]].place}
+    racks, machines = {brokers[chosen[0]].rack}, {brokers[chosen[0]].failure_domain}
     while len(chosen) < count:
-        follower = min((number for number, broker in brokers.items() if broker.place not in places), key=as_follower)
+        follower = min(
+            (number for number, broker in brokers.items() if broker.failure_domain not in machines), key=as_follower
+        )
         chosen.append(follower)
         racks.add(brokers[follower].rack)
-        places.add(brokers[follower].place)
+        machines.add(brokers[follower].failure_domain)
     return tuple(chosen)
 
 

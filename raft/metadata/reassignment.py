@@ -18,7 +18,7 @@ from .decision import Decision, DecisionContext, moved, refuse
 from .election import ElectionResult, preferred, settle, unclean
 from .events import BrokerChanged, Event, PartitionChanged
 from .image import ANY_REPLICA, Broker, MetadataImage, Partition, Rules, Topic
-from .placement import why_together
+from .placement import colocation_error
 from .results import Done, PartitionRefusal, PartitionsChanged
 
 
@@ -35,8 +35,8 @@ def alter_reassignments(context: DecisionContext, body: AlterPartitionReassignme
     """Move each partition, or cancel its move. A refusal of one does not affect the others."""
     targets = {(change.topic_id, change.partition): change.replicas for change in body.changes}
 
-    def decide(place: _Place) -> _Decide:
-        return lambda topic, partition: _reassigned(context.image, topic, partition, targets[place])
+    def decide(key: _Place) -> _Decide:
+        return lambda topic, partition: _reassigned(context.image, topic, partition, targets[key])
 
     return _each(context.image, [(change.topic_id, change.partition) for change in body.changes], decide)
 
@@ -74,29 +74,27 @@ def _handed_over(context: DecisionContext, broker: Broker) -> list[Event]:
     return moved(context, broker.broker_id, step)
 
 
-def _each(image: MetadataImage, places: Iterable[_Place], decide: Callable[[_Place], _Decide]) -> Decision:
+def _each(image: MetadataImage, keys: Iterable[_Place], decide: Callable[[_Place], _Decide]) -> Decision:
     events: list[Event] = []
     failed: list[PartitionRefusal] = []
     seen: set[_Place] = set()
-    for place in places:
-        step = (
-            _Refused("INVALID_REQUEST", "the request names it twice") if place in seen else _one(image, place, decide)
-        )
-        seen.add(place)
+    for key in keys:
+        step = _Refused("INVALID_REQUEST", "the request names it twice") if key in seen else _one(image, key, decide)
+        seen.add(key)
         if isinstance(step, _Refused):
-            failed.append(PartitionRefusal(*place, step.code, step.message))
-        elif step.state != image.partition(*place):
-            events.append(PartitionChanged(*place, step.state, step.elected_from))
+            failed.append(PartitionRefusal(*key, step.code, step.message))
+        elif step.state != image.partition(*key):
+            events.append(PartitionChanged(*key, step.state, step.elected_from))
     return Decision(events, PartitionsChanged(len(events), tuple(failed)))
 
 
-def _one(image: MetadataImage, place: _Place, decide: Callable[[_Place], _Decide]) -> ElectionResult | _Refused:
-    topic, partition = image.topic_by_id(place[0]), image.partition(*place)
+def _one(image: MetadataImage, key: _Place, decide: Callable[[_Place], _Decide]) -> ElectionResult | _Refused:
+    topic, partition = image.topic_by_id(key[0]), image.partition(*key)
     if topic is None:
         return _Refused("UNKNOWN_TOPIC_ID", "there is no topic with this id")
     if partition is None:
         return _Refused("UNKNOWN_TOPIC_OR_PARTITION", f"topic {topic.name!a} has no such partition")
-    return decide(place)(topic, partition)
+    return decide(key)(topic, partition)
 
 
 def _elected(image: MetadataImage, topic: Topic, partition: Partition, body: ElectLeaders) -> ElectionResult | _Refused:
@@ -120,20 +118,20 @@ def _reassigned(
     if target is None:
         if not partition.reassigning:
             return _Refused("NO_REASSIGNMENT_IN_PROGRESS", "nothing moves there")
-        asked = replace(partition, replicas=partition.settled, adding=(), removing=())
+        requested = replace(partition, replicas=partition.settled, adding=(), removing=())
     else:
-        if (reason := _why_no_target(image, partition, target)) is not None:
+        if (reason := _target_error(image, partition, target)) is not None:
             return _Refused("INVALID_REPLICA_ASSIGNMENT", reason)
         adding = tuple(replica for replica in target if replica not in partition.settled)
         removing = tuple(replica for replica in partition.settled if replica not in target)
-        asked = replace(partition, replicas=(*target, *removing), adding=adding, removing=removing)
-    rules = image.rules(topic, asked)
-    if (reason := _why_needed(partition, asked, rules)) is not None:
+        requested = replace(partition, replicas=(*target, *removing), adding=adding, removing=removing)
+    rules = image.rules(topic, requested)
+    if (reason := _removal_error(partition, requested, rules)) is not None:
         return _Refused("INVALID_REPLICA_ASSIGNMENT", reason)
-    return settle(asked, partition.isr, partition.elr, image.brokers, rules, before=partition)
+    return settle(requested, partition.isr, partition.elr, image.brokers, rules, before=partition)
 
 
-def _why_no_target(image: MetadataImage, partition: Partition, target: tuple[BrokerId, ...]) -> str | None:
+def _target_error(image: MetadataImage, partition: Partition, target: tuple[BrokerId, ...]) -> str | None:
     if not target or len(set(target)) != len(target) or len(target) > MAX_REPLICAS:
         return f"replicas are 1 to {MAX_REPLICAS} different brokers"
     for replica in target:
@@ -141,15 +139,15 @@ def _why_no_target(image: MetadataImage, partition: Partition, target: tuple[Bro
             return f"broker {replica} is not registered"
         if replica not in partition.replicas and image.brokers[replica].drained:
             return f"broker {replica} is drained; undrain it first"
-    return why_together(target, image.brokers)
+    return colocation_error(target, image.brokers)
 
 
-def _why_needed(partition: Partition, asked: Partition, rules: Rules) -> str | None:
+def _removal_error(partition: Partition, requested: Partition, rules: Rules) -> str | None:
     """Return why replicas that are being added cannot be dropped now, or None if they can.
 
     They may have records that too few other replicas have.
     """
-    dropped = set(partition.replicas) - set(asked.replicas)
+    dropped = set(partition.replicas) - set(requested.replicas)
     if dropped and partition.last_known_leader == ANY_REPLICA:
         return "nobody leads it since the quorum was recovered: each replica may hold what no other does"
     if partition.last_known_leader in dropped:

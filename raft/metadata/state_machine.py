@@ -86,9 +86,9 @@ def decide(image: MetadataImage, index: int, command: Command, replicas: Replica
     context = DecisionContext(image, index, requester, ReplicaIndex(image.topics) if replicas is None else replicas)
     if requester is None:
         return _decide_change(context, command)
-    answered = _answered(image, requester)
-    if answered is not None:
-        return answered
+    cached = _cached_decision(image, requester)
+    if cached is not None:
+        return cached
     decision = _decide_change(context, command)
     recorded = ResultRecorded(
         requester.broker_id, requester.broker_epoch, requester.sequence, encode_result(decision.result)
@@ -169,7 +169,7 @@ class MetadataStateMachine:
             return refuse("UNKNOWN_SERVER_ERROR", f"deciding {type(command.body).__name__}: {type(error).__name__}")
 
 
-def _answered(image: MetadataImage, requester: Requester) -> Decision | None:
+def _cached_decision(image: MetadataImage, requester: Requester) -> Decision | None:
     broker = current_broker(image, requester.broker_id, requester.broker_epoch)
     if isinstance(broker, Decision):
         # For the requester, a broker that is not registered and one that has registered again are the same.

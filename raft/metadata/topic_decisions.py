@@ -16,15 +16,15 @@ from .commands import (
     CreateTopicWithConfigs,
     DeleteTopic,
 )
-from .config_rules import TOPIC_CONFIGS, canonical_configs, suggestion, why_illegal
+from .config_rules import TOPIC_CONFIGS, canonical_configs, suggestion, validation_error
 from .config_tables import tables_at
 from .decision import Decision, DecisionContext, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
 from .image import MIN_INSYNC_REPLICAS, MetadataImage, Partition, Topic
-from .placement import ReplicaIndex, count_machines, load_of, place, why_together
+from .placement import ReplicaIndex, colocation_error, count_machines, load_of, place
 from .recovered_image import first_epoch
 from .results import Done, PartitionCreation, TopicCreation
-from .topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, why_illegal_name as why_illegal_name
+from .topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
 # --- topic rules ------------------------------------------------------------------------------------------------------
 # The limits of topics, and the configs that CreateTopic/1 accepts.
@@ -54,7 +54,7 @@ CONFIGS_OF_VERSION_1: Mapping[str, _Range] = {
 }
 
 
-def why_illegal_in_version_1(configs: Mapping[str, str]) -> str | None:
+def version_1_configs_error(configs: Mapping[str, str]) -> str | None:
     """Return why CreateTopic/1 refuses these topic configs, or None."""
     for key, value in sorted(configs.items()):
         allowed = CONFIGS_OF_VERSION_1.get(key)
@@ -78,14 +78,14 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     image = context.image
     if body.topic_id in image.topic_names:
         return _again(image, body)
-    if (reason := why_illegal_name(body.name)) is not None:
+    if (reason := topic_name_error(body.name)) is not None:
         return refuse("INVALID_TOPIC_EXCEPTION", reason)
     if (present := image.topics.get(body.name)) is not None:
         if body.auto_created:
             return Decision((), _creation(present, created=False))
         return refuse("TOPIC_ALREADY_EXISTS", f"topic {body.name!a} already exists")
     configs = canonical_configs(body.configs, tables_at(3).topic) if isinstance(body, CreateTopic4) else body.configs
-    if (reason := _why_illegal_configs(body, configs)) is not None:
+    if (reason := _configs_error(body, configs)) is not None:
         return refuse("INVALID_CONFIG", reason)
     replicas = _assigned(context, body) if body.assignments is not None else _placed(context, body)
     if isinstance(replicas, Decision):
@@ -113,9 +113,9 @@ def create_partitions(context: DecisionContext, body: CreatePartitions) -> Decis
     if (refusal := _too_many(context.replicas, body.new_count, body.new_count - present)) is not None:
         return refusal
     if not _anyone_active(image):
-        return _nobody_active()
+        return _no_active_broker()
     if isinstance(body, CreatePartitionsAssigned):
-        if (refusal := _why_unassignable_more(image, topic, body)) is not None:
+        if (refusal := _added_assignment_error(image, topic, body)) is not None:
             return refusal
         replicas = body.assignments
     else:
@@ -139,25 +139,25 @@ def _placed_more(context: DecisionContext, topic: Topic, body: CreatePartitions)
     )
 
 
-def _why_unassignable_more(image: MetadataImage, topic: Topic, body: CreatePartitionsAssigned) -> Decision | None:
+def _added_assignment_error(image: MetadataImage, topic: Topic, body: CreatePartitionsAssigned) -> Decision | None:
     present, given = len(topic.partitions), len(body.assignments)
     if given != body.new_count - present:
         reason = f"{body.new_count - present} partitions are new and {given} are assigned"
         return refuse("INVALID_REPLICA_ASSIGNMENT", reason)
     for number, replicas in enumerate(body.assignments, present):
-        if (cause := _why_unassignable(image, replicas, topic.replication_factor)) is not None:
+        if (cause := _assignment_error(image, replicas, topic.replication_factor)) is not None:
             return refuse("INVALID_REPLICA_ASSIGNMENT", f"partition {number}: {cause}")
     return None
 
 
-def _why_illegal_configs(body: CreateTopic, configs: dict[str, str]) -> str | None:
+def _configs_error(body: CreateTopic, configs: dict[str, str]) -> str | None:
     if isinstance(body, CreateTopic4):
-        return why_illegal(configs, tables_at(3).topic, "topic", level=3)
+        return validation_error(configs, tables_at(3).topic, "topic", level=3)
     if isinstance(body, CreateTopic3):
-        return why_illegal(configs, tables_at(2).topic, "topic")
+        return validation_error(configs, tables_at(2).topic, "topic")
     if isinstance(body, CreateTopicWithConfigs):
-        return why_illegal(configs, TOPIC_CONFIGS, "topic")
-    return why_illegal_in_version_1(configs)
+        return validation_error(configs, TOPIC_CONFIGS, "topic")
+    return version_1_configs_error(configs)
 
 
 def _again(image: MetadataImage, body: CreateTopic) -> Decision:
@@ -183,7 +183,7 @@ def _placed(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision
         reason = f"replication factor {factor} is impossible with {registered} brokers{where}"
         return refuse("INVALID_REPLICATION_FACTOR", reason)
     if not _anyone_active(image):
-        return _nobody_active()
+        return _no_active_broker()
     load = context.replicas.load
     return tuple(place(image.brokers, count, factor, body.placement_seed, topic=load_of(()), cluster=load))
 
@@ -200,12 +200,12 @@ def _assigned(context: DecisionContext, body: CreateTopic) -> _Replicas | Decisi
     if body.replication_factor not in (None, factor):
         return refuse("INVALID_REQUEST", "replication factor and assignments disagree; give one of them")
     for number, replicas in enumerate(assignments):
-        if (reason := _why_unassignable(context.image, replicas, factor)) is not None:
+        if (reason := _assignment_error(context.image, replicas, factor)) is not None:
             return refuse("INVALID_REPLICA_ASSIGNMENT", f"partition {number}: {reason}")
     return assignments
 
 
-def _why_unassignable(image: MetadataImage, replicas: tuple[BrokerId, ...], factor: int) -> str | None:
+def _assignment_error(image: MetadataImage, replicas: tuple[BrokerId, ...], factor: int) -> str | None:
     if not replicas or len(replicas) != factor:
         return "every partition needs the same number of replicas, at least one"
     if len(set(replicas)) != factor or factor > MAX_REPLICAS:
@@ -213,7 +213,7 @@ def _why_unassignable(image: MetadataImage, replicas: tuple[BrokerId, ...], fact
     for replica in replicas:
         if replica not in image.brokers:
             return f"broker {replica} is not registered"
-    if (together := why_together(replicas, image.brokers)) is not None:
+    if (together := colocation_error(replicas, image.brokers)) is not None:
         return together
     if not any(image.brokers[replica].active for replica in replicas):
         return "all of its brokers are fenced or draining, so nobody could ever lead it"
@@ -232,22 +232,22 @@ def _anyone_active(image: MetadataImage) -> bool:
     return any(broker.active for broker in image.brokers.values())
 
 
-def _nobody_active() -> Decision:
+def _no_active_broker() -> Decision:
     # Kafka uses this code too. A partition created now would have an empty ISR and ELR, and could never get a first
     # leader.
     return refuse("INVALID_REPLICATION_FACTOR", "all brokers are fenced or draining; try again when one is back")
 
 
 def _new_partitions(image: MetadataImage, assignments: _Replicas, epoch: int = 0) -> tuple[Partition, ...]:
-    made: dict[tuple[BrokerId, ...], Partition] = {}  # equal partitions share one object
+    created: dict[tuple[BrokerId, ...], Partition] = {}  # equal partitions share one object
     for replicas in assignments:
-        if replicas in made:
+        if replicas in created:
             continue
         isr = tuple(replica for replica in replicas if image.brokers[replica].active)
         assert isr
         leader = next((member for member in isr if image.brokers[member].willing), isr[0])
-        made[replicas] = Partition(replicas, isr, (), None, leader, LeaderEpoch(epoch), PartitionEpoch(epoch))
-    return tuple(made[replicas] for replicas in assignments)
+        created[replicas] = Partition(replicas, isr, (), None, leader, LeaderEpoch(epoch), PartitionEpoch(epoch))
+    return tuple(created[replicas] for replicas in assignments)
 
 
 def _creation(topic: Topic, *, created: bool) -> TopicCreation:

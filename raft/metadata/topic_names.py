@@ -9,7 +9,7 @@ MAX_TOPIC_NAME = 249
 _LEGAL_NAME = re.compile(r"\A[a-zA-Z0-9._-]+\Z")
 
 
-def why_illegal_name(name: str) -> str | None:
+def topic_name_error(name: str) -> str | None:
     """Return why this cannot be a topic's name, or None.
 
     The rules are Kafka's: 1 to 249 characters of [a-zA-Z0-9._-], but not "." or "..".

@@ -15,7 +15,7 @@ class SupportedLevels(NamedTuple):
     def __str__(self) -> str:
         return str(self.oldest) if self.oldest == self.newest else f"{self.oldest} to {self.newest}"
 
-    def why_unfit(self, cluster: int) -> str | None:
+    def compatibility_error(self, cluster: int) -> str | None:
         """Return why a node of this release cannot be in a cluster at the level ``cluster``, and the remedy."""
         if self.newest < cluster:
             return (

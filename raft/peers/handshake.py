@@ -29,7 +29,7 @@ import msgspec
 from ottla.log.environment.randomness import RandomSource
 
 from .feature_levels import FIRST, KNOWN, SupportedLevels
-from .identity import Acknowledged, accepted, why_strangers
+from .identity import Acknowledged, accepted, cluster_mismatch
 from .session import has_proved
 
 StreamPurpose: TypeAlias = Literal["raft", "control", "replica", "transaction", "client"]
@@ -198,7 +198,7 @@ def _check_hello(
         raise HandshakeRefused(
             WRONG_SECRET, f"the {has} node has a cluster secret, but the {lacks} one has none; give both the same"
         )
-    if (reason := why_strangers(hello.identity.cluster_id, local.cluster_id)) is not None:
+    if (reason := cluster_mismatch(hello.identity.cluster_id, local.cluster_id)) is not None:
         raise HandshakeRefused(OTHER_GENERATION, f"nodes {hello.identity.node_id} and {local.node_id}: {reason}")
     if hello.identity.cluster_id != local.cluster_id:
         raise HandshakeRefused(
@@ -236,7 +236,7 @@ def _check_directory(
 
 
 def _check_levels(hello: _Hello, cluster_level: int) -> None:
-    reason = hello.levels.why_unfit(cluster_level)
+    reason = hello.levels.compatibility_error(cluster_level)
     if reason is not None:
         raise HandshakeRefused(WRONG_LEVEL, f"node {hello.identity.node_id} cannot take part: {reason}.")
 

@@ -14,9 +14,9 @@ class ClusterSecret(bytes):
     @classmethod
     def of(cls, secret: bytes, other: bytes | None) -> "ClusterSecret":
         """Return the secret with the other one that is accepted."""
-        made = cls(secret)
-        made.other = other
-        return made
+        created = cls(secret)
+        created.other = other
+        return created
 
 
 def accepted(secret: bytes | None) -> tuple[bytes | None, ...]:
@@ -54,7 +54,7 @@ class Generation(NamedTuple):
 FIRST_GENERATION = Generation()
 
 
-def why_strangers(one: str, other: str) -> str | None:
+def cluster_mismatch(one: str, other: str) -> str | None:
     """Return why nodes with these names of one cluster do not belong together, or None if these are two clusters."""
     (first, _, mine), (second, _, theirs) = one.partition("."), other.partition(".")
     if first != second or mine == theirs:

@@ -114,16 +114,16 @@ class PeerSession:
     async def _send(self, url: str, options: dict[str, Any]) -> aiohttp.ClientResponse:
         if self._tls is None:
             return await self._session.get(url, **options)
-        context, place = self._tls.context(), url.split("/", 3)[2]
+        context, authority = self._tls.context(), url.split("/", 3)[2]
         now_s = asyncio.get_running_loop().time()
-        if context is not None and (not self._tls.may_fall_back or self._plain_until_s.get(place, 0) <= now_s):
+        if context is not None and (not self._tls.may_fall_back or self._plain_until_s.get(authority, 0) <= now_s):
             try:
                 return await self._send_privately(self._tls, url, context, options)
             except aiohttp.ClientSSLError as error:
                 if not self._tls.may_fall_back:
                     raise
-                self._plain_until_s[place] = now_s + PLAIN_S
-                log.warning("node %s does not answer TLS, so requests to it are not encrypted: %s", place, error)
+                self._plain_until_s[authority] = now_s + PLAIN_S
+                log.warning("node %s does not answer TLS, so requests to it are not encrypted: %s", authority, error)
         response = await self._session.get(url, **options)
         if not _demands_tls(response) or not await self._tls.demanded():
             return response

@@ -76,7 +76,7 @@ class ChangingWorld(WatchedWorld):
         dice = self.random.random()
         if dice < 0.5 and outside:
             learners = self.random.sample(outside, min(2, len(outside)))
-            leader.core.teach({i: self.endpoint(i) for i in learners})
+            leader.core.set_learners({i: self.endpoint(i) for i in learners})
         elif dice < 0.8 and outside:
             self._ask(leader, known.with_voter(i := self.random.choice(outside), self.endpoint(i)))
         elif dice < 0.93 and len(known) > 1:
@@ -211,7 +211,7 @@ def _take_back_a_candidate(world: ChangingWorld) -> None:
     """Remove a voter that was cut off while it stood for a higher term. It must catch up when it is a learner."""
     leader = world.voters[world.run_to_leader().id]
     term = leader.core.term
-    if len(leader.core.voters) < 3 or not leader.core.hand_over():
+    if len(leader.core.voters) < 3 or not leader.core.transfer_leadership():
         return
     world.run(0.015)  # two steps: the request arrives, and the voter stands
     (candidate,) = (world.voters[i] for i in leader.core.voters if world.voters[i].core.term > term)
@@ -224,7 +224,7 @@ def _take_back_a_candidate(world: ChangingWorld) -> None:
     if not leader.core.is_leader or leader.core.term != term:
         raise Boom(f"a removed voter has ended term {term}")
     for _ in range(6):
-        world.run_to_leader().core.teach({candidate.id: world.endpoint(candidate.id)})
+        world.run_to_leader().core.set_learners({candidate.id: world.endpoint(candidate.id)})
         world.run(0.5, 0.03)
         if candidate.wal.last == world.run_to_leader().wal.last:
             _promote_after_silence(world, candidate.id)

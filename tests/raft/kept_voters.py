@@ -146,17 +146,17 @@ class Node(WatchedVoter):
     def add_listener(self, callback: Callable[[], None]) -> None:
         self._listeners.append(callback)
 
-    def teach(self, learners: Mapping[int, VoterEndpoint]) -> None:
-        self.core.teach(learners)
+    def set_learners(self, learners: Mapping[int, VoterEndpoint]) -> None:
+        self.core.set_learners(learners)
 
     def behind(self, node_id: int) -> int | None:
         return self.core.behind(node_id)
 
-    def hears(self, node_id: int) -> bool:
-        return node_id in self.core.answering()
+    def is_responsive(self, node_id: int) -> bool:
+        return node_id in self.core.responsive_nodes()
 
-    def hand_over(self) -> bool:
-        return self.core.hand_over()
+    def transfer_leadership(self) -> bool:
+        return self.core.transfer_leadership()
 
     async def propose(self, command: bytes, timeout_s: float) -> Proposal:  # type: ignore[override]
         self.kept.judge_command(decode_command(command).body)
@@ -436,7 +436,7 @@ class Operator:
 
     async def _other_leader(self) -> None:
         if (leader := self.world.active()) is not None:
-            leader.hand_over()
+            leader.transfer_leadership()
         await self._pause(1, 2)
 
     async def _upgrade(self) -> None:

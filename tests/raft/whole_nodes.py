@@ -94,7 +94,7 @@ class Seats:
             raise Violation("; ".join(self.cluster.violations))
         self._note_addresses()
         for member, parts in _running(self.cluster):
-            if (wal := getattr(parts.quorum._now, "_wal", None)) is not None:
+            if (wal := getattr(parts.quorum._current, "_wal", None)) is not None:
                 before, now = (
                     self._promised.get(member.host, (0, None)),
                     (wal.getCurrentTerm(), wal.getVotedForNodeId()),

@@ -41,7 +41,7 @@ def _rules(what: str, rules: Mapping[str, ConfigRule]) -> dict[str, Any]:
 
 
 def _verdicts(rule: ConfigRule) -> str:
-    return digest_of(json.dumps([rule.why_illegal(value) for value in VALUES]))
+    return digest_of(json.dumps([rule.validation_error(value) for value in VALUES]))
 
 
 def digest_of(text: str) -> str:

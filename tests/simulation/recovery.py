@@ -29,7 +29,7 @@ from ottla.raft.membership.unsafe_recovery import (
     BeginRecovery,
     RecoveryRefused,
     SurvivorUnreachable,
-    ask_survivor,
+    query_survivor,
 )
 from tests.processes.load import Load, check_stored, read_stored
 
@@ -127,7 +127,7 @@ class Operator:
                 if self._cluster.members[self._host].process is None:
                     self._cluster.start(self._host)
                 with contextlib.suppress(SurvivorUnreachable, RecoveryRefused, TimeoutError):
-                    found = await ask_survivor(session, url, None, CHANCE)
+                    found = await query_survivor(session, url, None, CHANCE)
                     if found.leader_id is not None:
                         led_since_s = led_since_s or self._cluster.loop.now
                         if self._cluster.loop.now - led_since_s > LED_S:  # it is not one that was lost just now
@@ -138,7 +138,9 @@ class Operator:
                     if self._interruption:
                         self._interrupt()
                     async with asyncio.timeout(TIMEOUT_S):
-                        await ask_survivor(session, url, None, CHANCE, BeginRecovery(found.challenge, found.cluster_id))
+                        await query_survivor(
+                            session, url, None, CHANCE, BeginRecovery(found.challenge, found.cluster_id)
+                        )
                 self._cluster.members[self._host].storage.capacity = None
 
     def _interrupt(self) -> None:

@@ -63,7 +63,7 @@ from ottla.raft.metadata.security.commands import (
     SetMode,
     UserChange,
 )
-from ottla.raft.metadata.security.decisions import CLUSTER, why_illegal_entry
+from ottla.raft.metadata.security.decisions import CLUSTER, acl_entry_error
 from ottla.raft.metadata.security.state import (
     NO_SECURITY,
     AclEntry,
@@ -124,7 +124,7 @@ def stored_entry(entry: ToldEntry) -> AclEntry:
         found = msgspec.convert(msgspec.structs.astuple(entry), AclEntry)
     except msgspec.ValidationError as error:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the ACL entry is not valid: {error}") from error
-    if (reason := why_illegal_entry(found)) is not None:
+    if (reason := acl_entry_error(found)) is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, reason)
     return found
 

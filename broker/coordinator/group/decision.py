@@ -202,9 +202,9 @@ def describe_configs(own: Mapping[str, str], settings: Settings, level: int) -> 
     One that is not set has the value of the node's setting for all groups, or the default if there is no such setting.
     """
     return tuple(
-        ConfigEntry(name, canonical(rule, own[name]), "group", rule.kind, rule.says)
+        ConfigEntry(name, canonical(rule, own[name]), "group", rule.kind, rule.description)
         if name in own
-        else ConfigEntry(name, value_for_all_groups(settings, name), "default", rule.kind, rule.says)
+        else ConfigEntry(name, value_for_all_groups(settings, name), "default", rule.kind, rule.description)
         for name, rule in sorted(group_configs_at(level).items())
     )
 

@@ -22,7 +22,7 @@ from ottla.raft.metadata.config_tables import NEWEST_TABLES, tables_at
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import ALL_BROKERS, KAFKA, KAFKA_EXTERNAL, MetadataImage
-from ottla.raft.metadata.topic_decisions import why_illegal_name
+from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from ...errors import ApiError
 from ...settings import Settings, setting_name
@@ -245,7 +245,7 @@ async def _synonyms(view: BrokerView, target: _Resource) -> Callable[[ConfigEntr
 
 def _of_description(error: ErrorCode, name: str) -> ErrorCode:
     """Return the error that Kafka has in descriptions."""
-    if error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and why_illegal_name(name) is not None:
+    if error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and topic_name_error(name) is not None:
         return ErrorCode.INVALID_TOPIC_EXCEPTION
     return ErrorCode.INVALID_REQUEST if error is ErrorCode.BROKER_ID_NOT_REGISTERED else error
 

@@ -19,7 +19,7 @@ from .commands import (
     UserChange,
 )
 from .events import AclsChanged, ModeChanged, QuotasChanged, SecurityEvent, TokensChanged, UsersChanged
-from .state import QUOTAS_MAX, AclEntry, Credential, QuotaEntity, Security, Token, User, selected, why_illegal
+from .state import QUOTAS_MAX, AclEntry, Credential, QuotaEntity, Security, Token, User, selected, validation_error
 
 # --- acl decisions ----------------------------------------------------------------------------------------------------
 # Decisions about ACL entries.
@@ -35,7 +35,7 @@ CLUSTER = "kafka-cluster"
 def create_acls(context: DecisionContext, body: CreateAcls) -> Decision:
     """Add all entries or none."""
     for entry in body.entries:
-        if (reason := why_illegal_entry(entry)) is not None:
+        if (reason := acl_entry_error(entry)) is not None:
             return refuse("INVALID_REQUEST", reason)
     acls = context.image.security.acls
     added = sorted({entry for entry in body.entries if entry not in acls})
@@ -44,7 +44,7 @@ def create_acls(context: DecisionContext, body: CreateAcls) -> Decision:
     return Decision([AclsChanged(added=tuple(added))] if added else [], Done())
 
 
-def why_illegal_entry(entry: AclEntry) -> str | None:
+def acl_entry_error(entry: AclEntry) -> str | None:
     """Return why this entry cannot be added, or None."""
     kind, colon, name = entry.principal.partition(":")
     if not (kind and colon and name):
@@ -86,7 +86,7 @@ def alter_quotas(context: DecisionContext, body: AlterQuotas) -> Decision:
     changed: dict[QuotaEntity, dict[str, float]] = {}
     failed: list[QuotaRefusal] = []
     for number, change in enumerate(body.changes):
-        if (reason := why_illegal(change)) is not None:
+        if (reason := validation_error(change)) is not None:
             failed.append(QuotaRefusal(number, "INVALID_REQUEST", reason))
             continue
         before = quotas.get(change.entity, {})

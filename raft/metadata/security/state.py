@@ -250,7 +250,7 @@ class QuotaChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limits: Annotated[dict[Annotated[str, msgspec.Meta(max_length=64)], float | None], msgspec.Meta(max_length=8)]
 
 
-def why_illegal(change: QuotaChange) -> str | None:
+def validation_error(change: QuotaChange) -> str | None:
     """Return why a change is refused, or None. The words are part of the replicated state."""
     types = [kind for kind, _ in change.entity]
     if types not in (["user"], ["client-id"], ["client-id", "user"], ["ip"]):

@@ -87,10 +87,10 @@ class FakeDisk:
         self.room.set()
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return self.room.is_set()
 
-    async def wait_for_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         await self.room.wait()
 
 
@@ -397,7 +397,7 @@ async def test_budgets():
 async def test_a_stream_that_cannot_be_read_again_ends():
     door = Door()
     door.disk.room.clear()
-    door.disk.wait_for_room = lambda: 1 / 0
+    door.disk.wait_for_capacity = lambda: 1 / 0
     async with door.open() as ws:
         await ws.send_bytes(encode_frame(1, produce(acks=0), [b"xyz"]))
         await asyncio.wait_for(door.over.wait(), 10)

@@ -321,7 +321,7 @@ async def test_a_deletion_is_reported_once_it_is_on_disk(world):
     link.handle(result(high_watermark=Offset(3), log_start_offset=Offset(2)))
     assert named(await link.next()) == {}
     log = world.broker.replica().log
-    assert (log.log_start_offset, log.lasting_log_start) == (2, 0)
+    assert (log.log_start_offset, log.durable_log_start) == (2, 0)
     batch = leaders_batch(3)
     link.handle(result(size=len(batch), high_watermark=Offset(3), log_start_offset=Offset(2)), body=batch)
     (asked,) = (await link.next()).changed

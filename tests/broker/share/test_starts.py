@@ -44,6 +44,6 @@ def test_durations_are_read_as_kafka_reads_them(text: str, ms: int | None) -> No
 
 def test_other_values_are_refused_with_those_that_are_legal() -> None:
     rule = GROUP_CONFIGS["share.auto.offset.reset"]
-    assert [value for value in ("earliest", "latest", "by_duration:PT1H") if rule.why_illegal(value)] == []
+    assert [value for value in ("earliest", "latest", "by_duration:PT1H") if rule.validation_error(value)] == []
     for value in ("none", "by_duration", "by_duration:", "by_duration:1h", "EARLIEST", ""):
-        assert "by_duration:PT1H" in (rule.why_illegal(value) or "")
+        assert "by_duration:PT1H" in (rule.validation_error(value) or "")

@@ -110,7 +110,7 @@ async def test_a_segment_that_was_replaced_meanwhile_is_not_damage(world):
 
     async def replaced_meanwhile(call):
         if first in log.segments:
-            log.set_aside_first(1)
+            log.detach_first(1)
             storage.open(first.path.with_suffix(""), create=True).append(b"cleaned")
             storage.replace(first.path.with_suffix(""), log.directory / "00000000000000000000.log")
         return call()

@@ -23,10 +23,10 @@ def test_what_a_key_costs() -> None:
 
 def test_no_more_keys_than_fit() -> None:
     keys = KeyMap(3 * BYTES_PER_KEY, Offset(0))
-    assert keys.has_room_for(1_000_000), "the first batch always fits: a pass must get on"
+    assert keys.has_capacity_for(1_000_000), "the first batch always fits: a pass must get on"
     keys.put(b"a", Offset(1))
-    assert keys.has_room_for(2)
-    assert not keys.has_room_for(3)
+    assert keys.has_capacity_for(2)
+    assert not keys.has_capacity_for(3)
     keys.put(b"a", Offset(2))
     assert (len(keys), keys.is_newest(b"a", Offset(2)), keys.is_newest(b"a", Offset(1))) == (1, True, False)
     assert keys.is_newest(b"b", Offset(0))

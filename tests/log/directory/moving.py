@@ -154,7 +154,7 @@ class Moving:
         if later and later[0] < self.synced_to:
             self.log.advance_log_start(later[0])
             self.logs.checkpoint_log_starts()
-            self.deleted_to = self.log.lasting_log_start
+            self.deleted_to = self.log.durable_log_start
 
     def _cut(self) -> None:
         offset = self.stored[-min(len(self.stored), self._random.choice((1, 2, 7)))].base_offset
@@ -166,7 +166,7 @@ class Moving:
 
     def _retain(self) -> None:
         if self.log.segment_count > 1 and self.log.segments[1].base_offset <= self.synced_to:
-            self.log.set_aside_first(1)
+            self.log.detach_first(1)
 
     def promise(self) -> None:
         """Let the topic ask for ``flush=ack``."""
@@ -194,7 +194,7 @@ class Moving:
     def check_start(self, storage: CrashingStorage, *, power_was_lost: bool) -> Path:
         """Check a start with both directories, and return the one that has the log."""
         logs = started(storage, power_was_lost=power_was_lost)
-        assert logs.set_aside_strays({PARTITION: TOPIC_ID}) == []
+        assert logs.rename_strays({PARTITION: TOPIC_ID}) == []
         log = logs.get_or_create(PARTITION, TOPIC_ID, self.config)
         assert logs.quarantined == []
         self.check(log, self.synced_to if power_was_lost else self.written_to)

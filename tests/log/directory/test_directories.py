@@ -87,7 +87,7 @@ async def test_a_failed_sync_fails_one_directory_and_the_other_goes_on() -> None
     storage.fail("sync", name_contains="/one/")
     flusher = asyncio.create_task(directories.run_flusher(in_place))
     while not failed:
-        directories.look_now()
+        directories.wake_flusher()
         await asyncio.sleep(0)
     assert [manager.path for manager in failed] == [ONE]
     assert directories.failed is None
@@ -105,7 +105,7 @@ async def test_a_failed_sync_fails_one_directory_and_the_other_goes_on() -> None
 
 async def _look(directories: LogDirectories) -> None:
     for _ in range(100):
-        directories.look_now()
+        directories.wake_flusher()
         await asyncio.sleep(0)
 
 
@@ -178,7 +178,7 @@ def test_strays_are_set_aside_and_a_second_copy_is_a_stray() -> None:
     storage.mkdir(TWO / "orders-0")
     again = opened(storage)
     wanted = {name(number): TOPIC_ID for number in (0, 1)}
-    aside = {path.parent / path.name.partition(".")[0] for path in again.set_aside_strays(wanted)}
+    aside = {path.parent / path.name.partition(".")[0] for path in again.rename_strays(wanted)}
     assert aside == {TWO / "orders-0", ONE / "orders-2", TWO / "orders-3"}
 
 
@@ -234,7 +234,7 @@ def test_a_directory_that_returns_has_its_logs_back_unless_their_replacements_ha
     for paths in ((ONE, TWO), (TWO, ONE)):
         again = opened(storage.copy(), *paths)
         assert [manager.path for manager in again.returned] == [TWO]
-        again.set_aside_strays({name(number): TOPIC_ID for number in range(4)})
+        again.rename_strays({name(number): TOPIC_ID for number in range(4)})
         assert again.get_or_create(name(1), TOPIC_ID).log_end_offset == (5 if is_written else 1)
         assert again.get_or_create(name(3), TOPIC_ID).log_end_offset == 1
 
@@ -263,7 +263,7 @@ def test_a_directory_on_probation_is_used_if_the_others_are_full(monkeypatch: py
     storage.replace_disk(TWO)
     directories = opened(storage)
     directories.damage_reported()
-    monkeypatch.setattr(directories.managers[0], "room_bytes", lambda: 0)
+    monkeypatch.setattr(directories.managers[0], "usable_bytes", lambda: 0)
     directories.get_or_create(name(4), TOPIC_ID)
     assert directories.path_of(name(4)) == TWO
 
@@ -278,7 +278,7 @@ def test_retention_works_on_a_disk_without_a_free_byte(has_ballast: bool, start:
     restore_ballast(storage, DATA, 10_000 if has_ballast else 0)
     storage.capacity = storage.used_bytes()
     clock.seconds = 1e6
-    housekeeper = housekeeper_of(directories, storage, lambda _: Offset(3), clock, make_room=directories.make_room)
+    housekeeper = housekeeper_of(directories, storage, lambda _: Offset(3), clock, make_room=directories.free_ballast)
     drive(housekeeper.retain())
     assert log.log_start_offset == start
 

@@ -57,9 +57,9 @@ def test_strays_are_set_aside_and_kept(storage: CrashingStorage) -> None:
     other = TopicPartition("a-b.c", 12)
     manager.get_or_create(other, OTHER_TOPIC_ID)
     assert manager.on_disk() == {PARTITION: TOPIC_ID, other: OTHER_TOPIC_ID}
-    assert manager.set_aside_strays({PARTITION: TOPIC_ID, other: OTHER_TOPIC_ID}) == []
+    assert manager.rename_strays({PARTITION: TOPIC_ID, other: OTHER_TOPIC_ID}) == []
     content = whole(log)
-    [stray] = manager.set_aside_strays({PARTITION: OTHER_TOPIC_ID, other: OTHER_TOPIC_ID})
+    [stray] = manager.rename_strays({PARTITION: OTHER_TOPIC_ID, other: OTHER_TOPIC_ID})
     assert stray.name == f"orders-0.{TOPIC_ID}-stray"
     assert storage.read_bytes(stray / f"{0:020}.log") == content
     assert manager.get(PARTITION) is None
@@ -89,7 +89,7 @@ def test_a_new_topic_of_an_old_name_does_not_inherit_its_checkpoints(storage: Cr
     manager.checkpoint_high_watermarks({PARTITION: Offset(9)})
     manager = manager_of(storage.kill())
     assert manager.high_watermark(PARTITION) == 9
-    manager.set_aside_strays({})
+    manager.rename_strays({})
     assert manager.high_watermark(PARTITION) == 0
     manager.get_or_create(PARTITION, OTHER_TOPIC_ID).append_as_leader(batch(1), E0)
     reopened = manager_of(manager._storage.kill()).get_or_create(PARTITION, OTHER_TOPIC_ID)  # type: ignore[attr-defined]
@@ -253,7 +253,7 @@ async def test_the_flusher_syncs_and_checkpoints(storage: CrashingStorage) -> No
     log = manager.get_or_create(PARTITION, TOPIC_ID)
     log.append_as_leader(batch(3), E0)
     flusher = asyncio.create_task(manager.run_flusher(executor))
-    manager.look_now()
+    manager.wake_flusher()
     await synced.wait()
     flusher.cancel()
     assert (log.recovery_point, log.unsynced_bytes) == (3, 0)
@@ -277,7 +277,7 @@ def test_frequent_syncs_share_checkpoints_and_the_last_one_is_not_forgotten(stor
         flusher = asyncio.create_task(manager.run_flusher(executor))
         for _ in range(10):
             log.append_as_leader(batch(1), E0)
-            manager.look_now()
+            manager.wake_flusher()
             await asyncio.sleep(0.01)
             assert log.unsynced_bytes == 0
         await asyncio.sleep(1.2)
@@ -350,9 +350,9 @@ async def test_a_log_set_aside_while_it_is_synced_is_no_failure(
 async def test_produces_wait_for_room(storage: CrashingStorage) -> None:
     manager = manager_of(storage, unsynced_bytes_max=1000)
     log = manager.get_or_create(PARTITION, TOPIC_ID)
-    await manager.wait_for_room()
+    await manager.wait_for_capacity()
     log.append_as_leader(batch(1, value=bytes(2000)), E0)
-    waiting = asyncio.create_task(manager.wait_for_room())
+    waiting = asyncio.create_task(manager.wait_for_capacity())
     await asyncio.sleep(0)
     assert not waiting.done()
     await manager.flush(inline)
@@ -360,7 +360,7 @@ async def test_produces_wait_for_room(storage: CrashingStorage) -> None:
     assert manager.unsynced_bytes == 0
     log.append_as_leader(batch(1, value=bytes(2000)), E0)
     storage.fail("sync")
-    waiting = asyncio.create_task(manager.wait_for_room())
+    waiting = asyncio.create_task(manager.wait_for_capacity())
     await asyncio.sleep(0)
     await manager.flush(inline)
     with pytest.raises(StorageFailed):
@@ -395,7 +395,7 @@ def test_a_log_is_removed_on_a_full_disk_and_its_checkpoints_never_reach_a_succe
     manager.write_clean_shutdown(BrokerEpoch(1))
     storage.capacity = storage.used_bytes()
     manager = manager_of(storage, reserve_bytes=0)
-    assert manager.set_aside_strays({}) == [stray.path for stray in manager.strays()] != []
+    assert manager.rename_strays({}) == [stray.path for stray in manager.strays()] != []
     manager.forget_removed(())
     storage.capacity = None
     other = TopicId("B" * 22)

@@ -190,7 +190,7 @@ def test_what_a_follower_refuses(storage: CrashingStorage, data: bytes, error: t
     assert (whole(log), log.log_end_offset, log.latest_epoch) == (before, 2, 1)
 
 
-@pytest.mark.parametrize("way", ["read", "pass_on"])
+@pytest.mark.parametrize("way", ["read", "read_zero_copy"])
 def test_reads(storage: CrashingStorage, monkeypatch: pytest.MonkeyPatch, way: str) -> None:
     monkeypatch.setattr("ottla.log.segment.segment.PIECE_BYTES_MIN", 1)
     log = open_log(storage, segment_bytes=2000)

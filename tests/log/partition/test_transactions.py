@@ -254,7 +254,7 @@ def test_a_segment_keeps_its_aborted_transactions_if_a_kill_interrupts_its_delet
     synced = log.sync()
     storage.cut_power_at(change)
     with pytest.raises(PowerCut):
-        log.set_aside_first(1)
+        log.detach_first(1)
     log = open_log(storage.kill(), recovery_point=synced, segment_bytes=200)
     assert log.log_start_offset > 0 or len(log.aborted_transactions(Offset(0), synced)) == 1
 

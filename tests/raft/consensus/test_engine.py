@@ -56,7 +56,7 @@ def test_leadership_is_handed_over_in_one_election() -> None:
     world = World(1, 3)
     leader = world.run_to_leader()
     world.run(0.3)
-    assert leader.core.hand_over()
+    assert leader.core.transfer_leadership()
     world.run(0.2)
     successor = world.leader()
     assert successor is not None

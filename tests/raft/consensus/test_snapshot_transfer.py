@@ -275,11 +275,11 @@ async def test_a_leader_that_is_gone_without_a_word_is_not_waited_for_once_anoth
         core.snapshot_offer = SnapshotOffer(leader, SnapshotId(9, 1, 10, 1))
         async with asyncio.timeout(120):
             while asked.empty():
-                snapshot_manager.look(core)
+                snapshot_manager.poll(core)
                 snapshot_manager._fetch_not_before = 0.0
                 await asyncio.sleep(0)
         assert asked.get_nowait() == voters[leader].url
-    snapshot_manager.look(core)
+    snapshot_manager.poll(core)
     await asyncio.sleep(0)
     assert asked.empty(), "the same leader is waited for"
     for job in snapshot_manager.jobs:

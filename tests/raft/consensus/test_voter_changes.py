@@ -27,7 +27,7 @@ def grown() -> tuple[World, Voter]:
     """Return a world in which node 1 leads alone, and 2 and 3 are learners that have its log."""
     world = World(1, 3, voters=1)
     leader = world.run_to_leader()
-    leader.core.teach({2: endpoint(2), 3: endpoint(3)})
+    leader.core.set_learners({2: endpoint(2), 3: endpoint(3)})
     world.run(1)
     return world, leader
 
@@ -87,7 +87,7 @@ def test_a_new_leader_first_commits_an_entry_of_its_own_term() -> None:
     world.run_to_leader()
     leader = world.leader()
     assert leader is not None
-    leader.core.teach({5: endpoint(5)})
+    leader.core.set_learners({5: endpoint(5)})
     world.run(1)
     others = [i for i in (1, 2, 3, 4) if i != leader.id]
     world.isolate(leader.id)

@@ -62,7 +62,7 @@ def test_a_level_is_sealed_by_all_members_and_a_majority_of_the_voters(
 
 
 def why(heard: MemberLevels, body: Body, level: int = 2, opened: int = 1) -> str:
-    return heard.why_not_yet(replace(image(1, 2, 3, level=level), open_level=opened), body, 1.0) or ""
+    return heard.feature_level_error(replace(image(1, 2, 3, level=level), open_level=opened), body, 1.0) or ""
 
 
 def test_a_level_rises_only_if_every_other_member_has_said_that_it_knows_it() -> None:

@@ -117,7 +117,7 @@ def test_a_decommissioned_voter_is_removed_and_the_number_follows() -> None:
 
 def test_a_leader_that_is_to_leave_lets_another_one_lead() -> None:
     found = step((3, 1, 2), members(1, 2, 3), gone={3})
-    assert (found.hands_over, found.voters) == (True, None)
+    assert (found.transfers_leadership, found.voters) == (True, None)
 
 
 def test_a_person_chooses_the_number() -> None:
@@ -140,13 +140,13 @@ def test_the_best_members_are_chosen(unfit: dict[str, Any], chosen: int) -> None
 
 
 def test_a_voter_with_another_address_gets_a_new_record() -> None:
-    moved = {"is_heard": False}
+    moved = {"is_responsive": False}
     known = members(1, 2, 3, n3=moved)
     known[3] = known[3]._replace(endpoint=VoterEndpoint("elsewhere", 3, "d3"))
     found = step((1, 2, 3), known)
     assert found.voters is not None
     assert found.voters[3].host == "elsewhere"
-    known[3] = known[3]._replace(is_heard=True)
+    known[3] = known[3]._replace(is_responsive=True)
     assert step((1, 2, 3), known).voters is None, "a name and an address may be the same"
 
 
@@ -182,12 +182,12 @@ def test_five_voters_are_spread_without_becoming_seven() -> None:
 
 def test_no_vote_changes_its_rack_while_a_voter_does_not_answer() -> None:
     known = in_racks("aabc")
-    known[3] = known[3]._replace(is_heard=False)
+    known[3] = known[3]._replace(is_responsive=False)
     assert step((1, 2, 3), known) == VoterStep({})
 
 
 def test_of_too_many_voters_one_that_does_not_answer_leaves_first() -> None:
-    assert then((1, 2, 3), members(1, 2, 3, n2={"is_heard": False}), VoterPolicy(1)) == (1, 3)
+    assert then((1, 2, 3), members(1, 2, 3, n2={"is_responsive": False}), VoterPolicy(1)) == (1, 3)
 
 
 def test_a_learner_that_does_not_become_ready_lets_the_next_one_try() -> None:

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 
-from ottla.raft.controller.voter_manager import CALM_AFTER_S, CALM_LOOK_S, VoterManager
+from ottla.raft.controller.voter_manager import IDLE_AFTER_S, IDLE_POLL_S, VoterManager
 from ottla.raft.controller.voter_planner import VoterPolicy, VoterStep
 from ottla.raft.metadata.image import empty_image
 
@@ -12,7 +12,11 @@ PASS_S = 0.25
 
 
 def test_calm_voters_are_checked_less_often_until_the_metadata_changes_or_a_step_is_due() -> None:
-    voter_manager, looks, step = VoterManager(SimpleNamespace(hand_over=lambda: None), VoterPolicy()), [], VoterStep({})
+    voter_manager, looks, step = (
+        VoterManager(SimpleNamespace(transfer_leadership=lambda: None), VoterPolicy()),
+        [],
+        VoterStep({}),
+    )
     voter_manager._next = lambda image, sessions, levels, now: looks.append(now) or step
     image, now = empty_image(), 0.0
 
@@ -21,15 +25,15 @@ def test_calm_voters_are_checked_less_often_until_the_metadata_changes_or_a_step
         nonlocal now
         looks.clear()
         for _ in range(int(seconds / PASS_S)):
-            voter_manager.look(image, None, None, now)
+            voter_manager.poll(image, None, None, now)
             now += PASS_S
         return len(looks)
 
-    assert passes(CALM_AFTER_S) == CALM_AFTER_S / PASS_S
-    assert passes(10 * CALM_LOOK_S + PASS_S) == 11
+    assert passes(IDLE_AFTER_S) == IDLE_AFTER_S / PASS_S
+    assert passes(10 * IDLE_POLL_S + PASS_S) == 11
     image = replace(image, index=1)
     assert passes(PASS_S) == 1
     passes(10)
-    step = VoterStep({}, hands_over=True)
-    passes(CALM_LOOK_S)
+    step = VoterStep({}, transfers_leadership=True)
+    passes(IDLE_POLL_S)
     assert passes(10) == 10 / PASS_S

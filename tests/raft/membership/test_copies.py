@@ -21,13 +21,13 @@ class Observer:
 
     def __init__(self, storage: CrashingStorage, index: int) -> None:
         self.storage = storage
-        self.place: LogPosition | None = LogPosition(EntryId(index, 3), VOTERS)
+        self.position: LogPosition | None = LogPosition(EntryId(index, 3), VOTERS)
         self.pauses: list[float] = []
         self.copies = ObserverSnapshots(
             directory=DIRECTORY,
             storage=storage,
             cluster_id="c",
-            look=lambda: self.place,
+            get_position=lambda: self.position,
             capture=lambda: Captured(2, lambda: iter((b"state at ", b"%d" % self.index))),
             run_blocking=self.run_blocking,
             sleep=self.pause,
@@ -35,7 +35,7 @@ class Observer:
 
     @property
     def index(self) -> int:
-        return 0 if self.place is None else self.place.entry.index
+        return 0 if self.position is None else self.position.entry.index
 
     async def run_blocking(self, call: Any) -> Any:
         return call()
@@ -59,7 +59,7 @@ async def test_a_copy_has_the_newest_state_and_voters_and_is_not_repeated() -> N
     storage.fail("write", nth=1, error=errno.EIO)
     await observer.copies.save()  # nothing changed, so nothing is written
     storage.forgive()
-    observer.place = LogPosition(EntryId(11, 3), VOTERS)
+    observer.position = LogPosition(EntryId(11, 3), VOTERS)
     await observer.copies.save()
     assert saved(storage) == b"state at 11"
 
@@ -71,7 +71,7 @@ async def test_a_restart_without_voters_keeps_the_copy() -> None:
         await Observer(storage, index).copies.save()
         assert saved(storage) == b"state at 10"
     voter = Observer(storage, 12)
-    voter.place = None
+    voter.position = None
     await voter.copies.save()
     assert saved(storage) == b"state at 10"
 

@@ -13,7 +13,7 @@ from ottla.raft.membership.bootstrap_rules import AdoptVoters, BootstrapResponse
 from ottla.raft.membership.generations import GenerationWatch, KnownQuorum, RecoveredQuorum, follow
 from ottla.raft.membership.identity import LockedDirectory, open_directory, read_known_voters
 from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerIdentity, ServerHandshake
-from ottla.raft.peers.identity import FIRST_GENERATION, Generation, why_strangers
+from ottla.raft.peers.identity import FIRST_GENERATION, Generation, cluster_mismatch
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
 from .test_forming import JOIN, VOTERS, A, B, local, says_formed
@@ -50,10 +50,10 @@ def test_only_nodes_of_one_generation_accept_each_other(one: Generation, other: 
 
 
 def test_two_clusters_are_strangers_for_another_reason() -> None:
-    assert why_strangers("c", "d") is None
-    assert why_strangers(ONE.name_of("c"), ONE.name_of("d")) is None
-    assert why_strangers(ONE.name_of("c"), "d") is None
-    assert why_strangers(ONE.name_of("c"), "c") is not None
+    assert cluster_mismatch("c", "d") is None
+    assert cluster_mismatch(ONE.name_of("c"), ONE.name_of("d")) is None
+    assert cluster_mismatch(ONE.name_of("c"), "d") is None
+    assert cluster_mismatch(ONE.name_of("c"), "c") is not None
 
 
 # --- joining ---------------------------------------------------------------------------------------------------------
@@ -147,7 +147,7 @@ class Watched:
             directory,
             self.known,
             self.run_blocking,
-            ask_all=self.ask,
+            query_all=self.ask,
             on_done=self.tell,
             silent=lambda: ["c:1"],
             has_leader=lambda: True,
@@ -182,7 +182,7 @@ async def test_a_refused_node_asks_at_once_and_follows() -> None:
 
 
 async def test_the_leader_of_a_recovered_quorum_tells_silent_members(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.raft.membership.generations.LOOK_S", 0.0)
+    monkeypatch.setattr("ottla.raft.membership.generations.POLL_S", 0.0)
     with opened(CrashingStorage()) as directory:
         watched = Watched(in_cluster(directory, ONE))
         running = asyncio.create_task(watched.watch.run())

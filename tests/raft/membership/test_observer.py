@@ -215,7 +215,7 @@ async def test_where_no_voter_answers_nobody_leads(tmp_path: Path) -> None:
             gone = asyncio.Event()
             watcher.observer.add_listener(lambda: watcher.observer.leader_id is None and gone.set())
             for node in nodes:
-                node.q._tail._look = lambda after: None  # it answers without any entries
+                node.q._tail._read_tail = lambda after: None  # it answers without any entries
             async with asyncio.timeout(WAIT_S):
                 await gone.wait()
 

@@ -20,7 +20,7 @@ class Asker:
     def __init__(self, *responses: TailResponse) -> None:
         self._responses = list(responses)
 
-    async def ask(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
+    async def fetch(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
         return self._responses.pop(0)
 
 

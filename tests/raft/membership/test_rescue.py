@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from ottla.raft.consensus.recovery import note_seat, open_log, takes_part
+from ottla.raft.consensus.recovery import open_log, record_role, takes_part
 from ottla.raft.consensus.snapshot import SnapshotDamaged, SnapshotStore, encode_snapshot, snapshot_meta
 from ottla.raft.consensus.snapshot_manager import Captured
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
@@ -61,7 +61,7 @@ def voter(directory: LockedDirectory) -> bytes:
 def observer(directory: LockedDirectory) -> bytes:
     """Write a copy of the metadata beside a log from the time when the node was a voter. Returns the copy's state."""
     voter(directory)
-    note_seat(PATH / "raft", directory.storage, takes_part=False)
+    record_role(PATH / "raft", directory.storage, takes_part=False)
     meta = snapshot_meta(EntryId(7, 5), "c", 2, VoterRecord(3, VoterSet({1: VoterEndpoint("a", 1)})))
     file = directory.storage.open(PATH / "raft" / FILE, create=True)
     file.append(encode_snapshot(meta, b"copied "))

@@ -13,7 +13,7 @@ VOTERS = VoterSet({1: VoterEndpoint("h", 1)})
 
 
 class Observer:
-    place = LogPosition(EntryId(1, 0), VoterRecord(0, VOTERS))
+    position = LogPosition(EntryId(1, 0), VoterRecord(0, VOTERS))
     is_leader = False
 
     async def start(self) -> None:

@@ -11,8 +11,8 @@ from ottla.raft.membership.unsafe_recovery import (
     RecoveryRefused,
     Survivor,
     SurvivorUnreachable,
-    ask_survivor,
-    why_not_lost,
+    query_survivor,
+    recovery_error,
 )
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from tests.simulation.crashing_storage import SeededRandomSource
@@ -48,13 +48,13 @@ def node(
     ],
 )
 def test_a_new_quorum_needs_a_lost_majority(others: list[Survivor], why: str | None) -> None:
-    found = why_not_lost(node(2), others)
+    found = recovery_error(node(2), others)
     assert found is None if why is None else found is not None and found.startswith(why)
 
 
 def test_an_old_leader_does_not_hinder_a_second_recovery() -> None:
     recovered = replace(node(2, voters=(2, 4, 5)), generation=Generation(1, "aa"))
-    assert why_not_lost(recovered, [node(1, leader=1), node(3, leader=1)]) is None
+    assert recovery_error(recovered, [node(1, leader=1), node(3, leader=1)]) is None
 
 
 async def test_only_the_secret_and_a_fresh_challenge_begin_a_quorum() -> None:
@@ -79,19 +79,19 @@ async def test_only_the_secret_and_a_fresh_challenge_begin_a_quorum() -> None:
         url = f"http://127.0.0.1:{runner.addresses[0][1]}"
         async with ClientSession() as session:
             with pytest.raises(SurvivorUnreachable, match="not in a cluster yet"):
-                await ask_survivor(session, url, b"s", rng)
+                await query_survivor(session, url, b"s", rng)
             handler.look, handler.begin = look, begin
             for wrong in (None, b"other"):
                 with pytest.raises(SurvivorUnreachable, match="secret"):
-                    await ask_survivor(session, url, wrong, rng, BeginRecovery("", "c"))
-            found = await ask_survivor(session, url, b"s", rng)
+                    await query_survivor(session, url, wrong, rng, BeginRecovery("", "c"))
+            found = await query_survivor(session, url, b"s", rng)
             with pytest.raises(RecoveryRefused, match="another cluster"):
-                await ask_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "d"))
+                await query_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "d"))
             with pytest.raises(RecoveryRefused, match="since you looked"):
-                await ask_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "c"))
+                await query_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "c"))
             assert len(begun) == 1
-            found = await ask_survivor(session, url, b"s", rng)
-            await ask_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "c"))
+            found = await query_survivor(session, url, b"s", rng)
+            await query_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "c"))
             assert len(begun) == 2
             for body in (b"", b"{}", b"[1]", b"\xff", b'{"nonce": 1}'):
                 async with session.post(url + RECOVERY_PATH, data=body) as response:

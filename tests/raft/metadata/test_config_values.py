@@ -150,7 +150,7 @@ def test_a_canonical_value_is_its_own_canonical_form(name: str, value: str) -> N
     rule = tables_at(3).topic[name]
     once = canonical(rule, value)
     assert canonical(rule, once) == once
-    if rule.why_illegal(once) is None and rule.kind in ("int", "long", "double"):
+    if rule.validation_error(once) is None and rule.kind in ("int", "long", "double"):
         (float if rule.kind == "double" else int)(once)
 
 

@@ -103,7 +103,7 @@ class MachineHistory(History):
         for topic in after.topics.values():
             for partition in topic.partitions:
                 for replicas in (partition.target, partition.settled):
-                    assert len({after.brokers[replica].place for replica in replicas}) == len(replicas)
+                    assert len({after.brokers[replica].failure_domain for replica in replicas}) == len(replicas)
 
 
 def test_random_histories_never_put_two_replicas_on_one_machine() -> None:

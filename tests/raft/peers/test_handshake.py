@@ -169,9 +169,9 @@ def test_a_release_that_does_not_know_the_clusters_level_is_refused_by_name(
 
 
 def test_no_level_is_skipped_and_the_release_to_install_first_is_named() -> None:
-    assert SupportedLevels(2, 3).why_unfit(2) is None
+    assert SupportedLevels(2, 3).compatibility_error(2) is None
     assert "Install the release that knows levels 1 and 2 on all nodes first" in (
-        SupportedLevels(2, 3).why_unfit(1) or ""
+        SupportedLevels(2, 3).compatibility_error(1) or ""
     )
 
 

@@ -73,7 +73,7 @@ async def _set_aside_at_once(
     manager = replicas._manager
     if key not in replicas._set_aside and manager.local in manager.image.partition(*key).offline:
         name = TopicPartition(manager.image.topic_by_id(key.topic_id).name, key.partition)
-        await manager.run_blocking(lambda: manager.logs.begin_anew(name, key.topic_id, error))
+        await manager.run_blocking(lambda: manager.logs.quarantine_log(name, key.topic_id, error))
         replicas._set_aside.add(key)
     await bring_back(replicas, key, error, epoch)
 

@@ -16,7 +16,7 @@ from tests.simulation.planted.base import put, together
 from ..changing_voters import live_through_changes
 from .base import Bug
 
-_WHY_NO_CHANGE = SafeSyncObj._why_no_change
+_WHY_NO_CHANGE = SafeSyncObj._change_error
 _CAMPAIGN = SafeSyncObj._campaign_when_due
 
 
@@ -25,9 +25,9 @@ def _allowed_though(reason: str) -> Callable[[], AbstractContextManager[Any]]:
 
     def why(core: Any, wanted: VoterSet) -> str | None:
         found = _WHY_NO_CHANGE(core, wanted)
-        return core.voters.why_not_next(wanted) if found is not None and reason in found else found
+        return core.voters.transition_error(wanted) if found is not None and reason in found else found
 
-    return put(SafeSyncObj, "_why_no_change", why)
+    return put(SafeSyncObj, "_change_error", why)
 
 
 def _count_committed(core: Any, node_id: int) -> None:
@@ -138,7 +138,7 @@ CHANGES = {
         _allowed_though("the last change"), "The next record of the voters waits until the last one is committed"
     ),
     "two_voters_at_once": _bug(
-        put(VoterSet, "why_not_next", lambda old, new: None), "Two sets in a row differ by one voter"
+        put(VoterSet, "transition_error", lambda old, new: None), "Two sets in a row differ by one voter"
     ),
     "counts_once_committed": _bug(
         put(SafeSyncObj, "_count_voters", _count_committed), "A set counts as soon as it is in a node's log"
@@ -172,7 +172,7 @@ CHANGES = {
         "A removed voter deposes nobody",
     ),
     "outside_term_deposes": _bug(
-        put(SafeSyncObj, "_hear_of_term", lambda core, node, term, now: core._step_down(term, now)),
+        put(SafeSyncObj, "_observe_term", lambda core, node, term, now: core._step_down(term, now)),
         "A higher term of a node without a vote deposes nobody",
     ),
     "learners_term_ignored": _bug(
@@ -196,7 +196,8 @@ CHANGES = {
         _allowed_though("OTTLA-QUORUM-UNSAFE"), "A change after which too few voters answer is refused"
     ),
     "new_leader_hears_all": _bug(
-        put(SafeSyncObj, "answering", _not_silent_for_long), "A voter counts as answering only after it has answered"
+        put(SafeSyncObj, "responsive_nodes", _not_silent_for_long),
+        "A voter counts as answering only after it has answered",
     ),
     "silent_learner_promoted": _bug(
         _allowed_though("does not answer"), "A node that the leader does not reach gets no vote"

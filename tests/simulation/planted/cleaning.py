@@ -58,7 +58,7 @@ def _since_the_start(segment: Segment, timestamp_ms: int, now_ms: int) -> int:
 
 CLEANING = {
     "deletion_told_before_written": Bug(
-        put(LogWriter, "lasting_log_start", property(lambda log: log.log_start_offset)),
+        put(LogWriter, "durable_log_start", property(lambda log: log.log_start_offset)),
         "A follower reports deleted records once their deletion is on disk",
         "Kafka DeleteRecords",
     ),

@@ -93,7 +93,7 @@ LOG = {
     ),
     "deleted_log_reused": Bug(
         together(
-            put(LogManager, "_set_aside", _closed_and_left),
+            put(LogManager, "_rename_to_stray", _closed_and_left),
             put_at("ottla.log.partition.partition_log.bind_to_topic", _believe_any_directory),
         ),
         "A recreated topic contains nothing of the deleted one",

@@ -20,7 +20,7 @@ def _any_partition_epoch(
     return check(context, partition, replace(body, partition_epoch=partition.partition_epoch))
 
 
-_WHY_INELIGIBLE = partition_decisions._why_ineligible
+_WHY_INELIGIBLE = partition_decisions._eligibility_error
 
 
 def _any_incarnation(image: Any, partition: Any, member: Any, epoch: Any) -> Any:
@@ -81,12 +81,12 @@ MEMBERSHIP = {
         "KIP-497",
     ),
     "isr_takes_stale_incarnation": Bug(
-        put(partition_decisions, "_why_ineligible", _any_incarnation),
+        put(partition_decisions, "_eligibility_error", _any_incarnation),
         "A broker that restarted after it had caught up does not enter the ISR",
         "KIP-903",
     ),
     "isr_takes_fenced": Bug(
-        put(partition_decisions, "_why_ineligible", _any_replica), "A fenced broker is in no ISR", "KIP-841"
+        put(partition_decisions, "_eligibility_error", _any_replica), "A fenced broker is in no ISR", "KIP-841"
     ),
     "no_unclean_shutdown_check": Bug(
         put(broker_decisions, "_come_back", _as_if_clean),

@@ -39,14 +39,14 @@ async def _barrier_without_majority(quorum: MetadataQuorum, timeout_s: float | N
     return quorum.commit_index
 
 
-def _executed_again(image: Any, requester: Any, *, answered: Any = state_machine._answered) -> Decision | None:
+def _executed_again(image: Any, requester: Any, *, answered: Any = state_machine._cached_decision) -> Decision | None:
     found = answered(image, requester)
     window = image.results.get(requester.broker_id)
     known = window is not None and requester.sequence in window.results
     return None if known and window.broker_epoch == requester.broker_epoch else found
 
 
-def _newest_result(image: Any, requester: Any, *, answered: Any = state_machine._answered) -> Decision | None:
+def _newest_result(image: Any, requester: Any, *, answered: Any = state_machine._cached_decision) -> Decision | None:
     window = image.results.get(requester.broker_id)
     if window is not None and window.broker_epoch == requester.broker_epoch and requester.sequence <= window.highest:
         return Decision((), decode_result(window.results[window.highest]))
@@ -93,10 +93,10 @@ METADATA = {
         "Raft paper, 8",
     ),
     "request_executed_twice": Bug(
-        put(state_machine, "_answered", _executed_again), "A repeated request is executed once", "RIFL"
+        put(state_machine, "_cached_decision", _executed_again), "A repeated request is executed once", "RIFL"
     ),
     "result_of_another_request": Bug(
-        put(state_machine, "_answered", _newest_result), "A request is answered with its own result", "RIFL"
+        put(state_machine, "_cached_decision", _newest_result), "A request is answered with its own result", "RIFL"
     ),
     "snapshot_keeps_old_image": Bug(
         put(MetadataStateMachine, "restore", _keeps_old_image),

@@ -187,7 +187,7 @@ class ChangingWorld(QuorumWorld):
                 committed=lambda: 0,
                 run_blocking=lambda call: self.loop.run_in_executor(None, call),
                 on_fatal=lambda error: None if failed.done() else failed.set_result(error),
-                place=place,
+                position=place,
                 applied=applied,
                 find_voters=lambda: handler.find_voters(plain, ()),
             )
@@ -223,8 +223,8 @@ class ChangingWorld(QuorumWorld):
             handler.directory,
             handler.known,
             lambda call: self.loop.run_in_executor(None, call),
-            ask_all=look_around,
-            on_done=lambda addresses: handler.ask_nodes(plain, addresses),
+            query_all=look_around,
+            on_done=lambda addresses: handler.query_nodes(plain, addresses),
             silent=silent,
             has_leader=lambda: seat.leader_id is not None,
             followed=lambda _: None if failed.done() else failed.set_result(FollowsAnother()),
@@ -322,22 +322,24 @@ class ChangingWorld(QuorumWorld):
                 self._endpoints[other.node_id],
                 silent_s=now - heard,
                 behind=seat.behind(other.node_id),
-                is_heard=seat.hears(other.node_id),
+                is_responsive=seat.is_responsive(other.node_id),
             )
         for node_id, endpoint in self._lost.items():
             heard = self._heard.setdefault((leader.process, node_id), now)
-            members[node_id] = QuorumMember(node_id, endpoint, silent_s=now - heard, may_vote=False, is_heard=False)
+            members[node_id] = QuorumMember(
+                node_id, endpoint, silent_s=now - heard, may_vote=False, is_responsive=False
+            )
         slow, learners = self._teaching.get((leader.process, seat.term), (SlowLearners(), ()))
         members = slow.marked(members, learners, BEHIND_MAX, now)
         step = next_step(seat.voters, leader.node_id, members, (), self.policy, BEHIND_MAX)
         self._teaching[leader.process, seat.term] = slow, tuple(step.learners)
-        seat.teach(step.learners)
+        seat.set_learners(step.learners)
         for other in self.voters.values():
             if self._reaches(leader, other) and other.process is not None:
                 is_wanted = other.node_id in seat.voters or other.node_id in step.learners
                 self.loop.spawn(other.process, _tell(other.quorum, is_wanted))
-        if step.hands_over:
-            seat.hand_over()
+        if step.transfers_leadership:
+            seat.transfer_leadership()
         elif step.voters is not None:
             self.effects["change of the voters"] += (await seat.change_voters(step.voters, 2.0)).outcome.name == "OK"
 

@@ -16,7 +16,7 @@ from ottla.raft.consensus import engine, proposals, transport
 from ottla.raft.consensus.barrier import BarrierTransport
 from ottla.raft.consensus.compaction import Compaction
 from ottla.raft.consensus.engine import SafeSyncObj
-from ottla.raft.consensus.pysyncobj_core import Applied, PySyncObjCore, _tell
+from ottla.raft.consensus.pysyncobj_core import Applied, PySyncObjCore, _notify
 from ottla.raft.consensus.replication import AcceptEntries, decide_append, majority_index
 from ottla.raft.consensus.snapshot import SnapshotStore
 from ottla.raft.consensus.transport import SEQUENCE
@@ -154,7 +154,7 @@ def _anybody_is_told(core: Any) -> None:
         outcome = core._SyncObj__doApplyCommand(command, index, term)
         core._SyncObj__raftLastApplied += 1
         for _, done in core._SyncObj__commandsWaitingCommit.pop(index, ()):
-            _tell(done, outcome)
+            _notify(done, outcome)
 
 
 def _lost_is_failed(applied: Applied, *, told: Any = proposals.proposal_of) -> Any:

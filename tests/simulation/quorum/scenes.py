@@ -59,7 +59,7 @@ class ChangingNemesis(Nemesis):
         await self._until(lambda: any(map(_is_changing, world.leaders())), SETTLING_S, step_s=0.002)
         leader = next(filter(_is_changing, world.leaders()), None)
         if leader is not None:
-            changed = leader.quorum.voters.keys() ^ leader.quorum.place.voters.voters.keys()
+            changed = leader.quorum.voters.keys() ^ leader.quorum.position.voters.voters.keys()
             host = self._rng.choice([leader.host, *(f"v{n}" for n in changed if f"v{n}" in world.voters)])
             world.effects["end or isolation within a change of the voters"] += 1
             if self._rng.random() < 0.3:
@@ -75,8 +75,10 @@ class ChangingNemesis(Nemesis):
         for leader in self._world.serving():
             seat = leader.quorum
             if seat.is_active and len(seat.voters) >= 3 and not _is_changing(leader):
-                lacking = [seat.behind(n) if seat.hears(n) else None for n in seat.voters if n != leader.node_id]
-                since = seat.last_index - seat.place.voters.index
+                lacking = [
+                    seat.behind(n) if seat.is_responsive(n) else None for n in seat.voters if n != leader.node_id
+                ]
+                since = seat.last_index - seat.position.voters.index
                 # An answer may be from a voter that has since lost its disk, or has gone back.
                 voters = [self._world.voters.get(f"v{n}") for n in seat.voters]
                 all_run = all(voter is not None and voter.up and voter.quorum.takes_part for voter in voters)
@@ -156,4 +158,4 @@ class ChangingNemesis(Nemesis):
 
 
 def _is_changing(leader: Voter) -> bool:
-    return bool(leader.quorum.voters is not leader.quorum.place.voters.voters)
+    return bool(leader.quorum.voters is not leader.quorum.position.voters.voters)

@@ -19,7 +19,7 @@ from ottla.protocol.streams_groups import (
     Subtopology,
     Topology,
 )
-from ottla.raft.metadata.topic_decisions import why_illegal_name
+from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from ....errors import ApiError
 from ...state_machine import ResponseHandle, Timers
@@ -421,7 +421,7 @@ def _why_illegal_part(part: Subtopology) -> str | None:
     for name in (*part.sources, *part.repartition_sink_topics, *(each.name for each in part.state_changelog_topics)):
         if is_internal(name):
             return f"{what} uses {name}, which belongs to the cluster"
-        if (reason := why_illegal_name(name)) is not None:
+        if (reason := topic_name_error(name)) is not None:
             return f"{what}: {reason}"
     if fixed := [topic.name for topic in part.state_changelog_topics if topic.partitions]:
         return f"{what} says how many partitions the changelog {fixed[0]} has, but that follows from its sources"
