@@ -111,7 +111,7 @@ def _other_texts(known: RegisteredSchema, sought: SchemaText, normalize: bool) -
         return  # an old schema that nothing can equal
 
 
-def do(job: SchemaJob) -> JobResult:
+def run_job(job: SchemaJob) -> JobResult:
     """Do any job in this process. Raises InvalidSchema."""
     try:
         match job:

@@ -62,13 +62,13 @@ READS_OLD = Direction()
 class Break(NamedTuple):
     """Something in a new version that would break programs.
 
-    ``place`` is a field such as ``Order.price``, ``what`` continues the sentence that it begins, and ``hint`` is the
+    ``location`` is a field such as ``Order.price``, ``what`` continues the sentence that it begins, and ``hint`` is the
     remedy.
     """
 
-    place: str
+    location: str
     what: str
     hint: str
 
     def __str__(self) -> str:
-        return f"{self.place} {self.what}. {self.hint}".rstrip()
+        return f"{self.location} {self.what}. {self.hint}".rstrip()

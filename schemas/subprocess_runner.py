@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from .jobs import Compare, FindEquivalent, Normalize, SchemaJob, do
+from .jobs import Compare, FindEquivalent, Normalize, SchemaJob, run_job
 from .model import DEADLINE, InvalidSchema
 
 LARGE = 32 << 10
@@ -22,7 +22,7 @@ JSON_SLOWER = 10
 TIMEOUT_S = 6.0
 
 
-class _Answer(msgspec.Struct):
+class _Response(msgspec.Struct):
     """``problem`` is the message of a InvalidSchema."""
 
     done: msgspec.Raw = msgspec.Raw(b"null")
@@ -43,7 +43,7 @@ def _do_here(job: SchemaJob) -> Any:
 
     token = DEADLINE.set(check)
     try:
-        return do(job)
+        return run_job(job)
     finally:
         DEADLINE.reset(token)
 
@@ -69,7 +69,7 @@ def _run_in_subprocess(job: SchemaJob, response: Any) -> Any:
     if ran.returncode != 0:
         last = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise InvalidSchema(f"its check ended with {ran.returncode}: {last[:200]}")
-    found = msgspec.json.decode(ran.stdout, type=_Answer)
+    found = msgspec.json.decode(ran.stdout, type=_Response)
     if found.problem is not None:
         raise InvalidSchema(found.problem)
     return msgspec.json.decode(found.done, type=response)
@@ -79,9 +79,9 @@ def main() -> None:
     """Do the job on standard input."""
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=SchemaJob)
     try:
-        response = _Answer(msgspec.Raw(msgspec.json.encode(do(job))))
+        response = _Response(msgspec.Raw(msgspec.json.encode(run_job(job))))
     except InvalidSchema as error:
-        response = _Answer(problem=str(error))
+        response = _Response(problem=str(error))
     sys.stdout.buffer.write(msgspec.json.encode(response))
 
 

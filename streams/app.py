@@ -10,7 +10,7 @@ from ottla.client import Codec, ConfigError
 from ottla.client.durations import Duration
 
 from .arguments import check_name, duration_ms, duration_or_zero_ms
-from .dsl.graph import Graph, Resource
+from .dsl.graph import Resource, Topology
 from .dsl.stream import StoreOf, Stream, Table, keep_table, read_global_table, read_topic
 from .dsl.topic_codecs import TopicKind, codec_of_topic
 from .errors import OnError, check_on_error
@@ -106,7 +106,7 @@ class App(Queries):
         self.has_files = store == "disk"
         self.memory_bytes = memory_bytes
         self.standbys = standbys
-        self.graph = Graph(name)
+        self.graph = Topology(name)
         self.resources: list[Resource[Any]] = []
         self.limits = TopicLimits()
         self.schedules: list[Schedule] = []
@@ -129,7 +129,7 @@ class App(Queries):
     @property
     def written_topics(self) -> list[str]:
         """All topics that the workers write records to."""
-        return [*self.graph.outputs, *self.graph.passages, *self.graph.changelogs, self.dead_letters]
+        return [*self.graph.outputs, *self.graph.repartition_topics, *self.graph.changelogs, self.dead_letters]
 
     @overload
     def stream(self, topic: str, **times: Unpack[EventTimeOptions[bytes]]) -> Stream[bytes | None, bytes]: ...
@@ -199,16 +199,18 @@ class App(Queries):
         With ``ttl``, such as "1d", an entry expires so long after its last write, in event time: later records do not
         see it, and it is deleted once the watermark has passed.
         """
-        return StoreOf(self.graph.add_store(name, store_codec(key, "key"), store_codec(value), lends=True, ttl=ttl))
+        return StoreOf(
+            self.graph.add_store(name, store_codec(key, "key"), store_codec(value), tracks_mutations=True, ttl=ttl)
+        )
 
     def resource(self, make: Callable[[], AsyncIterator[T]]) -> "Resource[T]":
         """Decorate an asynchronous generator that opens something, yields it once, and closes it.
 
         Each worker opens its own before the first record. Calling the decorated function returns the open one.
         """
-        made = Resource(contextlib.asynccontextmanager(make), getattr(make, "__name__", "resource"))
-        self.resources.append(made)
-        return made
+        resource = Resource(contextlib.asynccontextmanager(make), getattr(make, "__name__", "resource"))
+        self.resources.append(resource)
+        return resource
 
     def every(self, period: Duration, *, once: bool = False) -> Callable[[Scheduled], Scheduled]:
         """Decorate a function without arguments that each worker calls regularly, or with ``once`` one of them."""

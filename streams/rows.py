@@ -84,7 +84,7 @@ class InputBatch(NamedTuple):
     headers: Sequence[Headers]
 
     @property
-    def place(self) -> TopicPartitionKey:
+    def topic_partition(self) -> TopicPartitionKey:
         """The partition of the records."""
         return self.topic, self.partition
 
@@ -119,9 +119,9 @@ class TimedBatch(InputBatch):
         cls, batch: InputBatch, watermarks: Sequence[int], own: Sequence[int], written: Sequence[int]
     ) -> "TimedBatch":
         """Return a batch with these further columns."""
-        made = cls._make(batch)
-        made.watermarks, made.own, made.written = watermarks, own, written
-        return made
+        timed = cls._make(batch)
+        timed.watermarks, timed.own, timed.written = watermarks, own, written
+        return timed
 
     def part(self, begin: int, end: int | None = None) -> "TimedBatch":
         more = (column[begin:end] for column in (self.watermarks, self.own, self.written))
@@ -155,16 +155,16 @@ class Rows(NamedTuple):
         keys, values, times, headers, indices, batch = self
         return Rows(keys[begin:end], values[begin:end], times[begin:end], headers[begin:end], indices[begin:end], batch)
 
-    def without(self, places: Sequence[int]) -> "Rows":
+    def without(self, positions: Sequence[int]) -> "Rows":
         """Return all rows except those at these places."""
         kept = [True] * len(self.values)
-        for place in places:
+        for place in positions:
             kept[place] = False
         return self.only(kept)
 
-    def origin(self, place: int) -> InputRecordOrigin:
+    def origin(self, position: int) -> InputRecordOrigin:
         """Return the input record from which a row was made."""
-        return self.batch.record(self.indices[place])
+        return self.batch.record(self.indices[position])
 
     def records(self) -> list[Record[Any, Any]]:
         """Return the rows as records."""
@@ -181,7 +181,7 @@ def batches_of(records: Iterable[InputRecordOrigin]) -> list[InputBatch]:
     found: defaultdict[TopicPartitionKey, list[InputRecordOrigin]] = defaultdict(list)
     for record in records:
         found[record.topic, record.partition].append(record)
-    return [InputBatch(*place, *list(zip(*some, strict=True))[2:]) for place, some in found.items()]
+    return [InputBatch(*partition, *list(zip(*some, strict=True))[2:]) for partition, some in found.items()]
 
 
 def rows_of(batch: InputBatch) -> Rows:
@@ -189,7 +189,7 @@ def rows_of(batch: InputBatch) -> Rows:
     return Rows(batch.keys, batch.values, batch.times, batch.headers, range(len(batch.offsets)), batch)
 
 
-def made_rows(
+def synthetic_rows(
     source: str, keys: Sequence[Any], values: Sequence[Any], times: Sequence[int], headers: Sequence[Headers]
 ) -> Rows:
     """Return rows that were made from no single input record, for example results of windows.

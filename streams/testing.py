@@ -23,8 +23,8 @@ from ottla.client import ConfigError, RequestFailed
 from ottla.client.durations import Duration, seconds_of
 
 from .dsl.topic_codecs import codec_of_topic, without_schema
-from .queries.in_process import QueryTime, moment_ms
-from .rows import Headers, InputRecordOrigin, Record, made_rows
+from .queries.in_process import QueryTime, query_time_ms
+from .rows import Headers, InputRecordOrigin, Record, synthetic_rows
 from .runtime.app_definition import AppDefinition
 from .simulation.group import SimulatedGroup, VirtualLoop
 from .simulation.memory import DEFAULTS, MemoryTopics
@@ -76,7 +76,7 @@ class World:
         _check_count("workers", workers, 100)
         _check_count("batch", batch, 1_000_000)
         configs = _checked_configs(topics or {})
-        self._began_ms = BEGAN_MS if start is None else moment_ms(start, BEGAN_MS)
+        self._began_ms = BEGAN_MS if start is None else query_time_ms(start, BEGAN_MS)
         self._app = app
         self._loop = VirtualLoop()
         latency_s = LATENCY_S if workers > 1 else 0.0
@@ -122,7 +122,7 @@ class World:
         """
         time_ms = self.now_ms if timestamp_ms is None else timestamp_ms
         key, value = encode(key), encode(value)
-        rows = made_rows(topic, [key], [value], [time_ms], [headers])
+        rows = synthetic_rows(topic, [key], [value], [time_ms], [headers])
         try:
             self._topics.check(topic, rows, partition, is_future_allowed=self._is_future_allowed)
         except RequestFailed as error:
@@ -164,10 +164,10 @@ class World:
         self._settle()
         found = []
         for number in range(self._topics.partitions):
-            place = f"{topic}-{number}"
-            records = self._topics.records(topic, number, self._read.get(place, 0))
+            partition_name = f"{topic}-{number}"
+            records = self._topics.records(topic, number, self._read.get(partition_name, 0))
             found += [self._plain(record, key, value) for record in records]
-            self._read[place] = len(self._topics.logs[topic, number])
+            self._read[partition_name] = len(self._topics.logs[topic, number])
         return found
 
     def records(self, topic: str, *, key: Any = None, value: Any = None) -> list[Record[Any, Any]]:

@@ -80,17 +80,17 @@ def _copy(value: Any) -> Any:
     if isinstance(value, tuple):
         return tuple.__new__(kind, map(_copy, value))
     if isinstance(value, msgspec.Struct):
-        made = copy.copy(value)
+        duplicate = copy.copy(value)
         for name in names:
             if type(each := getattr(value, name)) not in IMMUTABLE:
-                msgspec.structs.force_setattr(made, name, _copy(each))
+                msgspec.structs.force_setattr(duplicate, name, _copy(each))
     elif kind.__new__ is object.__new__:
-        made = object.__new__(kind)
+        duplicate = object.__new__(kind)
         for name, each in attributes(value).items():
-            object.__setattr__(made, name, _copy(each))
+            object.__setattr__(duplicate, name, _copy(each))
     else:
         return _deep_copy(value)
-    return made
+    return duplicate
 
 
 def _deep_copy(value: Any) -> Any:

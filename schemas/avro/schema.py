@@ -162,59 +162,61 @@ class _Reader:
             self._check_name(part, f"the {kind}")
         aliases = tuple(each if "." in each or not space else f"{space}.{each}" for each in _texts(found, "aliases"))
         doc = found.get("doc")
-        made = Type(kind, name, space, doc if isinstance(doc, str) else None, aliases, more=more)
+        named = Type(kind, name, space, doc if isinstance(doc, str) else None, aliases, more=more)
         if name in PRIMITIVES:
             raise InvalidSchema(f"{name} is the name of a primitive type")
-        if made.full_name in self.known:
-            if self._definitions[made.full_name] != found:
-                raise InvalidSchema(f"the type {made.full_name} has two definitions")
-            return self.known[made.full_name]
-        self.known[made.full_name], self._definitions[made.full_name] = made, found
+        if named.full_name in self.known:
+            if self._definitions[named.full_name] != found:
+                raise InvalidSchema(f"the type {named.full_name} has two definitions")
+            return self.known[named.full_name]
+        self.known[named.full_name], self._definitions[named.full_name] = named, found
         if kind == "enum":
-            self._enum(made, found)
+            self._enum(named, found)
         elif kind == "fixed":
             size = found.get("size")
             if not isinstance(size, int) or isinstance(size, bool) or size < 0:
                 raise InvalidSchema(f"the size of {name} is {_short(size)}, no whole number from 0")
-            made.size = size
+            named.size = size
         else:
-            self._fields(made, found)
-        return made
+            self._fields(named, found)
+        return named
 
-    def _enum(self, made: Type, found: Mapping[str, Any]) -> None:
-        made.symbols = _texts(found, "symbols", needed=made.name)
-        for symbol in made.symbols:
-            self._check_name(symbol, f"a symbol of {made.name}")
-        if len(set(made.symbols)) < len(made.symbols):
-            raise InvalidSchema(f"{made.name} has a symbol two times")
-        made.default = made.more.pop("default", None)
-        if self._strict and made.default is not None and made.default not in made.symbols:
-            raise InvalidSchema(f"the default of {made.name} is {_short(made.default)}, which is not among its symbols")
+    def _enum(self, named: Type, found: Mapping[str, Any]) -> None:
+        named.symbols = _texts(found, "symbols", needed=named.name)
+        for symbol in named.symbols:
+            self._check_name(symbol, f"a symbol of {named.name}")
+        if len(set(named.symbols)) < len(named.symbols):
+            raise InvalidSchema(f"{named.name} has a symbol two times")
+        named.default = named.more.pop("default", None)
+        if self._strict and named.default is not None and named.default not in named.symbols:
+            raise InvalidSchema(
+                f"the default of {named.name} is {_short(named.default)}, which is not among its symbols"
+            )
 
-    def _fields(self, made: Type, found: Mapping[str, Any]) -> None:
+    def _fields(self, named: Type, found: Mapping[str, Any]) -> None:
         if not isinstance(found.get("fields"), list):
-            raise InvalidSchema(f"the record {made.name} has no list of fields")
+            raise InvalidSchema(f"the record {named.name} has no list of fields")
         for each in found["fields"]:
             if not isinstance(each, dict):
-                raise InvalidSchema(f"{_short(each)} is no field of {made.name}")
-            name = _text(each, "name", f"a field of {made.name}")
-            self._check_name(name, f"a field of {made.name}")
-            place = f"{made.name}.{name}"
-            if any(field.name == name for field in made.fields):
-                raise InvalidSchema(f"the field {place} is defined two times")
+                raise InvalidSchema(f"{_short(each)} is no field of {named.name}")
+            name = _text(each, "name", f"a field of {named.name}")
+            self._check_name(name, f"a field of {named.name}")
+            location = f"{named.name}.{name}"
+            if any(field.name == name for field in named.fields):
+                raise InvalidSchema(f"the field {location} is defined two times")
             if "type" not in each:
-                raise InvalidSchema(f"the field {place} has no type")
+                raise InvalidSchema(f"the field {location} has no type")
             order = str(each.get("order", "ascending")).lower()
             if order not in _ORDERS:
-                raise InvalidSchema(f"the order of {place} is {_short(order)}, not {', '.join(_ORDERS)}")
-            kind = self.read(each["type"], made.namespace)
+                raise InvalidSchema(f"the order of {location} is {_short(order)}, not {', '.join(_ORDERS)}")
+            kind = self.read(each["type"], named.namespace)
             doc, default = each.get("doc"), each.get("default")
             if self._strict and "default" in each and not (_is_number_as_text(default, kind) or _fits(default, kind)):
-                raise InvalidSchema(f"the default of {place} is {_short(default)}, which is no {kind.full_name}")
+                raise InvalidSchema(f"the default of {location} is {_short(default)}, which is no {kind.full_name}")
             more = {key: value for key, value in each.items() if key not in _OF_FIELDS}
             doc = doc if isinstance(doc, str) else None
             aliases = _texts(each, "aliases")
-            made.fields.append(AvroField(name, kind, doc, "default" in each, default, order, aliases, more))
+            named.fields.append(AvroField(name, kind, doc, "default" in each, default, order, aliases, more))
 
     def _check_name(self, name: str, what: str) -> None:
         if self._strict and not _NAME.match(name):
@@ -379,26 +381,28 @@ class _Comparison:
         self._failed: set[tuple[int, int]] = set()  # branches of unions that cannot read a type
         self._direction = direction
 
-    def find(self, reader: Type, writer: Type, place: str) -> Iterator[Break]:
+    def find(self, reader: Type, writer: Type, location: str) -> Iterator[Break]:
         check_deadline()
         if writer.kind == "union":
             for branch in writer.inner:
-                yield from self.find(reader, branch, place)
+                yield from self.find(reader, branch, location)
         elif reader.kind == "union":
             if not any(self._fits(branch, writer) for branch in reader.inner):
-                yield self._outside(writer, place)
+                yield self._outside(writer, location)
         elif reader.kind != writer.kind:
             if writer.kind not in _WIDER.get(reader.kind, ()):
-                yield Break(place, self._direction.changed(reader.full_name, writer.full_name), _OTHER_FIELD)
+                yield Break(location, self._direction.changed(reader.full_name, writer.full_name), _OTHER_FIELD)
         elif reader.kind in ("array", "map"):
-            yield from self.find(reader.inner[0], writer.inner[0], f"{place}[]")
+            yield from self.find(reader.inner[0], writer.inner[0], f"{location}[]")
         elif reader.name:
-            yield from self._named(reader, writer, place)
+            yield from self._named(reader, writer, location)
 
-    def _outside(self, writer: Type, place: str) -> Break:
+    def _outside(self, writer: Type, location: str) -> Break:
         if self._direction.reads_old:
-            return Break(place, f"was {writer.full_name}, which its union does not have now", "Keep it in the union.")
-        return Break(place, f"is {writer.full_name} now, which the old union does not have", _OTHER_FIELD)
+            return Break(
+                location, f"was {writer.full_name}, which its union does not have now", "Keep it in the union."
+            )
+        return Break(location, f"is {writer.full_name} now, which the old union does not have", _OTHER_FIELD)
 
     def _fits(self, reader: Type, writer: Type) -> bool:
         """Return whether a branch of a union can read this. If not, forget what assumed that it can."""
@@ -412,41 +416,43 @@ class _Comparison:
                 self._seen.popitem()
         return fits
 
-    def _named(self, reader: Type, writer: Type, place: str) -> Iterator[Break]:
+    def _named(self, reader: Type, writer: Type, location: str) -> Iterator[Break]:
         if reader.name != writer.name and writer.full_name not in reader.aliases:
-            yield self._renamed(reader, writer, place)
+            yield self._renamed(reader, writer, location)
         if reader.kind == "fixed" and reader.size != writer.size:
-            yield Break(place, self._direction.changed(f"{reader.size} bytes", f"{writer.size} bytes"), _OTHER_FIELD)
+            yield Break(location, self._direction.changed(f"{reader.size} bytes", f"{writer.size} bytes"), _OTHER_FIELD)
         elif reader.kind == "enum" and reader.default is None:
             missing = [symbol for symbol in writer.symbols if symbol not in reader.symbols]
             if missing:
-                yield self._without_symbols(", ".join(missing), place)
+                yield self._without_symbols(", ".join(missing), location)
         elif reader.kind in ("record", "error") and (id(reader), id(writer)) not in self._seen:
             self._seen[id(reader), id(writer)] = None
             for reader_field in reader.fields:
                 yield from self._field(reader_field, writer, f"{reader.name}.{reader_field.name}")
 
-    def _renamed(self, reader: Type, writer: Type, place: str) -> Break:
+    def _renamed(self, reader: Type, writer: Type, location: str) -> Break:
         hint = "Keep the old name."
         if self._direction.reads_old:
             hint = f'Add the old name as an alias: "aliases": ["{writer.full_name}"].'
-        return Break(place, self._direction.changed(f"called {reader.full_name}", f"called {writer.full_name}"), hint)
+        return Break(
+            location, self._direction.changed(f"called {reader.full_name}", f"called {writer.full_name}"), hint
+        )
 
-    def _without_symbols(self, missing: str, place: str) -> Break:
+    def _without_symbols(self, missing: str, location: str) -> Break:
         if self._direction.reads_old:
-            return Break(place, f"has no {missing} any more", "Keep the symbols, or give the enum a default.")
-        return Break(place, f"has {missing} now, which older programs do not know", "First give the enum a default.")
+            return Break(location, f"has no {missing} any more", "Keep the symbols, or give the enum a default.")
+        return Break(location, f"has {missing} now, which older programs do not know", "First give the enum a default.")
 
-    def _field(self, field: AvroField, writer: Type, place: str) -> Iterator[Break]:
+    def _field(self, field: AvroField, writer: Type, location: str) -> Iterator[Break]:
         names = (field.name, *field.aliases)
         written = next((each for name in names for each in writer.fields if each.name == name), None)
         if written is not None:
-            yield from self.find(field.type, written.type, place)
+            yield from self.find(field.type, written.type, location)
         elif not field.has_default:
             if self._direction.reads_old:
-                yield Break(place, "is new and has no default", 'Give it one: "default": ...')
+                yield Break(location, "is new and has no default", 'Give it one: "default": ...')
             else:
-                yield Break(place, "was removed, and older programs have no default for it", "Keep it.")
+                yield Break(location, "was removed, and older programs have no default for it", "Keep it.")
 
 
 # --- schema -----------------------------------------------------------------------------------------------------------

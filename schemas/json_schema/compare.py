@@ -53,28 +53,28 @@ class _Comparison:
         self._conditions = Conditions(self._equality.holds, self._fits)
         self._last_fit: dict[int, int] = {}  # the index of a branch, by the identity of its list
 
-    def find(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def find(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         for part in followed(reader):
             if part.schema is False:  # reported at every place
-                yield from self._cases(part, writer, place)
+                yield from self._cases(part, writer, location)
             elif not is_alias(part) and not writer.is_impossible and not self._is_among(part, writer):
-                yield from self._once((id(part.schema), writer.key, False), self._cases(part, writer, place))
+                yield from self._once((id(part.schema), writer.key, False), self._cases(part, writer, location))
 
-    def _cases(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _cases(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         cases = writer.alternatives()
         if _becomes_exclusive(reader, writer, cases):
             texts = (
                 "has oneOf in place of anyOf now, and old records may fit several alternatives",
                 "has anyOf in place of oneOf now, and older programs refuse what fits several alternatives",
             )
-            yield self._break(place, texts, "Keep the keyword as it was.")
+            yield self._break(location, texts, "Keep the keyword as it was.")
         for written in cases:
             if written.is_impossible:
                 continue
             if reader.schema is False:
-                yield self._break(place, ("is forbidden now", "was forbidden before"), "Allow it.")
+                yield self._break(location, ("is forbidden now", "was forbidden before"), "Allow it.")
             elif isinstance(reader.schema, dict) and reader.schema and not self._is_among(reader, written):
-                yield from self._once((id(reader.schema), written.key, True), self._keywords(reader, written, place))
+                yield from self._once((id(reader.schema), written.key, True), self._keywords(reader, written, location))
 
     def _is_among(self, reader: SchemaNode, writer: WriterSchema) -> bool:
         """Return whether the writer has an equal schema, which every value that it wrote satisfies."""
@@ -91,65 +91,65 @@ class _Comparison:
                 self._failed[pair] = found
                 yield found
 
-    def _keywords(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _keywords(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         self._steps += 1
         if self._steps > STEPS_MAX:
             raise InvalidSchema("it has too many alternatives within others to be compared")
         types, wanted = writer.types, types_of(reader.schema)
         if not types <= wanted:
-            yield self._other_type(types, wanted, place)
+            yield self._other_type(types, wanted, location)
             return
-        yield from self._limits(reader.schema, writer, place)
-        yield from (self._narrower(each, place) for each in self._conditions.narrower(reader, writer))
-        yield from self._choices(reader, writer, place)
+        yield from self._limits(reader.schema, writer, location)
+        yield from (self._narrower(each, location) for each in self._conditions.narrower(reader, writer))
+        yield from self._choices(reader, writer, location)
         if "object" in types:
-            yield from self._properties(reader, writer, place)
+            yield from self._properties(reader, writer, location)
         if "array" in types:
-            yield from self._items(reader, writer, place)
+            yield from self._items(reader, writer, location)
 
-    def _break(self, place: str, texts: tuple[str, str], hint: str) -> Break:
+    def _break(self, location: str, texts: tuple[str, str], hint: str) -> Break:
         """Return a break, with the first text if new programs read old records, and otherwise with the second."""
-        return Break(place or "The whole value", texts[not self._direction.reads_old], hint)
+        return Break(location or "The whole value", texts[not self._direction.reads_old], hint)
 
-    def _other_type(self, types: frozenset[str], wanted: frozenset[str], place: str) -> Break:
+    def _other_type(self, types: frozenset[str], wanted: frozenset[str], location: str) -> Break:
         surplus, expected = _named(types - wanted), _named(wanted)
         texts = f"could be {surplus} and must be {expected} now", f"can be {surplus} now, which older programs refuse"
         if not types & wanted:
             texts = (self._direction.changed(expected, _named(types)),) * 2
-        return self._break(place, texts, "Allow both types, or use another name.")
+        return self._break(location, texts, "Allow both types, or use another name.")
 
     # --- the value itself --------------------------------------------------------------------------------------------
 
-    def _limits(self, schema: dict[str, Any], writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _limits(self, schema: dict[str, Any], writer: WriterSchema, location: str) -> Iterator[Break]:
         allowed = values_of(schema)
         if allowed is not None:
-            yield from self._values(allowed, writer, place)
+            yield from self._values(allowed, writer, location)
         for each in narrower(schema, writer):
-            yield self._narrower(each, place)
+            yield self._narrower(each, location)
 
-    def _values(self, allowed: list[Any], writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _values(self, allowed: list[Any], writer: WriterSchema, location: str) -> Iterator[Break]:
         if writer.values is None:
             changed = self._direction.changed(f"one of {_listed(allowed)}", "anything")
             if not self._direction.reads_old:
                 changed = f"was one of {_listed(allowed)} and can be anything now"
-            yield self._break(place, (changed, changed), "Use another name for it.")
+            yield self._break(location, (changed, changed), "Use another name for it.")
             return
         known = {_key(value) for value in allowed}
         if missing := [value for value in writer.values if _key(value) not in known]:
             texts = f"has no {_listed(missing)} any more", f"has {_listed(missing)} now, which older programs refuse"
-            yield self._break(place, texts, "Keep the values as they were.")
+            yield self._break(location, texts, "Keep the values as they were.")
 
-    def _narrower(self, found: Narrower, place: str) -> Break:
+    def _narrower(self, found: Narrower, location: str) -> Break:
         reader, writer = ("none" if each is None else _shown(each) for each in found[1:])
         changed = f"{found.name} {self._direction.changed(reader, writer)}"
         if reader == writer:
             changed = f"a definition or keyword that belongs to {found.name} has changed"
         texts = f"allows less than before: {changed}", f"allows more than before: {changed}"
-        return self._break(place, texts, f"Keep {found.name} as it was.")
+        return self._break(location, texts, f"Keep {found.name} as it was.")
 
     # --- alternatives ------------------------------------------------------------------------------------------------
 
-    def _choices(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _choices(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         for name in ("anyOf", "oneOf"):
             branches = SchemaNode(reader.schema.get(name), reader.document)
             if branches.schema and not self._fits_any(branches, writer):
@@ -157,7 +157,7 @@ class _Comparison:
                     f"was {_named(writer.types)}, which fits none of its alternatives now",
                     f"is {_named(writer.types)} now, which fits none of its old alternatives",
                 )
-                yield self._break(place, texts, f"Keep the old alternatives in {name}.")
+                yield self._break(location, texts, f"Keep the old alternatives in {name}.")
 
     def _fits_any(self, branches: SchemaNode, writer: WriterSchema) -> bool:
         """Return whether each type that the writer allows fits a branch."""
@@ -190,25 +190,25 @@ class _Comparison:
 
     # --- objects -----------------------------------------------------------------------------------------------------
 
-    def _properties(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _properties(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         mine = reader.schema.get("properties")
         names = list(mine) if isinstance(mine, dict) else []
         if self._probes:  # what distinguishes alternatives comes first, before anything recursive
-            yield from self._required(reader, writer, place)
+            yield from self._required(reader, writer, location)
             names.sort(key=lambda name: not _has_values(property_of(reader, name)))
         for name in dict.fromkeys([*names, *writer.properties()]):
-            yield from self._property(name, reader, writer, f"{place}.{name}".removeprefix("."))
-        yield from self._unknown_properties(reader, writer, place)
-        yield from self._required(reader, writer, place)
+            yield from self._property(name, reader, writer, f"{location}.{name}".removeprefix("."))
+        yield from self._unknown_properties(reader, writer, location)
+        yield from self._required(reader, writer, location)
 
-    def _unknown_properties(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _unknown_properties(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         rest, written = rest_of(reader), WriterSchema([rest_of(part) for part in writer.parts])
         if rest.schema is False and not written.is_impossible:
             if not self._direction.lenient:
                 texts = "forbids unknown properties now", "allows unknown properties now, which older programs refuse"
-                yield self._break(place, texts, f"Keep additionalProperties as it was, or {_LENIENT}.")
+                yield self._break(location, texts, f"Keep additionalProperties as it was, or {_LENIENT}.")
         else:
-            yield from self.find(rest, written, f"{place}.*".removeprefix("."))
+            yield from self.find(rest, written, f"{location}.*".removeprefix("."))
         mine = patterns_of(reader)
         theirs: dict[str, SchemaNode] = {}
         for part in writer.parts:
@@ -216,41 +216,41 @@ class _Comparison:
         for pattern in dict.fromkeys([*mine, *theirs]):
             node = WriterSchema([theirs[pattern]]) if pattern in theirs else written
             if not node.is_impossible:
-                yield from self.find(mine.get(pattern, rest), node, f"{place}./{pattern}/".removeprefix("."))
+                yield from self.find(mine.get(pattern, rest), node, f"{location}./{pattern}/".removeprefix("."))
 
-    def _property(self, name: str, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _property(self, name: str, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         written = writer.of_property(name)
         is_open = not writer.knows(name) and written.is_anything
         if written.is_impossible or (is_open and self._direction.lenient):
             return
         for node in property_of(reader, name):
-            found = list(islice(self.find(node, written, place), 1 if self._probes else None))
+            found = list(islice(self.find(node, written, location), 1 if self._probes else None))
             if found and is_open:
-                yield self._in_open_object(place)
+                yield self._in_open_object(location)
             elif found and node.schema is False and rest_of(reader).schema is False:
                 if not self._direction.lenient:
-                    yield self._in_closed_object(place)
+                    yield self._in_closed_object(location)
             else:
                 yield from found
 
-    def _in_open_object(self, place: str) -> Break:
+    def _in_open_object(self, location: str) -> Break:
         texts = (
             "is new, and old records may have anything under this name, because their object allows unknown properties",
             "was removed, and new records may have anything under this name, because their object allows unknown"
             " properties",
         )
         start = "S" if self._direction.reads_old else "Keep it, or s"
-        return self._break(place, texts, f"{start}{_LENIENT[1:]}.")
+        return self._break(location, texts, f"{start}{_LENIENT[1:]}.")
 
-    def _in_closed_object(self, place: str) -> Break:
+    def _in_closed_object(self, location: str) -> Break:
         texts = (
             "was removed, and its object forbids unknown properties, so old records that have it are refused",
             "is new, and older programs refuse unknown properties",
         )
         start = "Keep it, or s" if self._direction.reads_old else "S"
-        return self._break(place, texts, f"{start}et compatibilityPolicy=LENIENT if programs ignore them.")
+        return self._break(location, texts, f"{start}et compatibilityPolicy=LENIENT if programs ignore them.")
 
-    def _required(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _required(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         written = {name for names in writer.all("required") if isinstance(names, list) for name in names}
         wanted = reader.schema.get("required")
         for name in wanted if isinstance(wanted, list) else ():
@@ -258,16 +258,16 @@ class _Comparison:
                 texts = "must be there now, and has no default", "can be missing now, and older programs need it"
                 hints = 'Give it a default, or leave it out of "required".', 'Keep it in "required".'
                 hint = hints[not self._direction.reads_old]
-                yield self._break(f"{place}.{name}".removeprefix("."), texts, hint)
+                yield self._break(f"{location}.{name}".removeprefix("."), texts, hint)
 
     # --- arrays ------------------------------------------------------------------------------------------------------
 
-    def _items(self, reader: SchemaNode, writer: WriterSchema, place: str) -> Iterator[Break]:
+    def _items(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         parts = [reader.schema, *(part.schema for part in writer.parts)]
         count = max(_single_items(schema) for schema in parts)
         for number in range(count):
-            yield from self.find(item_of(reader, number), writer.of_item(number), f"{place}[{number}]")
-        yield from self.find(item_of(reader, None), writer.of_item(None), f"{place}[]")
+            yield from self.find(item_of(reader, number), writer.of_item(number), f"{location}[{number}]")
+        yield from self.find(item_of(reader, None), writer.of_item(None), f"{location}[]")
 
 
 def _becomes_exclusive(reader: SchemaNode, writer: WriterSchema, cases: list[WriterSchema]) -> bool:

@@ -125,8 +125,8 @@ def read(text: SchemaText, *, strict: bool) -> SchemaDocument:
     if not strict:
         return SchemaDocument(_mended(root), others)
     for error in _errors(root):
-        place = "/".join(map(str, error.absolute_path))
-        raise InvalidSchema(f"{place or 'the schema'}: {error.message[:300]}")
+        location = "/".join(map(str, error.absolute_path))
+        raise InvalidSchema(f"{location or 'the schema'}: {error.message[:300]}")
     document = SchemaDocument(root, others)
     for part in parts_of(root):
         if isinstance(part.get("$ref"), str):

@@ -42,8 +42,8 @@ def value_checker(text: SchemaText) -> Callable[[Any], str]:
             return f"the schema has a pattern that is not supported: {problem.msg}"
         if error is None:
             return ""
-        place = ".".join(map(str, error.absolute_path))
-        return f"{place}: {error.message:.300}" if place else f"{error.message:.300}"
+        location = ".".join(map(str, error.absolute_path))
+        return f"{location}: {error.message:.300}" if location else f"{error.message:.300}"
 
     return check
 

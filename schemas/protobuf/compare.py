@@ -72,9 +72,9 @@ class _Comparison:
                 hints = "Keep it, even if it is empty.", "Change the programs that read before those that write."
                 yield self._break(name, texts, hints[not self._direction.reads_old])
 
-    def _break(self, place: str, texts: tuple[str, str], hint: str) -> Break:
+    def _break(self, location: str, texts: tuple[str, str], hint: str) -> Break:
         """Return a break, with the first text if new programs read old records, and otherwise with the second."""
-        return Break(place, texts[not self._direction.reads_old], hint)
+        return Break(location, texts[not self._direction.reads_old], hint)
 
     def _message(self, read: str, written: str) -> Iterator[Break]:
         if (read, written) in self._seen:
@@ -83,16 +83,16 @@ class _Comparison:
         reader, writer = self._reader.messages[read], self._writer.messages[written]
         mine, theirs = ({field.number: field for field in each.field} for each in (reader, writer))
         for number in sorted(mine.keys() | theirs.keys()):
-            place = f"{read}.{(mine.get(number) or theirs[number]).name}"
+            location = f"{read}.{(mine.get(number) or theirs[number]).name}"
             if number in mine and number in theirs:
-                yield from self._field(mine[number], theirs[number], place)
+                yield from self._field(mine[number], theirs[number], location)
             elif _is_required(field := mine.get(number) or theirs[number]):
                 is_new = (number in mine) is self._direction.reads_old
                 texts = ("is new and required" if is_new else "was required and is removed",) * 2
-                yield self._break(place, texts, "Make it optional." if is_new else "Keep it.")
+                yield self._break(location, texts, "Make it optional." if is_new else "Keep it.")
             elif number in theirs and _loses_member(field, reader, writer):
                 texts = "was removed from a oneof that has other fields", "is new in a oneof that older programs know"
-                yield self._break(place, texts, "Keep it there." if self._direction.reads_old else _OTHER_NUMBER)
+                yield self._break(location, texts, "Keep it there." if self._direction.reads_old else _OTHER_NUMBER)
         yield from self._moved(reader, writer, read)
 
     def _moved(self, reader: DescriptorProto, writer: DescriptorProto, name: str) -> Iterator[Break]:
@@ -107,27 +107,27 @@ class _Comparison:
                 texts = f"has {fields} now, which could be set together", f"had {fields}, which can be set together now"
                 yield self._break(f"{name}.{oneof.name}", texts, "Keep the fields as they were, and add new ones.")
 
-    def _field(self, reader: FieldDescriptorProto, writer: FieldDescriptorProto, place: str) -> Iterator[Break]:
+    def _field(self, reader: FieldDescriptorProto, writer: FieldDescriptorProto, location: str) -> Iterator[Break]:
         if _is_required(reader) != _is_required(writer):
             changed = self._direction.changed(
                 *("required" if _is_required(x) else "optional" for x in (reader, writer))
             )
-            yield Break(place, changed, "Keep it as it was.")
+            yield Break(location, changed, "Keep it as it was.")
         of_maps = [self._map_entry(self._reader, reader), self._map_entry(self._writer, writer)]
         if of_maps[0] is not None and of_maps[1] is not None:
             for mine, theirs, part in zip(of_maps[0].field, of_maps[1].field, ("key", "value"), strict=True):
-                yield from self._field(mine, theirs, f"{place}[{part}]")
+                yield from self._field(mine, theirs, f"{location}[{part}]")
             return
         if reader.type != writer.type and not any({reader.type, writer.type} <= same for same in _SAME_BYTES):
-            yield Break(place, self._changed_type(reader, writer), _OTHER_NUMBER)
+            yield Break(location, self._changed_type(reader, writer), _OTHER_NUMBER)
             return
         if _is_repeated(reader) != _is_repeated(writer) and writer.type not in _WITH_LENGTH:
             changed = self._direction.changed(*("repeated" if _is_repeated(x) else "single" for x in (reader, writer)))
-            yield Break(place, changed, _OTHER_NUMBER)
+            yield Break(location, changed, _OTHER_NUMBER)
         if reader.type in (_F.TYPE_MESSAGE, _F.TYPE_GROUP):
             read, written = self._reader.short(reader.type_name), self._writer.short(writer.type_name)
             if read != written:
-                yield Break(place, self._changed_type(reader, writer), _OTHER_NUMBER)
+                yield Break(location, self._changed_type(reader, writer), _OTHER_NUMBER)
             else:  # it may be in another file, of which this one imports another version
                 yield from self._message(read, written)
 

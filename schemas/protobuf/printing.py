@@ -196,8 +196,8 @@ class _Printer:
         inside = next((each for each in nested if field.type_name.endswith(f".{each.name}")), None)
         if label is None:
             label = _LABELS[field.label]
-            is_said = self._file.syntax in ("", "proto2") or field.proto3_optional or label == "repeated "
-            label = label if is_said else ""
+            is_explicit = self._file.syntax in ("", "proto2") or field.proto3_optional or label == "repeated "
+            label = label if is_explicit else ""
         options = self._in_brackets([*self._own_options(field), *self._options.of(field.options)])
         end = f"{field.name} = {field.number}{options};"
         if field.type == field.TYPE_GROUP and inside is not None:

@@ -366,42 +366,42 @@ class Top(Aggregate):
         return [copied(value) for _, value in state]
 
 
-def calculating(figures: Mapping[str, Aggregate]) -> Fold:
+def aggregates_fold(aggregates: Mapping[str, Aggregate]) -> Fold:
     """Return the fold whose results are dictionaries with these figures. Raises ConfigError."""
-    for name, figure in figures.items():
-        if not isinstance(figure, Aggregate):
-            raise ConfigError(f"{name} is {figure!r:.100}.", hint=f"Write {name}=Count(), for example.")
-    if not figures:
+    for name, aggregate in aggregates.items():
+        if not isinstance(aggregate, Aggregate):
+            raise ConfigError(f"{name} is {aggregate!r:.100}.", hint=f"Write {name}=Count(), for example.")
+    if not aggregates:
         raise ConfigError("agg needs at least one figure.", hint="Write agg(name, n=Count()).")
-    parts = tuple(figures.values())
-    start = tuple(part.initial for part in parts)
+    functions = tuple(aggregates.values())
+    start = tuple(function.initial for function in functions)
 
     def add(state: tuple[Any, ...] | None, value: Any) -> tuple[Any, ...]:
-        return tuple([part.add(each, value) for part, each in zip(parts, state or start, strict=True)])
+        return tuple([function.add(each, value) for function, each in zip(functions, state or start, strict=True)])
 
     def merge(state: tuple[Any, ...], other: tuple[Any, ...]) -> tuple[Any, ...]:
-        return tuple([part.merge(one, two) for part, one, two in zip(parts, state, other, strict=True)])
+        return tuple([function.merge(one, two) for function, one, two in zip(functions, state, other, strict=True)])
 
     def result(state: tuple[Any, ...]) -> dict[str, Any]:
-        return {name: part.result(each) for (name, part), each in zip(figures.items(), state, strict=True)}
+        return {name: function.result(each) for (name, function), each in zip(aggregates.items(), state, strict=True)}
 
-    names = (f"{name}={type(figure).__name__}" for name, figure in figures.items())
-    return Fold(add, merge, _codec(parts), result, name=f"agg {', '.join(names)}", result_codec=ExactCodec(dict))
+    names = (f"{name}={type(aggregate).__name__}" for name, aggregate in aggregates.items())
+    return Fold(add, merge, _codec(functions), result, name=f"agg {', '.join(names)}", result_codec=ExactCodec(dict))
 
 
-def _codec(parts: tuple[Aggregate, ...]) -> Bounded:
+def _codec(functions: tuple[Aggregate, ...]) -> Bounded:
     codec = ExactCodec(list)
 
     def encode(state: tuple[Any, ...]) -> bytes:
-        return codec.encode([part.packed(each) for part, each in zip(parts, state, strict=True)])
+        return codec.encode([function.packed(each) for function, each in zip(functions, state, strict=True)])
 
     def decode(data: bytes) -> tuple[Any, ...]:
-        return tuple([part.unpacked(each) for part, each in zip(parts, codec.decode(data), strict=True)])
+        return tuple([function.unpacked(each) for function, each in zip(functions, codec.decode(data), strict=True)])
 
     def bound(state: tuple[Any, ...]) -> int | None:
         total = 0
-        for part, each in zip(parts, state, strict=True):
-            if (size := part.bound(each)) is None:
+        for function, each in zip(functions, state, strict=True):
+            if (size := function.bound(each)) is None:
                 return None
             total += size + NUMBER_BYTES
         return total

@@ -23,52 +23,52 @@ from ..state.store import WRITE_TIMES, Grouped, StoreSpec
 from ..steps.source import SourceStep
 from ..steps.step import Step, TaskContext
 
-PASSAGE = "-repartition"
+REPARTITION_SUFFIX = "-repartition"
 """Ends the name of a topic that brings records with new keys to the partition of their key."""
 PENDING = "-pending"
 """Ends the name of the store for those of its records that wait for their turn."""
 
 
 @dataclass(eq=False, slots=True)
-class GraphNode:
+class TopologyNode:
     """A step of the description. ``make`` creates the step for one task. ``target`` is the topic that it writes to."""
 
     name: str
     make: Callable[[str, TaskContext], Step]
-    outputs: "list[GraphNode]" = field(default_factory=list)
+    outputs: "list[TopologyNode]" = field(default_factory=list)
     target: str = ""
 
 
 @dataclass(eq=False, slots=True)
-class SourceNode(GraphNode):
+class SourceNode(TopologyNode):
     """The first step of a stream: reads a topic."""
 
     topic: str = ""
 
 
-class Graph:
+class Topology:
     """All steps and stores of an application.
 
-    ``passages`` are topics that bring records with new keys to the partition of their key. The records of ``tables``
-    come before others of the same time. ``whole`` has the tables of which each worker has all partitions.
-    ``follows_time`` is set if a step depends on event time. ``ordered`` has the passages whose records are merged in
-    the order of event time, each with the store for those that wait.
+    ``repartition_topics`` are topics that bring records with new keys to the partition of their key. The records of
+    ``tables`` come before others of the same time. ``global_tables`` has the tables of which each worker has all
+    partitions. ``follows_time`` is set if a step depends on event time. ``ordered`` has the passages whose records are
+    merged in the order of event time, each with the store for those that wait.
     """
 
     def __init__(self, app: str) -> None:
         self.app = app
         self.sources: list[SourceNode] = []
-        self.passages: list[str] = []
+        self.repartition_topics: list[str] = []
         self.ordered: dict[str, StoreSpec] = {}
         self.stores: dict[str, StoreSpec] = {}
         self.changelogs: dict[str, str] = {}  # a topic whose records use a store, by the store's own topic
         self.formats: dict[str, tuple[str, ...]] = {}  # of the keys and values, by internal topic
         self.tables: set[str] = set()
-        self.whole: dict[str, GlobalTableSpec] = {}
+        self.global_tables: dict[str, GlobalTableSpec] = {}
         self.codecs: list[Codec[Any] | None] = []  # of all topics
         self.follows_time = False
         self.disorder_ms = 0  # the largest of all inputs
-        self._expiries: dict[str, GraphNode] = {}  # the steps that delete expired entries, by store
+        self._expiries: dict[str, TopologyNode] = {}  # the steps that delete expired entries, by store
         self._names: set[str] = set()
         self._joined: dict[str, str] = {}  # leads from each topic of a unit but one to another
 
@@ -93,7 +93,7 @@ class Graph:
         result: Callable[[Any], Any] | None = None,
         meaning: str = "",
         grouped: Grouped | None = None,
-        lends: bool = False,
+        tracks_mutations: bool = False,
         framing: Codec[Any] | None = None,
         ttl: Duration | None = None,
         contents: Iterable[Codec[Any] | None] = (),
@@ -113,7 +113,7 @@ class Graph:
             keeps_times,
             meaning=meaning,
             grouped=grouped,
-            lends=lends,
+            tracks_mutations=tracks_mutations,
             framing=framing,
         )
         self.formats[spec.changelog] = tuple(map(format_of, contents or (key, value)))
@@ -121,39 +121,39 @@ class Graph:
             ttl_ms, times = duration_ms("ttl", ttl), f"{name}{WRITE_TIMES}"
             write_times = self.add_store(times, None, codec_for(int), keeps_times=True, meaning="write times")
             spec = spec._replace(ttl_ms=ttl_ms, write_times=write_times)
-            self._expiries[name] = GraphNode(self.name(f"expiry of {name}"), partial(ExpiryStep, spec=spec))
+            self._expiries[name] = TopologyNode(self.name(f"expiry of {name}"), partial(ExpiryStep, spec=spec))
             self.follows_time = True
         self.stores[name] = spec if result is None else spec._replace(result=result)
         return self.stores[name]
 
-    def place_store(self, spec: StoreSpec, topic: str) -> None:
+    def connect_store(self, spec: StoreSpec, topic: str) -> None:
         """Note that the records of a topic use a store."""
         self.join(self.changelogs.setdefault(spec.changelog, topic), topic)
         if spec.ttl_ms:
-            self.place_store(spec.write_times, topic)
+            self.connect_store(spec.write_times, topic)
 
-    def expire_behind(self, node: GraphNode, specs: Iterable[StoreSpec]) -> None:
+    def expire_behind(self, node: TopologyNode, specs: Iterable[StoreSpec]) -> None:
         """Note that a step uses these stores. An entry with a ttl is deleted once all such steps have passed it."""
         node.outputs += [self._expiries[name] for name in sorted({spec.name for spec in specs if spec.ttl_ms})]
 
     @property
     def has_state(self) -> bool:
         """Whether tasks have more than the records that they are handling."""
-        return bool(self.stores or self.whole)
+        return bool(self.stores or self.global_tables)
 
     # --- event time --------------------------------------------------------------------------------------------------
 
     def order(self, topic: str) -> None:
         """Note that the order of a topic's records matters, if it is a passage."""
-        if topic in self.passages and topic not in self.ordered:
-            name = topic.removeprefix(f"{self.app}-").removesuffix(PASSAGE) + PENDING
+        if topic in self.repartition_topics and topic not in self.ordered:
+            name = topic.removeprefix(f"{self.app}-").removesuffix(REPARTITION_SUFFIX) + PENDING
             self.ordered[topic] = self.add_store(name, None, None, keeps_times=True, meaning="records that wait")
-            self.place_store(self.ordered[topic], topic)
+            self.connect_store(self.ordered[topic], topic)
 
-    def order_before(self, node: GraphNode) -> None:
+    def order_before(self, node: TopologyNode) -> None:
         """Note that it matters in which order records reach a step."""
         for source in list(self.sources):
-            if source.topic in self.passages and node in _behind(source):
+            if source.topic in self.repartition_topics and node in _behind(source):
                 self.order(source.topic)
 
     @property
@@ -164,29 +164,46 @@ class Graph:
     @property
     def cyclic(self) -> frozenset[str]:
         """The passages that get results of the tasks which read them."""
-        return frozenset(topic for topic in self.passages if self.unit_of(topic) in self._units_upstream(topic))
+        return frozenset(
+            topic
+            for topic in self.repartition_topics
+            if self.subtopology_of(topic) in self._subtopologies_upstream(topic)
+        )
 
-    def _units_upstream(self, passage: str) -> set[str]:
-        found, waiting, units = set[str](), [passage], self.units
+    def _subtopologies_upstream(self, repartition_topic: str) -> set[str]:
+        found, waiting, subtopologies = set[str](), [repartition_topic], self.subtopologies
         while waiting:
-            for unit in self.units_before(waiting.pop()) - found:
-                found.add(unit)
-                waiting += [topic for topic in units[unit] if topic in self.passages]
+            for subtopology in self.subtopologies_before(waiting.pop()) - found:
+                found.add(subtopology)
+                waiting += [topic for topic in subtopologies[subtopology] if topic in self.repartition_topics]
         return found
 
     @property
     def partners(self) -> dict[str, frozenset[str]]:
         """For each input whose watermark may hold back others, the inputs whose records meet with its own."""
-        units = self.units
-        groups = [{self.unit_of(topic), *self._units_upstream(topic)} for topic in self.passages]
-        groups += [{unit} for unit, topics in units.items() if len(set(topics) - self.tables or topics) > 1]
+        subtopologies = self.subtopologies
+        groups = [
+            {self.subtopology_of(topic), *self._subtopologies_upstream(topic)} for topic in self.repartition_topics
+        ]
+        groups += [
+            {subtopology}
+            for subtopology, topics in subtopologies.items()
+            if len(set(topics) - self.tables or topics) > 1
+        ]
         found: dict[str, frozenset[str]] = {}
         for group in groups:
-            inputs = {topic for unit in group for topic in units[unit] if topic not in self.passages}
+            inputs = {
+                topic
+                for subtopology in group
+                for topic in subtopologies[subtopology]
+                if topic not in self.repartition_topics
+            }
             found.update({topic: found.get(topic, frozenset()) | inputs for topic in inputs})
         for spec in self.stores.values():  # a table keeps its versions until the watermarks of its readers pass them
             if spec.meaning == VERSIONS:
-                for topic in set(units[self.unit_of(self.changelogs[spec.changelog])]) - set(self.passages):
+                for topic in set(subtopologies[self.subtopology_of(self.changelogs[spec.changelog])]) - set(
+                    self.repartition_topics
+                ):
                     found.setdefault(topic, frozenset({topic}))
         return found
 
@@ -194,30 +211,32 @@ class Graph:
 
     def join(self, one: str, other: str) -> None:
         """Put two topics into one unit, because their records meet."""
-        first, second = sorted((self.unit_of(one), self.unit_of(other)))
+        first, second = sorted((self.subtopology_of(one), self.subtopology_of(other)))
         if first != second:
             self._joined[second] = first
             self.order(one)
             self.order(other)
 
-    def unit_of(self, topic: str) -> str:
+    def subtopology_of(self, topic: str) -> str:
         """Return the name of a topic's unit, which is its first topic."""
         while topic in self._joined:
             topic = self._joined[topic]
         return topic
 
     @property
-    def units(self) -> dict[str, list[str]]:
+    def subtopologies(self) -> dict[str, list[str]]:
         """The topics of each unit, tables first."""
         found: dict[str, list[str]] = {}
         for topic in sorted(self.topics, key=lambda topic: (topic not in self.tables, topic)):
-            found.setdefault(self.unit_of(topic), []).append(topic)
+            found.setdefault(self.subtopology_of(topic), []).append(topic)
         return found
 
-    def units_before(self, topic: str) -> set[str]:
+    def subtopologies_before(self, topic: str) -> set[str]:
         """Return the units whose tasks write to a topic."""
         return {
-            self.unit_of(source.topic) for source in self.sources if any(topic == n.target for n in _behind(source))
+            self.subtopology_of(source.topic)
+            for source in self.sources
+            if any(topic == n.target for n in _behind(source))
         }
 
     @property
@@ -228,59 +247,61 @@ class Graph:
     @property
     def outputs(self) -> list[str]:
         """The topics that the application writes to for others."""
-        return sorted({target for unit in self.units for target in self.outputs_of(unit)})
+        return sorted({target for subtopology in self.subtopologies for target in self.outputs_of(subtopology)})
 
-    def outputs_of(self, unit: str) -> set[str]:
+    def outputs_of(self, subtopology: str) -> set[str]:
         """Return the topics that the tasks of a unit write to for others."""
-        sources = (source for source in self.sources if self.unit_of(source.topic) == unit)
-        return {node.target for source in sources for node in _behind(source) if node.target} - set(self.passages)
+        sources = (source for source in self.sources if self.subtopology_of(source.topic) == subtopology)
+        return {node.target for source in sources for node in _behind(source) if node.target} - set(
+            self.repartition_topics
+        )
 
     def steps_for(
-        self, unit: str, parts: TaskContext, only: str | None = None
+        self, subtopology: str, context: TaskContext, only: str | None = None
     ) -> tuple[dict[str, list[SourceStep]], list[Step]]:
         """Create the steps of a unit for one task. Returns the first steps by topic, and all of them.
 
         With the name of a step as ``only``, records reach that step and those behind it, but no other branches.
         """
-        made: dict[GraphNode, Step] = {}
+        steps_by_node: dict[TopologyNode, Step] = {}
 
-        def make(node: GraphNode, is_free: bool = only is None) -> Step:
-            if node not in made:
+        def make(node: TopologyNode, is_free: bool = only is None) -> Step:
+            if node not in steps_by_node:
                 is_free = is_free or node.name == only
                 outputs = [output for output in node.outputs if is_free or _leads_to(output, only)]
-                parts.requested.clear()
-                step = made[node] = node.make(node.name, parts)
-                step.ways, step.stores = 0, frozenset(parts.requested)
+                context.requested.clear()
+                step = steps_by_node[node] = node.make(node.name, context)
+                step.ways, step.stores = 0, frozenset(context.requested)
                 step.outputs = tuple(make(output, is_free) for output in outputs)
                 for output in set(step.outputs):
                     output.ways += 1
-            return made[node]
+            return steps_by_node[node]
 
         entries: dict[str, list[SourceStep]] = {}
         for source in self.sources:
-            if self.unit_of(source.topic) == unit and (only is None or _leads_to(source, only)):
+            if self.subtopology_of(source.topic) == subtopology and (only is None or _leads_to(source, only)):
                 step = make(source)
                 assert isinstance(step, SourceStep)
                 step.ways = 1  # the topic itself
                 entries.setdefault(source.topic, []).append(step)
-        return entries, list(made.values())
+        return entries, list(steps_by_node.values())
 
     def __str__(self) -> str:
         return "\n".join(_lines(self.sources, ""))
 
 
-def _behind(node: GraphNode) -> Iterator[GraphNode]:
+def _behind(node: TopologyNode) -> Iterator[TopologyNode]:
     """Yield a node and all that follow it."""
     yield node
     for output in node.outputs:
         yield from _behind(output)
 
 
-def _leads_to(node: GraphNode, name: str | None) -> bool:
+def _leads_to(node: TopologyNode, name: str | None) -> bool:
     return any(each.name == name for each in _behind(node))
 
 
-def _lines(nodes: Iterable[GraphNode], indent: str) -> Iterator[str]:
+def _lines(nodes: Iterable[TopologyNode], indent: str) -> Iterator[str]:
     for node in nodes:
         yield f"{indent}{node.name}"
         yield from _lines(node.outputs, indent + "  ")

@@ -59,7 +59,7 @@ def step_maker(operation: StepOperation, function: Any, options: StepOptions) ->
                 raise ConfigError(
                     f"{name} is for functions that wait.", hint="Write the function with async def, or give threads=N."
                 )
-        return lambda name, parts: PlainStep(name, parts, operation, function, on_error)
+        return lambda name, context: PlainStep(name, context, operation, function, on_error)
     concurrency = options.get("concurrency", CONCURRENCY) if threads is None else threads
     if type(concurrency) is not int or not 1 <= concurrency <= CONCURRENCY_MAX:
         flag = "concurrency" if threads is None else "threads"

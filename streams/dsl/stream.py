@@ -20,7 +20,7 @@ from ..joins.grouping import Grouping, GroupStep, RegroupStep, reversible
 from ..joins.steps import (
     ExpiringTableStep,
     ForeignKeyStep,
-    LookUpStep,
+    LookupJoinStep,
     Side,
     TableJoinStep,
     TableMapStep,
@@ -44,7 +44,7 @@ from ..state.steps import Fold, FoldStep, KeyEncodeStep, KeyRestoreStep, Process
 from ..state.store import StoreSpec
 from ..state.timers import TIMERS, TimedProcess, TimerView, timer_codecs
 from ..steps.plain import FILTER, FLAT_MAP, FOR_EACH, KEY_BY, MAP, PROCESS, PlainStep, StepOperation, UserFunction
-from ..steps.send import PassageStep, SendStep
+from ..steps.send import RepartitionSendStep, SendStep
 from ..steps.source import InputTopic, SourceStep
 from ..steps.step import Junction, Step, TaskContext
 from ..windows.fixed import CountedWindows, DeadlineWindows, FixedWindows
@@ -64,8 +64,8 @@ from ..windows.step import (
     window_keys,
 )
 from ..windows.top import pair_codec, ranking, window_of_final
-from .aggregates import Aggregate, Field, Top, calculating
-from .graph import PASSAGE, Graph, GraphNode, SourceNode
+from .aggregates import Aggregate, Field, Top, aggregates_fold
+from .graph import REPARTITION_SUFFIX, SourceNode, Topology, TopologyNode
 from .options import UNKNOWN, Inferred, StepOptions, StreamTypes, inferred, on_error_with_store, step_maker, step_name
 from .topic_codecs import TopicKind, codec_of_topic, for_stores
 
@@ -88,7 +88,7 @@ class Stream(Generic[K, V]):
     Functions get the value, and may be asynchronous. The order of the records always stays.
     """
 
-    def __init__(self, graph: Graph, node: GraphNode, types: StreamTypes) -> None:
+    def __init__(self, graph: Topology, node: TopologyNode, types: StreamTypes) -> None:
         self._graph = graph
         self._node = node
         self._types = types
@@ -167,7 +167,7 @@ class Stream(Generic[K, V]):
         name = step_name(PROCESS, function, options)
         if on_time is None:
             make = partial(ProcessStep, function=function, specs=specs, on_error=on_error)
-            return self._placed(specs)._with(name, make, StreamTypes(), specs)
+            return self._partitioned(specs)._with(name, make, StreamTypes(), specs)
         on_error_with_store("on_time", on_time, options)
         contents = self._codecs(f"{specs[0].name}{TIMERS}")
         shown = TimerView(self._types.key)
@@ -180,9 +180,9 @@ class Stream(Generic[K, V]):
             contents=contents,
         )
         self._graph.follows_time = True
-        placed = self._placed((*specs, timers))
+        partitioned = self._partitioned((*specs, timers))
         timed = partial(TimedProcess, function=function, on_time=on_time, specs=specs, timers=timers, on_error=on_error)
-        return placed._with(name, timed, StreamTypes(), specs)
+        return partitioned._with(name, timed, StreamTypes(), specs)
 
     @overload
     def join(
@@ -286,7 +286,7 @@ class Stream(Generic[K, V]):
     def merge(self, *others: "Stream[K, V]") -> "Stream[K, V]":
         """Return one stream with the records of this one and the others."""
         merged = Stream[K, V](
-            self._graph, GraphNode(self._graph.name("merge"), Junction), self._types._replace(topic=None)
+            self._graph, TopologyNode(self._graph.name("merge"), Junction), self._types._replace(topic=None)
         )
         for stream in (self, *others):
             if not isinstance(stream, Stream) or stream._graph is not self._graph:
@@ -354,7 +354,7 @@ class Stream(Generic[K, V]):
         """
         given: dict[str, Any] = figures
         ttl = None if isinstance(given.get("ttl"), Aggregate) else given.pop("ttl", None)
-        return self._folded(store, calculating(given), {}, ttl)
+        return self._folded(store, aggregates_fold(given), {}, ttl)
 
     def window(self, kind: WindowKind) -> "Windowed[K, V]":
         """Collect the records of each key in windows: ``window(tumbling("1m")).count("views").final()``."""
@@ -376,10 +376,12 @@ class Stream(Generic[K, V]):
         spec = self._graph.add_store(
             name, self._key_codec(name), fold.codec, result=fold.result, meaning=fold.name, ttl=ttl
         )
-        placed = self._placed((spec,), without_values=without_values, commutes=fold.counts and not spec.ttl_ms)
+        partitioned = self._partitioned(
+            (spec,), without_values=without_values, commutes=fold.counts and not spec.ttl_ms
+        )
         make = partial(FoldStep, spec=spec, fold=fold, on_error=on_error)
-        return placed._with(
-            options.get("name", f"store {name}"), make, placed._types._replace(value=inferred(fold)), (spec,)
+        return partitioned._with(
+            options.get("name", f"store {name}"), make, partitioned._types._replace(value=inferred(fold)), (spec,)
         )
 
     def _then(
@@ -390,12 +392,12 @@ class Stream(Generic[K, V]):
     def _with(
         self, name: str, make: Callable[[str, TaskContext], Step], types: StreamTypes, uses: Sequence[StoreSpec] = ()
     ) -> "Stream[Any, Any]":
-        node = GraphNode(self._graph.name(name), make)
+        node = TopologyNode(self._graph.name(name), make)
         self._graph.expire_behind(node, uses)
         self._node.outputs.append(node)
         return Stream(self._graph, node, types)
 
-    def _behind(self, node: GraphNode, types: StreamTypes) -> "Stream[Any, Any]":
+    def _behind(self, node: TopologyNode, types: StreamTypes) -> "Stream[Any, Any]":
         """Return the stream behind another step."""
         return Stream(self._graph, node, types)
 
@@ -416,7 +418,7 @@ class Stream(Generic[K, V]):
             )
         return key, value
 
-    def _placed(
+    def _partitioned(
         self, specs: Sequence[StoreSpec], *, without_values: bool = False, commutes: bool = False
     ) -> "Stream[Any, Any]":
         """Return a stream whose records are in the partitions of their keys, for these stores.
@@ -424,31 +426,31 @@ class Stream(Generic[K, V]):
         With ``commutes``, the step's results are the same in any order of the records.
         """
         self._graph.order_before(self._node)
-        placed: Stream[Any, Any] = self
+        partitioned: Stream[Any, Any] = self
         if self._types.topic is None:
-            placed = self._through(specs[0].name, without_values=without_values, commutes=commutes)
-        assert placed._types.topic is not None
+            partitioned = self._repartitioned(specs[0].name, without_values=without_values, commutes=commutes)
+        assert partitioned._types.topic is not None
         for spec in specs:
-            self._graph.place_store(spec, placed._types.topic)
-        return Stream(placed._graph, placed._node, placed._types)
+            self._graph.connect_store(spec, partitioned._types.topic)
+        return Stream(partitioned._graph, partitioned._node, partitioned._types)
 
-    def _through(self, name: str, *, without_values: bool = False, commutes: bool = False) -> "Stream[Any, Any]":
+    def _repartitioned(self, name: str, *, without_values: bool = False, commutes: bool = False) -> "Stream[Any, Any]":
         """Send the records through a topic that only this application uses."""
         key, value = (self._types.key, None) if without_values else self._codecs(name)
-        topic, stream = f"{self._graph.app}-{name}{PASSAGE}", self
+        topic, stream = f"{self._graph.app}-{name}{REPARTITION_SUFFIX}", self
         if without_values:
             key = self._key_codec(name)
             stream = self._with(f"keys for {name}", partial(PlainStep, operation=MAP, function=_drop), self._types)
         self._graph.order_before(self._node)
-        self._graph.passages.append(topic)
+        self._graph.repartition_topics.append(topic)
         self._graph.formats[topic] = format_of(key), "" if without_values else format_of(value)
         if not commutes:
             self._graph.order(topic)
         if not isinstance(key, ExactCodec):
-            stream._send_to(topic, key or BYTES, value or BYTES, PassageStep)
+            stream._send_to(topic, key or BYTES, value or BYTES, RepartitionSendStep)
             return read_topic(self._graph, InputTopic(topic, key, value))
         stream = stream._with(f"encode keys for {name}", partial(KeyEncodeStep, codec=key), self._types)
-        stream._send_to(topic, BYTES, value or BYTES, PassageStep)
+        stream._send_to(topic, BYTES, value or BYTES, RepartitionSendStep)
         read = read_topic(self._graph, InputTopic(topic, key, value))
         return read._with(f"restore keys for {name}", partial(KeyRestoreStep, codec=key), read._types)
 
@@ -457,12 +459,12 @@ class Stream(Generic[K, V]):
     ) -> None:
         self._graph.codecs += [key, value]
         make = partial(kind, topic=topic, key=key, value=value)
-        self._node.outputs.append(GraphNode(self._graph.name(f"to {topic}"), make, target=topic))
+        self._node.outputs.append(TopologyNode(self._graph.name(f"to {topic}"), make, target=topic))
 
 
-def read_topic(graph: Graph, given: InputTopic) -> "Stream[Any, Any]":
+def read_topic(graph: Topology, given: InputTopic) -> "Stream[Any, Any]":
     """Return a stream of all records in a topic."""
-    make = partial(SourceStep, given=given, is_passage=given.topic in graph.passages)
+    make = partial(SourceStep, given=given, is_repartition=given.topic in graph.repartition_topics)
     source = SourceNode(graph.name(f"stream {given.topic}"), make, topic=given.topic)
     graph.sources.append(source)
     graph.disorder_ms = max(graph.disorder_ms, given.disorder_ms)
@@ -483,18 +485,18 @@ class Table(Generic[K, V]):
     """The newest value of each key of a topic, or of what was made of other tables. Streams can look up values in it.
 
     ``view`` creates what a task sees of it. ``node`` is the step that passes on its changes; a whole table has none,
-    but the topic ``whole``. ``specs`` are the stores behind the view; the first has all of its keys.
+    but the topic ``global_topic``. ``specs`` are the stores behind the view; the first has all of its keys.
     """
 
     def __init__(
         self,
-        graph: Graph,
+        graph: Topology,
         name: str,
         types: StreamTypes,
         view: Callable[[TaskContext], TableView],
-        node: GraphNode | None,
+        node: TopologyNode | None,
         specs: tuple[StoreSpec, ...] = (),
-        whole: str = "",
+        global_topic: str = "",
     ) -> None:
         self.name = name
         self.graph = graph
@@ -502,7 +504,7 @@ class Table(Generic[K, V]):
         self.view = view
         self.node = node
         self.specs = specs
-        self.whole = whole
+        self.global_topic = global_topic
 
     def changes(self) -> "Stream[K, V | None]":
         """Return the new value of each key that changes, or None if it was removed."""
@@ -515,9 +517,9 @@ class Table(Generic[K, V]):
         if self.node is None:
             raise ConfigError(
                 f"the table {self.name} is on each worker, so its changes belong to none.",
-                hint=f'Read the topic itself: app.stream("{self.whole}").',
+                hint=f'Read the topic itself: app.stream("{self.global_topic}").',
             )
-        node = GraphNode(self.graph.name(f"changes of {self.name}"), make)
+        node = TopologyNode(self.graph.name(f"changes of {self.name}"), make)
         self.node.outputs.append(node)
         return Stream(self.graph, node, self.types)
 
@@ -558,15 +560,15 @@ class Table(Generic[K, V]):
         on_error, source = on_error_with_store(f"{operation.name} of a table", function, options), self.view
         mapping = function if operation is MAP else lambda value: value if function(value) else None
 
-        def view(parts: TaskContext) -> MappedView:
-            return MappedView(source(parts), mapping)
+        def view(context: TaskContext) -> MappedView:
+            return MappedView(source(context), mapping)
 
         name, node = str(options.get("name", f"{self.name}-{operation.name}")), None
         if self.node is not None:
             make = partial(TableMapStep, view=view, on_error=on_error)
-            node = GraphNode(self.graph.name(step_name(operation, function, options)), make)
+            node = TopologyNode(self.graph.name(step_name(operation, function, options)), make)
             self.node.outputs.append(node)
-        return Table(self.graph, name, types, view, node, self.specs, self.whole)
+        return Table(self.graph, name, types, view, node, self.specs, self.global_topic)
 
     def _newest(self) -> "Stream[K, Any]":
         """Return the changes of the present values, without those of older versions."""
@@ -633,29 +635,34 @@ class Table(Generic[K, V]):
         name = f"{self.name}-{other.name}"
         first_view, other_view = self.view, other.view
 
-        def view(parts: TaskContext) -> JoinedView:
-            return JoinedView(first_view(parts), other_view(parts), function, on, keeps_all)
+        def view(context: TaskContext) -> JoinedView:
+            return JoinedView(first_view(context), other_view(context), function, on, keeps_all)
 
         types = self.types._replace(value=UNKNOWN)
         if other.node is None:
             if other.types.value is UNKNOWN:
                 raise ConfigError(f"the join {name} needs the type of the partners.", hint="Give map(..., value=str).")
             partners = self.graph.add_store(f"{name}-join", self.types.key, other.types.value, meaning="partners")
-            self.graph.place_store(partners, str(self.types.topic))
+            self.graph.connect_store(partners, str(self.types.topic))
             make = partial(
-                ForeignKeyStep, view=view, whole=other.whole, first=self.specs[0], partners=partners, on_error=on_error
+                ForeignKeyStep,
+                view=view,
+                global_topic=other.global_topic,
+                first=self.specs[0],
+                partners=partners,
+                on_error=on_error,
             )
-            node = GraphNode(self.graph.name(f"join {name}"), make)
+            node = TopologyNode(self.graph.name(f"join {name}"), make)
             self.node.outputs.append(node)
             self.graph.follows_time = True  # the step looks for changes regularly
             return Table(self.graph, name, types, view, node, self.specs)
         self.graph.join(str(self.types.topic), str(other.types.topic))
         shared = bool({spec.name for spec in self.specs} & {spec.name for spec in other.specs})
-        node = GraphNode(
+        node = TopologyNode(
             self.graph.name(f"join {name}"), partial(TableJoinStep, view=view, share_a_store=shared, on_error=on_error)
         )
         for table, is_first in ((self, True), (other, False)):
-            side = GraphNode(self.graph.name(f"{table.name} of {name}"), partial(Side, is_first=is_first), [node])
+            side = TopologyNode(self.graph.name(f"{table.name} of {name}"), partial(Side, is_first=is_first), [node])
             assert table.node is not None
             table.node.outputs.append(side)
         return Table(self.graph, name, types, view, node, (*self.specs, *other.specs))
@@ -680,33 +687,35 @@ def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Dura
     else:
         spec = graph.add_store(name, key, value, meaning="table", ttl=ttl)
     graph.follows_time |= bool(history_ms)
-    placed = stream._placed((spec,))
-    graph.tables.add(str(placed._types.topic))
+    partitioned = stream._partitioned((spec,))
+    graph.tables.add(str(partitioned._types.topic))
     make: Callable[..., Step] = ExpiringTableStep if spec.ttl_ms else TableStep
     if history_ms:
         make = partial(VersionedTableStep, history_ms=history_ms)
-    node = GraphNode(graph.name(f"table {name}"), partial(make, spec=spec))
+    node = TopologyNode(graph.name(f"table {name}"), partial(make, spec=spec))
     graph.expire_behind(node, (spec,))
-    placed._node.outputs.append(node)
+    partitioned._node.outputs.append(node)
 
-    def view(parts: TaskContext) -> TableView:
-        store = parts.store(spec)
-        return VersionedView(store, horizon_of(parts, spec)) if history_ms else LatestView(store)
+    def view(context: TaskContext) -> TableView:
+        store = context.store(spec)
+        return VersionedView(store, horizon_of(context, spec)) if history_ms else LatestView(store)
 
-    return Table(graph, name, placed._types, view, node, (spec,))
+    return Table(graph, name, partitioned._types, view, node, (spec,))
 
 
-def read_global_table(graph: Graph, spec: GlobalTableSpec) -> Table[Any, Any]:
+def read_global_table(graph: Topology, spec: GlobalTableSpec) -> Table[Any, Any]:
     """Read a table of which each worker has all partitions."""
-    if spec.topic in graph.whole:
+    if spec.topic in graph.global_tables:
         raise ConfigError(f"there are two tables of the topic {spec.topic} on each worker.", hint="Use the first one.")
-    graph.whole[spec.topic] = spec
+    graph.global_tables[spec.topic] = spec
     graph.codecs += [spec.key, spec.value]
     types = StreamTypes(None, for_stores(spec.key, "key"), for_stores(spec.value, "value"))
-    return Table(graph, spec.topic, types, lambda parts: parts.whole[spec.topic], None, whole=spec.topic)
+    return Table(
+        graph, spec.topic, types, lambda context: context.global_tables[spec.topic], None, global_topic=spec.topic
+    )
 
 
-def check_partner(graph: Graph, other: object, on: object) -> None:
+def check_partner(graph: Topology, other: object, on: object) -> None:
     """Check the table to join with. Raises ConfigError."""
     if not isinstance(other, Table) or other.graph is not graph:
         raise ConfigError(f"{other!r:.100} is not a table of this application.", hint="Make one with app.table.")
@@ -767,13 +776,13 @@ class GroupedTable(Generic[K, V]):
 
     def agg(self, store: str, /, **figures: Aggregate) -> Table[K, dict[str, Any]]:
         """Calculate Count, Sum and Mean of the values of each group: ``agg("stock", total=Sum("amount"))``."""
-        meaning = calculating(figures).name
-        parts = {name: reversible(name, figure) for name, figure in figures.items()}
+        meaning = aggregates_fold(figures).name
+        reversibles = {name: reversible(name, aggregate) for name, aggregate in figures.items()}
 
         def subtract(state: tuple[Any, ...], value: Any) -> tuple[Any, ...]:
-            return tuple(part.subtract(each, value) for part, each in zip(parts.values(), state, strict=True))
+            return tuple(part.subtract(each, value) for part, each in zip(reversibles.values(), state, strict=True))
 
-        fold = calculating(parts)._replace(name=meaning)
+        fold = aggregates_fold(reversibles)._replace(name=meaning)
         return self._folded(store, fold, subtract, {})
 
     def _values(self, store: str) -> Codec[Any]:
@@ -805,17 +814,17 @@ class GroupedTable(Generic[K, V]):
         members = graph.add_store(f"{name}-members", None, None, meaning="members", contents=(self._key, value))
         grouping = Grouping(self._group_of, value, fold, subtract, groups, members, states)
         regroup = partial(RegroupStep, grouping=grouping, on_error=self._on_error)
-        moved = changes._placed((groups,))._with(
+        moved = changes._partitioned((groups,))._with(
             self._name or f"group_by {name}", regroup, StreamTypes(None, self._key, None)
         )
-        placed = moved._placed((states, members))
-        graph.tables.add(str(placed._types.topic))
+        partitioned = moved._partitioned((states, members))
+        graph.tables.add(str(partitioned._types.topic))
         make = partial(GroupStep, grouping=grouping, on_error=on_error)
-        node = GraphNode(graph.name(options.get("name", f"store {name}")), make)
-        placed._node.outputs.append(node)
-        types = placed._types._replace(value=inferred(fold))
+        node = TopologyNode(graph.name(options.get("name", f"store {name}")), make)
+        partitioned._node.outputs.append(node)
+        types = partitioned._types._replace(value=inferred(fold))
         return Table(
-            graph, name, types, lambda parts: MappedView(LatestView(parts.store(states)), result), node, (states,)
+            graph, name, types, lambda context: MappedView(LatestView(context.store(states)), result), node, (states,)
         )
 
 
@@ -868,7 +877,7 @@ def _with_table(
 ) -> "Stream[Any, Any]":
     check_partner(stream._graph, table, given.on)
     make = partial(
-        LookUpStep,
+        LookupJoinStep,
         view=table.view,
         versioned=[spec for spec in table.specs if spec.meaning == VERSIONS or spec.ttl_ms],
         function=function,
@@ -879,9 +888,9 @@ def _with_table(
     name = given.name or f"join {table.name}"
     if table.node is None:
         return stream._with(name, make, stream._types._replace(value=UNKNOWN))
-    placed = _placed(stream, given.name, f"join with the table {table.name}")
-    stream._graph.join(str(placed._types.topic), str(table.types.topic))
-    return placed._with(name, make, placed._types._replace(value=UNKNOWN), table.specs)
+    partitioned = _partitioned(stream, given.name, f"join with the table {table.name}")
+    stream._graph.join(str(partitioned._types.topic), str(table.types.topic))
+    return partitioned._with(name, make, partitioned._types._replace(value=UNKNOWN), table.specs)
 
 
 def _with_stream(
@@ -896,9 +905,9 @@ def _with_stream(
     topics = left._types.topic, right._types.topic
     name = given.name or (f"{topics[0]}-{topics[1]}" if all(topics) else None)
     what = "join of two streams"
-    placed = _placed(left, name and f"{name}-left", what), _placed(right, name and f"{name}-right", what)
+    partitioned = _partitioned(left, name and f"{name}-left", what), _partitioned(right, name and f"{name}-right", what)
     stores = []
-    for side, stream in zip(("left", "right"), placed, strict=True):
+    for side, stream in zip(("left", "right"), partitioned, strict=True):
         key, value = stream._codecs(f"{name}-{side}")
         spec = graph.add_store(
             f"{name}-{side}",
@@ -908,18 +917,18 @@ def _with_stream(
             meaning="join",
             contents=(key, value),
         )
-        graph.place_store(spec, str(stream._types.topic))
+        graph.connect_store(spec, str(stream._types.topic))
         stores.append(spec)
-    graph.join(str(placed[0]._types.topic), str(placed[1]._types.topic))
+    graph.join(str(partitioned[0]._types.topic), str(partitioned[1]._types.topic))
     graph.follows_time = True
-    spec = JoinSpec(function, (stores[0], stores[1]), placed[0]._types.key, keeps, reach, grace_ms, given.on_error)
-    node = GraphNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec))
-    for number, stream in enumerate(placed):
-        entry = GraphNode(
+    spec = JoinSpec(function, (stores[0], stores[1]), partitioned[0]._types.key, keeps, reach, grace_ms, given.on_error)
+    node = TopologyNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec))
+    for number, stream in enumerate(partitioned):
+        entry = TopologyNode(
             graph.name(f"{('left', 'right')[number]} of {name}"), partial(StreamSide, side=number), [node]
         )
         stream._node.outputs.append(entry)
-    return Stream(graph, node, StreamTypes(placed[0]._types.topic, placed[0]._types.key))
+    return Stream(graph, node, StreamTypes(partitioned[0]._types.topic, partitioned[0]._types.key))
 
 
 def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKind | Calendar | None, int]:
@@ -947,7 +956,7 @@ def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKin
     return None, grace_ms
 
 
-def _placed(stream: "Stream[Any, Any]", name: str | None, what: str) -> "Stream[Any, Any]":
+def _partitioned(stream: "Stream[Any, Any]", name: str | None, what: str) -> "Stream[Any, Any]":
     """Return a stream whose records are in the partitions of their keys."""
     if stream._types.topic is not None:
         return stream
@@ -956,7 +965,7 @@ def _placed(stream: "Stream[Any, Any]", name: str | None, what: str) -> "Stream[
             f"the {what} needs a topic that brings the records to the partitions of their keys.",
             hint='Give the join a name, which the topic keeps: name="orders-by-customer".',
         )
-    return stream._through(name)
+    return stream._repartitioned(name)
 
 
 # --- windows ----------------------------------------------------------------------------------------------------------
@@ -986,7 +995,9 @@ class Results(Generic[K, V, W]):
         self._spec = spec
         self._kind = kind
         self._periodic = 0
-        self._window = GraphNode(source._graph.name(name), lambda name, parts: make(name, parts, self._spec, kind))
+        self._window = TopologyNode(
+            source._graph.name(name), lambda name, context: make(name, context, self._spec, kind)
+        )
         source._node.outputs.append(self._window)
 
     def final(self) -> "Stream[K, W]":
@@ -1016,7 +1027,7 @@ class Results(Generic[K, V, W]):
             changes = graph.add_store(
                 f"{store.name}-window-changes", store.key, CHANGES, keeps_times=True, meaning="changes of windows"
             )
-            graph.place_store(changes, str(self._source._types.topic))
+            graph.connect_store(changes, str(self._source._types.topic))
             self._spec = self._spec._replace(changes=changes)
 
     def top(
@@ -1045,7 +1056,7 @@ class Results(Generic[K, V, W]):
     def _port(self, what: str, make: Callable[[str, TaskContext], WindowOutput]) -> "Stream[Any, Any]":
         source = self._source
         value = source._types.value if make is LateOutput else inferred(self._spec.fold)
-        node = GraphNode(source._graph.name(f"{what} {self._window.name}"), make)
+        node = TopologyNode(source._graph.name(f"{what} {self._window.name}"), make)
         self._window.outputs.append(node)
         return source._behind(node, source._types._replace(value=value))
 
@@ -1090,7 +1101,7 @@ class Windowed(Generic[K, V]):
 
     def agg(self, store: str, /, **figures: Aggregate) -> Results[K, V, dict[str, Any]]:
         """Calculate figures of the values of each key and window: ``agg("trend", n=Count(), mean=Mean("x"))``."""
-        return self._folded(store, calculating(figures), {})
+        return self._folded(store, aggregates_fold(figures), {})
 
     def _folded(
         self,
@@ -1115,9 +1126,9 @@ class Windowed(Generic[K, V]):
             without_values and not isinstance(kind, Until),
             isinstance(kind, FixedKind | Calendar),
         )
-        placed = stream._placed((spec,), without_values=without_values, commutes=commutes and fold.counts)
+        partitioned = stream._partitioned((spec,), without_values=without_values, commutes=commutes and fold.counts)
         return Results(
-            placed, str(options.get("name", name)), WindowSpec(spec, key, fold, on_error), kind, make or step
+            partitioned, str(options.get("name", name)), WindowSpec(spec, key, fold, on_error), kind, make or step
         )
 
 

@@ -27,7 +27,7 @@ from ..state.steps import Fold
 from ..state.store import StoreSpec
 from ..steps.plain import MAP, PROCESS, PlainStep
 from ..steps.step import TaskContext
-from .steps import UNSURE, TableChange
+from .steps import UNKNOWN_VALUE, TableChange
 from .views import LatestView
 
 # --- reversible -------------------------------------------------------------------------------------------------------
@@ -115,9 +115,9 @@ class ReversibleSum(Aggregate):
 
     initial: Total = 0, {}
 
-    def __init__(self, figure: Aggregate) -> None:
+    def __init__(self, aggregate: Aggregate) -> None:
         super().__init__()
-        self._figure = figure
+        self._aggregate = aggregate
 
     def add(self, state: Total, value: Any) -> Total:
         return self._with(state, value, 1)
@@ -127,7 +127,7 @@ class ReversibleSum(Aggregate):
         return self._with(state, value, -1)
 
     def _with(self, state: Total, value: Any, sign: int) -> Total:
-        found = self._figure.of(value)
+        found = self._aggregate.of(value)
         if found is None:
             return state
         term, kind = _term(found)
@@ -139,7 +139,7 @@ class ReversibleSum(Aggregate):
         return int(total) if total.denominator == 1 else total, {kind: n for kind, n in counts.items() if n}
 
     def result(self, state: Total) -> Any:
-        if isinstance(self._figure, Sum):
+        if isinstance(self._aggregate, Sum):
             return _quotient(state, None)
         count = sum(state[1].values())
         return _quotient(state, count) if count else None
@@ -151,14 +151,14 @@ class ReversibleSum(Aggregate):
         return packed[0], packed[1]
 
 
-def reversible(name: str, figure: Aggregate) -> ReversibleCount | ReversibleSum:
+def reversible(name: str, aggregate: Aggregate) -> ReversibleCount | ReversibleSum:
     """Return the form of a figure for a grouped table. Raises ConfigError if it has none."""
-    if type(figure) is Count:
+    if type(aggregate) is Count:
         return ReversibleCount()
-    if type(figure) in (Sum, Mean):
-        return ReversibleSum(figure)
+    if type(aggregate) in (Sum, Mean):
+        return ReversibleSum(aggregate)
     raise ConfigError(
-        f"{name}={type(figure).__name__} cannot take back a value when the table changes.",
+        f"{name}={type(aggregate).__name__} cannot take back a value when the table changes.",
         hint="Use Count, Sum or Mean, or aggregate with a function that subtracts.",
     )
 
@@ -185,10 +185,10 @@ class Grouping(NamedTuple):
 class RegroupStep(PlainStep):
     """Turns the changes of a table into records for the groups."""
 
-    def __init__(self, name: str, parts: TaskContext, grouping: Grouping, on_error: OnError | None) -> None:
-        super().__init__(name, parts, PROCESS, self._moved, on_error)
+    def __init__(self, name: str, context: TaskContext, grouping: Grouping, on_error: OnError | None) -> None:
+        super().__init__(name, context, PROCESS, self._moved, on_error)
         self._grouping = grouping
-        self._groups = parts.store(grouping.groups)
+        self._groups = context.store(grouping.groups)
 
     def _moved(self, record: Record[Any, Any]) -> list[Record[Any, bytes]]:
         grouping, key, value = self._grouping, record.key, record.value
@@ -207,11 +207,11 @@ class RegroupStep(PlainStep):
 class GroupStep(PlainStep):
     """Keeps the aggregate of each group, and passes on its changes. A group without members has no value."""
 
-    def __init__(self, name: str, parts: TaskContext, grouping: Grouping, on_error: OnError | None) -> None:
-        super().__init__(name, parts, MAP, self._update, on_error)
+    def __init__(self, name: str, context: TaskContext, grouping: Grouping, on_error: OnError | None) -> None:
+        super().__init__(name, context, MAP, self._update, on_error)
         self._grouping = grouping
-        self._members = parts.store(grouping.members)
-        self._states = parts.store(grouping.states)
+        self._members = context.store(grouping.members)
+        self._states = context.store(grouping.states)
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
@@ -221,8 +221,8 @@ class GroupStep(PlainStep):
     def _update(self, row: tuple[Any, bytes]) -> TableChange | None:
         grouping, group = self._grouping, row[0]
         member, new = msgspec.msgpack.decode(row[1])
-        place = msgspec.msgpack.encode((grouping.states.codecs[0].encode(group), member))
-        old = self._members.get(place)
+        member_key = msgspec.msgpack.encode((grouping.states.codecs[0].encode(group), member))
+        old = self._members.get(member_key)
         if old == new:
             return None
         found = self._states.get(group)
@@ -234,8 +234,8 @@ class GroupStep(PlainStep):
             count, state = count + 1, grouping.fold.add(state, self._decoded(new))
         after = grouping.fold.result(state) if count else None
         LatestView(self._states).put(group, (count, state) if count else None, 0)
-        LatestView(self._members).put(place, new, 0)
-        return TableChange(None if found is None else UNSURE, after)
+        LatestView(self._members).put(member_key, new, 0)
+        return TableChange(None if found is None else UNKNOWN_VALUE, after)
 
     def _decoded(self, data: bytes) -> Any:
         return None if self._grouping.value is None else self._grouping.value.decode(data)

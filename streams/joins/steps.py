@@ -6,7 +6,7 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from ..errors import MissingKey, OnError, StoreUnreadable
-from ..rows import Rows, made_rows
+from ..rows import Rows, synthetic_rows
 from ..state.store import StoreSpec
 from ..steps.plain import FLAT_MAP, MAP, PlainStep
 from ..steps.step import Step, TaskContext
@@ -23,7 +23,7 @@ from .views import (
     horizon_of,
 )
 
-UNSURE: Any = object()
+UNKNOWN_VALUE: Any = object()
 """The value before a change if it is not known, for example because a function fails for it. It equals no value."""
 
 
@@ -45,9 +45,9 @@ class TableChange(NamedTuple):
         """Return the change of what a function makes of the values. Raises its errors for the new value only."""
         after = function(self.after)
         try:
-            before = UNSURE if self.before is UNSURE else function(self.before)
+            before = UNKNOWN_VALUE if self.before is UNKNOWN_VALUE else function(self.before)
         except Exception:  # ``on_error`` has handled it when that value was new
-            before = UNSURE
+            before = UNKNOWN_VALUE
         return TableChange(before, after, self.is_newest, self.is_repeat)
 
 
@@ -61,7 +61,7 @@ def _join_change(joined: TableChange, *, may_have_had_value: bool, stays_unmatch
         return joined._replace(is_repeat=joined.is_repeat or joined.before == joined.after)
     if not may_have_had_value:
         return None
-    return TableChange(UNSURE, None, is_repeat=joined.is_repeat or stays_unmatched)
+    return TableChange(UNKNOWN_VALUE, None, is_repeat=joined.is_repeat or stays_unmatched)
 
 
 def _present(rows: Rows, changes: list[TableChange | None]) -> Rows:
@@ -86,9 +86,9 @@ def newest_changes(rows: Rows) -> Rows:
 class TableStep(PlainStep):
     """Keeps the newest value of each key. Passes on changes."""
 
-    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec) -> None:
-        super().__init__(name, parts, MAP, self._update)
-        self._store = parts.store(spec)
+    def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
+        super().__init__(name, context, MAP, self._update)
+        self._store = context.store(spec)
 
     def _update(self, row: tuple[Any, Any, int]) -> TableChange:
         if row[0] is None:
@@ -109,9 +109,9 @@ class TableStep(PlainStep):
 class VersionedTableStep(TableStep):
     """Keeps all values of each key since the horizon, which is at least ``history_ms`` ago."""
 
-    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec, history_ms: int) -> None:
-        super().__init__(name, parts, spec)
-        self._horizon = horizon_of(parts, spec)
+    def __init__(self, name: str, context: TaskContext, spec: StoreSpec, history_ms: int) -> None:
+        super().__init__(name, context, spec)
+        self._horizon = horizon_of(context, spec)
         self._horizon.delays.append((self, history_ms))
         self._view = VersionedView(self._store, self._horizon)
         self._gone: list[tuple[int, int, Any]] = []  # a heap of when, number and key of removed values
@@ -122,7 +122,7 @@ class VersionedTableStep(TableStep):
 
     def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
         is_newest = self._view.is_newest(key, time_ms)
-        before = self._view.get(key, END_OF_TIME) if is_newest else UNSURE
+        before = self._view.get(key, END_OF_TIME) if is_newest else UNKNOWN_VALUE
         self._view.put(key, value, time_ms)
         if value is None:
             heappush(self._gone, (time_ms, next(self._numbers), copied(key)))
@@ -136,16 +136,16 @@ class VersionedTableStep(TableStep):
 class ExpiringTableStep(TableStep):
     """A table with a ttl. It passes on the removal of a key once it and its readers have passed the expiry."""
 
-    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec) -> None:
-        super().__init__(name, parts, spec)
-        self._horizon = horizon_of(parts, spec)
+    def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
+        super().__init__(name, context, spec)
+        self._horizon = horizon_of(context, spec)
         self._horizon.delays.append((self, 0))
         assert self._store.expiry is not None
         self._expiry = self._store.expiry
         self._expiry.on_removed = self._removed
 
     def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
-        with self._parts.journal.without_expiry():  # the next steps have the value until its removal is passed on
+        with self._context.journal.without_expiry():  # the next steps have the value until its removal is passed on
             before = self._store.get(key)
             if value is None:
                 self._store.pop(key, None)
@@ -168,7 +168,7 @@ class ExpiringTableStep(TableStep):
         self._expiry.expire(self._horizon.time_ms)
 
     def _removed(self, key: Any, value: Any, time_ms: int) -> None:
-        self.pass_on(made_rows(self.name, [key], [TableChange(value, None)], [time_ms], [()]))
+        self.pass_on(synthetic_rows(self.name, [key], [TableChange(value, None)], [time_ms], [()]))
 
 
 class TableMapStep(PlainStep):
@@ -180,14 +180,16 @@ class TableMapStep(PlainStep):
     store_access = "change"
 
     def __init__(
-        self, name: str, parts: TaskContext, view: Callable[[TaskContext], MappedView], on_error: OnError | None
+        self, name: str, context: TaskContext, view: Callable[[TaskContext], MappedView], on_error: OnError | None
     ) -> None:
-        function = view(parts).of
+        function = view(context).of
 
         def mapped(change: TableChange) -> TableChange:
-            return change._replace(before=None if change.before is None else UNSURE, after=function(change.after))
+            return change._replace(
+                before=None if change.before is None else UNKNOWN_VALUE, after=function(change.after)
+            )
 
-        super().__init__(name, parts, MAP, mapped, on_error)
+        super().__init__(name, context, MAP, mapped, on_error)
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
@@ -196,7 +198,7 @@ class TableMapStep(PlainStep):
         self.pass_on(rows._replace(values=results).only(kept))
 
 
-class LookUpStep(PlainStep):
+class LookupJoinStep(PlainStep):
     """Combines each row with its partner in a table. ``versioned`` are its stores with history or a ttl."""
 
     store_access = "read"
@@ -206,7 +208,7 @@ class LookUpStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         view: Callable[[TaskContext], TableView],
         versioned: Sequence[StoreSpec],
         function: Callable[[Any, Any], Any],
@@ -214,9 +216,9 @@ class LookUpStep(PlainStep):
         keeps_all: bool,
         on_error: OnError | None,
     ) -> None:
-        table, self._has_history = view(parts), bool(versioned)
+        table, self._has_history = view(context), bool(versioned)
         for spec in versioned:
-            horizon_of(parts, spec).delays.append((self, 0))
+            horizon_of(context, spec).delays.append((self, 0))
 
         def combined(row: tuple[Any, Any, int]) -> list[Any] | str:
             """Return the results of a row, or the reason for which it is dropped."""
@@ -230,7 +232,7 @@ class LookUpStep(PlainStep):
                 return "late"
             return [] if other is None and not keeps_all else [function(value, other)]
 
-        super().__init__(name, parts, FLAT_MAP._replace(finish=None), combined, on_error)
+        super().__init__(name, context, FLAT_MAP._replace(finish=None), combined, on_error)
 
     @property
     def follows_watermark(self) -> bool:
@@ -241,19 +243,19 @@ class LookUpStep(PlainStep):
         self._counts.records += len(rows.values)
         rows = with_values(self, rows)
         results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
-        for place, result in enumerate(results):
+        for index, result in enumerate(results):
             if isinstance(result, str):
                 detail = "it is older than the history of the table" if result == "late" else ""
-                self.dropped(result, 1, rows.origin(place), detail)
-                results[place] = []
+                self.dropped(result, 1, rows.origin(index), detail)
+                results[index] = []
         self.pass_on(self._operation.combine(results, rows))
 
 
 class Side(Step):
     """Passes on the changes of one of two tables that are joined by their keys."""
 
-    def __init__(self, name: str, parts: TaskContext, is_first: bool) -> None:
-        super().__init__(name, parts)
+    def __init__(self, name: str, context: TaskContext, is_first: bool) -> None:
+        super().__init__(name, context)
         self._is_first = is_first
 
     def feed(self, rows: Rows) -> None:
@@ -273,13 +275,13 @@ class TableJoinStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         view: Callable[[TaskContext], JoinedView],
         share_a_store: bool,
         on_error: OnError | None,
     ) -> None:
-        super().__init__(name, parts, MAP, self._first_changed, on_error)
-        self._view = view(parts)
+        super().__init__(name, context, MAP, self._first_changed, on_error)
+        self._view = view(context)
         self._share_a_store = share_a_store
 
     def _first_changed(self, row: tuple[Any, TableChange]) -> TableChange | None:
@@ -303,9 +305,9 @@ class TableJoinStep(PlainStep):
         joined = change.through(lambda value: combined(value, partner))
         if partner is not None:
             return joined, True
-        with self._parts.journal.without_expiry():  # the next steps have a value until its removal is passed on
+        with self._context.journal.without_expiry():  # the next steps have a value until its removal is passed on
             if has_source(table, key):
-                return joined._replace(before=UNSURE), True
+                return joined._replace(before=UNKNOWN_VALUE), True
         return joined, False
 
     def feed(self, rows: Rows) -> None:
@@ -316,13 +318,16 @@ class TableJoinStep(PlainStep):
         self._counts.records += len(rows.values)
         self._function = self._first_changed if is_first else self._other_changed
         rows = newest_changes(rows)
-        changes = [change._replace(before=UNSURE) for change in rows.values] if self._share_a_store else rows.values
+        changes = (
+            [change._replace(before=UNKNOWN_VALUE) for change in rows.values] if self._share_a_store else rows.values
+        )
         results, rows = self._results(list(zip(rows.keys, changes, strict=True)), rows)
         self.pass_on(_present(rows, results))
 
 
 class ForeignKeyStep(PlainStep):
-    """Passes on how the join of a table with the whole table of the topic ``whole`` changes, whichever of them changes.
+    """Passes on how the join of a table with the whole table of the topic ``global_topic`` changes, whichever of them
+    changes.
 
     The store has the partner's value of each key as it was joined last. So nothing is missed or repeated, even if the
     whole table has changed while no worker ran.
@@ -333,18 +338,18 @@ class ForeignKeyStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         view: Callable[[TaskContext], JoinedView],
-        whole: str,
+        global_topic: str,
         first: StoreSpec,
         partners: StoreSpec,
         on_error: OnError | None,
     ) -> None:
-        super().__init__(name, parts, MAP, self._changed, on_error)
-        self._view = view(parts)
-        self._whole = parts.whole[whole]
-        self._first = parts.store(first)
-        self._partners = parts.store(partners)
+        super().__init__(name, context, MAP, self._changed, on_error)
+        self._view = view(context)
+        self._global_table = context.global_tables[global_topic]
+        self._first = context.store(first)
+        self._partners = context.store(partners)
         self._seen = -1  # the number of the whole table's last change that was handled
 
     def _changed(self, row: tuple[Any, TableChange, bool]) -> TableChange | None:
@@ -376,15 +381,15 @@ class ForeignKeyStep(PlainStep):
 
     def tick(self) -> None:
         """See Step.tick. Looks for changes of the whole table."""
-        if self._whole.number == self._seen:
+        if self._global_table.number == self._seen:
             return
-        changed = None if self._seen < 0 else set(self._whole.changed_since(self._seen))
-        self._seen = self._whole.number
+        changed = None if self._seen < 0 else set(self._global_table.changed_since(self._seen))
+        self._seen = self._global_table.number
         found = [(key, value) for key in list(self._first) if (value := self._if_affected(key, changed)) is not None]
         if found:
             keys = [key for key, _ in found]  # a store iterates in the order of its encoded keys
             changes = [TableChange(value, value) for _, value in found]
-            rows = made_rows(self.name, keys, changes, [self._parts.now_ms()] * len(keys), [()] * len(keys))
+            rows = synthetic_rows(self.name, keys, changes, [self._context.now_ms()] * len(keys), [()] * len(keys))
             self._join(rows, is_record=False)
 
     def _if_affected(self, key: Any, changed: set[Any] | None) -> Any:
@@ -395,7 +400,7 @@ class ForeignKeyStep(PlainStep):
             if value is None:
                 return None
             partner = key if on is None else on(copied(value))
-            return value if changed is None or self._whole.index_of(partner) in changed else None
+            return value if changed is None or self._global_table.index_of(partner) in changed else None
         except StoreUnreadable:
             raise
         except Exception:  # ``on_error`` has handled it when the value was new

@@ -13,7 +13,7 @@ from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
 from ..errors import MissingKey, OnError
-from ..rows import END, START, Headers, InputRecordOrigin, Record, Rows, Window, made_rows
+from ..rows import END, START, Headers, InputRecordOrigin, Record, Rows, Window, synthetic_rows
 from ..state.store import Store, StoreSpec
 from ..steps.plain import PROCESS, PlainStep
 from ..steps.step import Step, TaskContext
@@ -64,21 +64,21 @@ class JoinBuffer:
     ) -> None:
         self.store = store
         self._encoded = encoded
-        self._moments: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key
+        self._timestamps: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key
         for time_ms, key in store:
-            insort(self._moments[self._encoded(key)], time_ms)
+            insort(self._timestamps[self._encoded(key)], time_ms)
 
     def add(self, time_ms: int, key: Any, value: Any, *, is_matched: bool) -> None:
         """Keep a record."""
         before = self.store.get((time_ms, key), ())
         self.store[time_ms, key] = (*before, BufferedRecord(value, is_matched))  # may fail, so it comes first
         if not before:
-            insort(self._moments[self._encoded(key)], time_ms)
+            insort(self._timestamps[self._encoded(key)], time_ms)
 
     def between(self, key: Any, begin_ms: int, end_ms: int) -> list[int]:
         """Return the moments of a key from one time up to, but without, another one."""
-        moments = self._moments.get(self._encoded(key), [])
-        return moments[bisect_left(moments, begin_ms) : bisect_left(moments, end_ms)]
+        timestamps = self._timestamps.get(self._encoded(key), [])
+        return timestamps[bisect_left(timestamps, begin_ms) : bisect_left(timestamps, end_ms)]
 
     def match(self, time_ms: int, key: Any) -> None:
         """Note that the records of a moment have found a partner."""
@@ -91,17 +91,17 @@ class JoinBuffer:
         found = self.store[time_ms, key]
         del self.store[time_ms, key]
         encoded = self._encoded(key)
-        self._moments[encoded].remove(time_ms)
-        if not self._moments[encoded]:
-            del self._moments[encoded]
+        self._timestamps[encoded].remove(time_ms)
+        if not self._timestamps[encoded]:
+            del self._timestamps[encoded]
         return found
 
 
 class StreamSide(Step):
     """Passes on the records of one of the two streams."""
 
-    def __init__(self, name: str, parts: TaskContext, side: int) -> None:
-        super().__init__(name, parts)
+    def __init__(self, name: str, context: TaskContext, side: int) -> None:
+        super().__init__(name, context)
         self._side = side
 
     def feed(self, rows: Rows) -> None:
@@ -118,12 +118,12 @@ class StreamJoinStep(PlainStep):
     A record is late if a partner may already be forgotten. It is counted, and still joined with those that are left.
     """
 
-    def __init__(self, name: str, parts: TaskContext, spec: JoinSpec) -> None:
-        super().__init__(name, parts, PROCESS, bytes, spec.on_error)
+    def __init__(self, name: str, context: TaskContext, spec: JoinSpec) -> None:
+        super().__init__(name, context, PROCESS, bytes, spec.on_error)
         self._spec = spec
         self._has_windows = isinstance(spec.reach, FixedKind | Calendar)
         self._order = key_order(spec.key, f"the store {spec.stores[0].name}")
-        self._buffers = [JoinBuffer(parts.store(store), self._order) for store in spec.stores]
+        self._buffers = [JoinBuffer(context.store(store), self._order) for store in spec.stores]
         self._side = 0
         # A heap of when, moment, encoded key, side, number and key.
         self._due: list[tuple[int, int, bytes, int, int, Any]] = []
@@ -131,7 +131,7 @@ class StreamJoinStep(PlainStep):
         for side, buffer in enumerate(self._buffers):
             for time_ms, key in buffer.store:
                 self._wait_for(time_ms, key, side)
-        self.time_ms = parts.times.get(spec.stores[0].name, self.time_ms)
+        self.time_ms = context.times.get(spec.stores[0].name, self.time_ms)
 
     def _wait_for(self, time_ms: int, key: Any, side: int) -> None:
         if self._spec.reach is not None:
@@ -148,7 +148,7 @@ class StreamJoinStep(PlainStep):
         """Handle records of one stream."""
         self._counts.records += len(rows.values)
         self._side, self._function = side, self._joined
-        self._parts.times[self._spec.stores[0].name] = self.time_ms
+        self._context.times[self._spec.stores[0].name] = self.time_ms
         rows = with_values(self, rows)
         results, rows = self._results(rows.records(), rows)
         self.pass_on(self._operation.combine(results, rows))
@@ -166,9 +166,11 @@ class StreamJoinStep(PlainStep):
             record = record._replace(headers=_in_window(record.headers, begin_ms, end_ms))
         near = other.between(key, begin_ms, end_ms)
         found = [
-            record._replace(value=self._combined(side, copied(value), waiting.value), timestamp_ms=max(time_ms, moment))
-            for moment in near
-            for waiting in other.store[moment, key]
+            record._replace(
+                value=self._combined(side, copied(value), waiting.value), timestamp_ms=max(time_ms, timestamp)
+            )
+            for timestamp in near
+            for waiting in other.store[timestamp, key]
             if waiting.value is not None  # older releases kept records without a value
         ]
         if is_kept:
@@ -178,8 +180,8 @@ class StreamJoinStep(PlainStep):
                 self._wait_for(time_ms, copied(key), side)
         elif not found and spec.keeps[side] and not self._has_windows:
             found.append(record._replace(value=self._combined(side, value, None)))
-        for moment in near:
-            other.match(moment, key)
+        for timestamp in near:
+            other.match(timestamp, key)
         if self._end_of(begin_ms) <= self.time_ms:
             origin = InputRecordOrigin(
                 record.topic, record.partition, record.offset, time_ms, key, value, record.headers
@@ -199,7 +201,7 @@ class StreamJoinStep(PlainStep):
         alone: list[tuple[Any, Any, int, Headers, int]] = []
         while self._due and self._due[0][0] <= self.time_ms:
             _, time_ms, _, side, _, key = heappop(self._due)
-            self._parts.times[self._spec.stores[0].name] = self.time_ms
+            self._context.times[self._spec.stores[0].name] = self.time_ms
             for waiting in self._buffers[side].remove(time_ms, key):
                 if self._spec.keeps[side] and not waiting.is_matched and waiting.value is not None:
                     headers = Window(*self._spec.span(time_ms)).headers if self._has_windows else ()
@@ -207,7 +209,7 @@ class StreamJoinStep(PlainStep):
         if alone:
             keys, values, times, all_headers, sides = zip(*alone, strict=True)
             self._function = lambda row: self._combined(row[0], row[1], None)
-            rows = made_rows(self.name, keys, values, times, all_headers)
+            rows = synthetic_rows(self.name, keys, values, times, all_headers)
             results, rows = self._results(list(zip(sides, values, strict=True)), rows)
             self.pass_on(rows._replace(values=results))
 

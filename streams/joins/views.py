@@ -39,9 +39,9 @@ class Horizon:
         return min((step.time_ms - delay_ms for step, delay_ms in self.delays), default=-1)
 
 
-def horizon_of(parts: TaskContext, spec: StoreSpec) -> Horizon:
+def horizon_of(context: TaskContext, spec: StoreSpec) -> Horizon:
     """Return the horizon of a task's part of a table."""
-    found: Horizon = parts.shared.setdefault(spec.name, Horizon())
+    found: Horizon = context.shared.setdefault(spec.name, Horizon())
     return found
 
 
@@ -85,10 +85,10 @@ class VersionedView:
         if key is None:
             return None
         versions = self._store.get(key, ())
-        place = _behind(versions, time_ms)
-        if not place and time_ms < self._horizon.time_ms:
+        index = _behind(versions, time_ms)
+        if not index and time_ms < self._horizon.time_ms:
             raise VersionExpired
-        return self._store.unframed(key, versions[place - 1 : place])[0][1] if place else None
+        return self._store.unframed(key, versions[index - 1 : index])[0][1] if index else None
 
     def is_newest(self, key: Any, time_ms: int) -> bool:
         """Return whether a key has no version after a time."""
@@ -98,8 +98,8 @@ class VersionedView:
     def put(self, key: Any, value: Any, time_ms: int) -> None:
         """Add a version. None says that the key has no value from then on."""
         versions = self._store.get(key, ())
-        place = _behind(versions, time_ms)
-        versions = (*versions[:place], *self._store.framed(key, [(time_ms, value)]), *versions[place:])
+        index = _behind(versions, time_ms)
+        versions = (*versions[:index], *self._store.framed(key, [(time_ms, value)]), *versions[index:])
         self._store[key] = versions[max(0, _behind(versions, self._horizon.time_ms) - 1) :]
 
     def forget(self, key: Any) -> None:

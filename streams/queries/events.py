@@ -37,7 +37,7 @@ class _Reader:
     def __init__(self, spans: Sequence[Span]) -> None:
         self._spans = spans
         self._changed: dict[bytes, bytes | None] = {}
-        self._news = asyncio.Event()
+        self._has_changes = asyncio.Event()
         self.error: OttlaError | None = None
 
     def take(self, changes: Iterable[EntryChange]) -> None:
@@ -47,21 +47,21 @@ class _Reader:
                 self._changed.pop(key, None)  # the newest change comes last
                 self._changed[key] = value
         if self._changed:
-            self._news.set()
+            self._has_changes.set()
 
     def end(self, error: OttlaError) -> None:
         """End the stream, because there are no more changes."""
         self.error = error
-        self._news.set()
+        self._has_changes.set()
 
     async def next_block(self, spec: StoreSpec) -> bytes:
         """Wait for changes, and return their events, or a comment after a while without any."""
         try:
             async with asyncio.timeout(KEEP_ALIVE_S):
-                await self._news.wait()
+                await self._has_changes.wait()
         except TimeoutError:
             return b": still here\n\n"
-        self._news.clear()
+        self._has_changes.clear()
         changes, self._changed = self._changed, {}
         try:
             return b"".join(b"data: " + to_json(_document(spec, *change)) + b"\n\n" for change in changes.items())
@@ -75,9 +75,9 @@ class _Reader:
         return b"event: error\ndata: " + to_json({"code": self.error.code, "detail": str(self.error)}) + b"\n\n"
 
 
-def _document(spec: StoreSpec, place: bytes, data: bytes | None) -> dict[str, Any]:
+def _document(spec: StoreSpec, encoded_key: bytes, data: bytes | None) -> dict[str, Any]:
     """Return what an event shows of a change."""
-    key, value = spec.read_key(place), None if data is None else spec.read_value(place, data)
+    key, value = spec.read_key(encoded_key), None if data is None else spec.read_value(encoded_key, data)
     if spec.grouped is not None:
         return {name: shown(each) for name, each in spec.grouped.changed(key, value).items()}
     return {"key": shown(key), "value": shown(None if value is None else spec.result(value))}

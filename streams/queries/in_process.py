@@ -75,14 +75,14 @@ def span_of_time(now_ms: int, at: QueryTime | None, begin: QueryTime | None, end
     if at is not None:
         if (begin, end) != (None, None):
             raise ConfigError("a query has either one time, or a begin and an end.")
-        at_ms = moment_ms(at, now_ms)
+        at_ms = query_time_ms(at, now_ms)
         return at_ms, at_ms + 1
     first_ms, last_ms = ALWAYS
-    begin_ms = first_ms if begin is None else moment_ms(begin, now_ms)
-    return begin_ms, last_ms if end is None else moment_ms(end, now_ms)
+    begin_ms = first_ms if begin is None else query_time_ms(begin, now_ms)
+    return begin_ms, last_ms if end is None else query_time_ms(end, now_ms)
 
 
-def moment_ms(given: QueryTime, now_ms: int) -> int:
+def query_time_ms(given: QueryTime, now_ms: int) -> int:
     """Return a time in milliseconds since 1970. Raises ConfigError."""
     if isinstance(given, datetime):
         given = given.isoformat()

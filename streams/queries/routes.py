@@ -20,55 +20,55 @@ LAG = "ottla-lag-ms"
 """The header of an answer from a copy, which may be so old."""
 
 
-def store_routes(responses: QueryService, events: Events) -> Sequence[web.RouteDef]:
+def store_routes(service: QueryService, events: Events) -> Sequence[web.RouteDef]:
     """Return the routes for single keys and for ranges of keys, and for the changes of both."""
 
     async def one(request: web.Request) -> web.StreamResponse:
-        spec = responses.spec_of(request.match_info["store"])
+        spec = service.spec_of(request.match_info["store"])
         _check_names(request, ())
         key = _key(spec, spec.key, request)
         if wants_events(request):
-            return await events.send(request, spec, [span_of(key)], lambda: responses.entry(spec, key))
-        part = await responses.entry(spec, key)
-        _, value = responses.decoded(spec, part.entries[0]) if part.entries else (None, None)
+            return await events.send(request, spec, [span_of(key)], lambda: service.entry(spec, key))
+        result = await service.entry(spec, key)
+        _, value = service.decoded(spec, result.entries[0]) if result.entries else (None, None)
         if value is None:
             raise OttlaError(f"the store {spec.name} has no key {_text(request)[:100]}.", code="OTTLA-NOT-FOUND")
-        return _json(_entry(spec.codecs[0].decode(key), value), part.lag_ms)
+        return _json(_entry(spec.codecs[0].decode(key), value), result.lag_ms)
 
     async def many(request: web.Request) -> web.StreamResponse:
-        spec = responses.spec_of(request.match_info["store"])
+        spec = service.spec_of(request.match_info["store"])
         spans, limit = _range(spec, request)
         if wants_events(request):
             return await events.send(request, spec, spans)
-        part = await responses.entries(spec, spans, limit)
-        found = (responses.decoded(spec, entry) for entry in part.entries)
-        return _json([_entry(key, value) for key, value in found if value is not None], part.lag_ms)
+        result = await service.entries(spec, spans, limit)
+        found = (service.decoded(spec, entry) for entry in result.entries)
+        return _json([_entry(key, value) for key, value in found if value is not None], result.lag_ms)
 
     async def grouped(request: web.Request) -> web.StreamResponse:
         """Show the windows or timers of a key."""
         what = request.path.split("/", 3)[2]
-        spec = responses.spec_of(request.match_info["store"], what)
+        spec = service.spec_of(request.match_info["store"], what)
         assert spec.grouped is not None
         _check_names(request, ("at", "from", "to"))
         times = (request.query.get(name) for name in ("at", "from", "to"))
         try:
-            span_ms = span_of_time(responses.now_ms(), *times)
+            span_ms = span_of_time(service.now_ms(), *times)
         except ConfigError as error:
             raise _invalid(str(error.args[0]).rstrip(".")) from error
         key = _key(spec, spec.grouped.key, request)
         if not wants_events(request):
-            found, lag_ms = await responses.grouped(spec, key, span_ms)
+            found, lag_ms = await service.grouped(spec, key, span_ms)
             return _json([{name: shown(value) for name, value in one._asdict().items()} for one in found], lag_ms)
         if not spec.grouped.has_events:
             raise _invalid("sliding windows have no events, as each combines several entries")
         span = spec.grouped.span(key, *span_ms)
-        return await events.send(request, spec, [span], lambda: responses.entries_of(spec, key, span))
+        return await events.send(request, spec, [span], lambda: service.entries_of(spec, key, span))
 
     async def internal(request: web.Request) -> web.StreamResponse:
         """Answer another worker, without asking others again."""
-        spec = responses.any_spec(request.match_info["store"])
-        question = msgspec.msgpack.decode(await request.read(), type=StoreQuery)
-        return web.Response(body=msgspec.msgpack.encode(responses.here(spec, question)))
+        spec = service.any_spec(request.match_info["store"])
+        query = msgspec.msgpack.decode(await request.read(), type=StoreQuery)
+        return web.Response(body=msgspec.msgpack.encode(service.query_local(spec, query)))
 
     return [
         web.get("/v1/stores/{store}/{key:.*}", one),

@@ -16,7 +16,7 @@ from ottla.client import OttlaError, partition_for_key
 from ottla.client.cluster.worker_port import Peer, WorkerTls
 from ottla.client.records import TopicPartitionKey
 
-from ..dsl.graph import Graph
+from ..dsl.graph import Topology
 from ..registry.entries import RUNNING, STANDBY, WorkerEntry, is_loopback, this_network
 from ..registry.reader import WorkerRegistry
 from ..runtime.stateful_task import StatefulTask
@@ -92,10 +92,10 @@ class LocalTasks(Protocol):
 class RemoteTasks(Protocol):
     """The workers in other processes. See ``OtherWorkers``."""
 
-    async def ask(self, store: str, unit: str, question: StoreQuery) -> list[QueryResult]:
+    async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
         """Return the responses of the workers that have partitions of the question."""
 
-    def silent(self, unit: str, partitions: Iterable[int]) -> WorkerEntry | None:
+    def unresponsive(self, subtopology: str, partitions: Iterable[int]) -> WorkerEntry | None:
         """Return a worker that should have responded for one of these partitions."""
 
 
@@ -108,7 +108,7 @@ class QueryService:
 
     def __init__(
         self,
-        graph: Graph,
+        graph: Topology,
         engine: LocalTasks,
         partitions: Mapping[str, int],
         others: RemoteTasks,
@@ -169,9 +169,11 @@ class QueryService:
     async def grouped(self, spec: StoreSpec, key: bytes, span_ms: tuple[int, int]) -> tuple[Sequence[Any], int]:
         """Return the windows or timers of an encoded key between two times, and their age. Raises OttlaError."""
         assert spec.grouped is not None
-        part = await self.entries_of(spec, key, spec.grouped.span(key, *span_ms))
-        entries = [(spec.read_key(place), spec.read_value(place, data)) for place, data in part.entries]
-        return spec.grouped.shown(entries, *span_ms), part.lag_ms
+        result = await self.entries_of(spec, key, spec.grouped.span(key, *span_ms))
+        entries = [
+            (spec.read_key(encoded_key), spec.read_value(encoded_key, data)) for encoded_key, data in result.entries
+        ]
+        return spec.grouped.shown(entries, *span_ms), result.lag_ms
 
     async def entries_of(self, spec: StoreSpec, key: bytes, span: Span, limit: int = ENTRIES_MAX) -> QueryResult:
         """Return the entries of an encoded key in a span. Raises OttlaError.
@@ -183,61 +185,61 @@ class QueryService:
         count = self._partitions[topic]
         codec = spec.key if spec.grouped is None else spec.grouped.key
         likely = frozenset({partition_for_key(plain_key(codec, key), count)})
-        found = await self._ask(spec, StoreQuery(likely, (span,), limit))
-        if not found.entries and topic not in self._graph.passages and count > 1:
-            found = await self._ask(spec, StoreQuery(frozenset(range(count)) - likely, (span,), limit))
+        found = await self._query(spec, StoreQuery(likely, (span,), limit))
+        if not found.entries and topic not in self._graph.repartition_topics and count > 1:
+            found = await self._query(spec, StoreQuery(frozenset(range(count)) - likely, (span,), limit))
         return found
 
     async def entries(self, spec: StoreSpec, spans: Sequence[Span], limit: int) -> QueryResult:
         """Return the first entries in these spans, in order. Raises OttlaError."""
         count = self._partitions[self._graph.changelogs[spec.changelog]]
-        return await self._ask(spec, StoreQuery(frozenset(range(count)), tuple(spans), limit))
+        return await self._query(spec, StoreQuery(frozenset(range(count)), tuple(spans), limit))
 
-    async def _ask(self, spec: StoreSpec, question: StoreQuery) -> QueryResult:
+    async def _query(self, spec: StoreSpec, query: StoreQuery) -> QueryResult:
         """Ask until somebody has each partition: its worker, or else one with a copy."""
         loop = asyncio.get_running_loop()
         moving_s = loop.time()
-        unit = self._graph.unit_of(self._graph.changelogs[spec.changelog])
+        subtopology = self._graph.subtopology_of(self._graph.changelogs[spec.changelog])
         while True:
-            parts, missing = list[QueryResult](), question.partitions
+            results, missing = list[QueryResult](), query.partitions
             for of_copies in (False, True):
-                asked = replace(question, partitions=missing, of_copies=of_copies)
-                parts.append(self.here(spec, asked))
-                missing -= parts[-1].partitions
+                remaining = replace(query, partitions=missing, of_copies=of_copies)
+                results.append(self.query_local(spec, remaining))
+                missing -= results[-1].partitions
                 if missing:
-                    parts += await self._others.ask(spec.name, unit, replace(asked, partitions=missing))
-                    missing = missing.difference(*(part.partitions for part in parts))
+                    results += await self._others.query(spec.name, subtopology, replace(remaining, partitions=missing))
+                    missing = missing.difference(*(result.partitions for result in results))
                 if not missing:
                     entries = in_order(
-                        (entry for part in parts for entry in part.entries), question.spans, question.limit
+                        (entry for result in results for entry in result.entries), query.spans, query.limit
                     )
-                    return QueryResult(entries, question.partitions, max(part.lag_ms for part in parts))
-            silent = self._others.silent(unit, missing)
-            if silent is None:
+                    return QueryResult(entries, query.partitions, max(result.lag_ms for result in results))
+            unresponsive = self._others.unresponsive(subtopology, missing)
+            if unresponsive is None:
                 moving_s = loop.time()  # the answer comes as soon as another worker has the stores
             elif loop.time() - moving_s > TIMEOUT_S:
                 raise OttlaError(
-                    f"the worker on {silent.host} with the port {silent.address} does not answer.",
+                    f"the worker on {unresponsive.host} with the port {unresponsive.address} does not answer.",
                     code="OTTLA-CONNECT-FAILED",
                     hint="Look into its log, and whether its port can be reached from here.",
                 )
             await asyncio.sleep(PAUSE_S)
 
-    def here(self, spec: StoreSpec, question: StoreQuery) -> QueryResult:
+    def query_local(self, spec: StoreSpec, query: StoreQuery) -> QueryResult:
         """Return what this worker has."""
-        unit = self._graph.unit_of(self._graph.changelogs[spec.changelog])
-        limit, spans = question.limit, question.spans
-        if question.of_copies:
-            copies = {number: self._copies(unit, number, spec.name, spans, limit) for number in question.partitions}
+        subtopology = self._graph.subtopology_of(self._graph.changelogs[spec.changelog])
+        limit, spans = query.limit, query.spans
+        if query.of_copies:
+            copies = {number: self._copies(subtopology, number, spec.name, spans, limit) for number in query.partitions}
             present = {number: copy for number, copy in copies.items() if copy is not None}
             found = [entry for entries, _ in present.values() for entry in entries]
             return QueryResult(
                 in_order(found, spans, limit), frozenset(present), max((age for _, age in present.values()), default=0)
             )
-        tasks = {number: self._engine.tasks.get((unit, number)) for number in question.partitions}
+        tasks = {number: self._engine.tasks.get((subtopology, number)) for number in query.partitions}
         stores = {number: task.stores[spec.name] for number, task in tasks.items() if task and task.is_loaded}
-        asked = ((store, span) for store in stores.values() for span in spans)
-        found = [entry for store, span in asked for entry in store.committed(*span, limit)]
+        remaining = ((store, span) for store in stores.values() for span in spans)
+        found = [entry for store, span in remaining for entry in store.committed(*span, limit)]
         return QueryResult(in_order(found, spans, limit), frozenset(stores))
 
 
@@ -275,40 +277,49 @@ class OtherWorkers:
         self._session = session
         self._network = this_network()
 
-    async def ask(self, store: str, unit: str, question: StoreQuery) -> list[QueryResult]:
+    async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
         """Return what other workers have. Those that do not answer are left out, because their tasks will move.
 
         Raises OTTLA-CONNECT-FAILED if a worker cannot be reached from here.
         """
-        owners = self._copies(unit, question) if question.of_copies else self._owners(store, unit, question)
-        questions = {address: replace(question, partitions=numbers) for address, numbers in owners.items()}
-        parts = await asyncio.gather(*(self._ask(address, store, asked) for address, asked in questions.items()))
-        return [part for part in parts if part is not None]
+        owners = self._copies(subtopology, query) if query.of_copies else self._owners(store, subtopology, query)
+        queries = {address: replace(query, partitions=numbers) for address, numbers in owners.items()}
+        results = await asyncio.gather(
+            *(self._query(address, store, remaining) for address, remaining in queries.items())
+        )
+        return [result for result in results if result is not None]
 
-    def _owners(self, store: str, unit: str, question: StoreQuery) -> Mapping[str, frozenset[int]]:
+    def _owners(self, store: str, subtopology: str, query: StoreQuery) -> Mapping[str, frozenset[int]]:
         found: defaultdict[str, set[int]] = defaultdict(set)
-        for number in question.partitions:
-            if (owner := self._registry.owner(unit, number)) is not None:
+        for number in query.partitions:
+            if (owner := self._registry.owner(subtopology, number)) is not None:
                 found[self._address(owner, f"partition {number} of the store {store}")].add(number)
         return {address: frozenset(numbers) for address, numbers in found.items()}
 
-    def _copies(self, unit: str, question: StoreQuery) -> Mapping[str, frozenset[int]]:
+    def _copies(self, subtopology: str, query: StoreQuery) -> Mapping[str, frozenset[int]]:
         """Return who has a copy of each partition. If several have one, chance decides, as not all may be complete."""
         holders: defaultdict[int, list[str]] = defaultdict(list)
         for entry in self._registry.entries.values():
             for task in entry.tasks:
-                if task.state == STANDBY and task.topic == unit and entry.address is not None and self._reaches(entry):
+                if (
+                    task.state == STANDBY
+                    and task.topic == subtopology
+                    and entry.address is not None
+                    and self._reaches(entry)
+                ):
                     holders[task.partition].append(entry.address)
         found: defaultdict[str, set[int]] = defaultdict(set)
-        for number in question.partitions & holders.keys():
+        for number in query.partitions & holders.keys():
             found[random.choice(holders[number])].add(number)
         return {address: frozenset(numbers) for address, numbers in found.items()}
 
-    def silent(self, unit: str, partitions: Iterable[int]) -> WorkerEntry | None:
+    def unresponsive(self, subtopology: str, partitions: Iterable[int]) -> WorkerEntry | None:
         """Return a worker that has one of these partitions, as far as is known, and is not loading it."""
         for number in partitions:
-            owner = self._registry.owner(unit, number)
-            if owner is not None and any(task[:3] == (unit, number, RUNNING) for task in map(astuple, owner.tasks)):
+            owner = self._registry.owner(subtopology, number)
+            if owner is not None and any(
+                task[:3] == (subtopology, number, RUNNING) for task in map(astuple, owner.tasks)
+            ):
                 return owner
         return None
 
@@ -344,13 +355,13 @@ class OtherWorkers:
             )
         return owner.address
 
-    async def _ask(self, address: str, store: str, question: StoreQuery) -> QueryResult | None:
+    async def _query(self, address: str, store: str, query: StoreQuery) -> QueryResult | None:
         try:
             peer = await self._peer(address)
             async with self._session.post(
                 f"{peer.url}{PATH}{store}",
                 ssl=peer.tls,
-                data=msgspec.msgpack.encode(question),
+                data=msgspec.msgpack.encode(query),
                 headers=await self._login(),
                 timeout=RESPONSE_LIMIT,
             ) as response:

@@ -11,7 +11,7 @@ import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, Producer, TopicExists
 
-from ..dsl.graph import Graph
+from ..dsl.graph import Topology
 from ..runtime.engine import Engine
 from ..runtime.transactional_engine import TransactionalEngine
 from ..runtime.watermarks import MaxEventTime
@@ -44,7 +44,7 @@ class Announcer:
     """Writes the entry that ``describe`` returns whenever it changes.
 
     Set ``changed`` if the tasks may have changed. The program, and what each of the ``stores`` means, is written once.
-    ``news`` returns what the other workers must learn of the input topics.
+    ``time_updates`` returns what the other workers must learn of the input topics.
     """
 
     def __init__(
@@ -52,9 +52,9 @@ class Announcer:
         client: Client,
         describe: Callable[[], WorkerEntry],
         stores: Mapping[str, str],
-        news: Callable[[], Mapping[str, MaxEventTime]] = dict,
+        time_updates: Callable[[], Mapping[str, MaxEventTime]] = dict,
     ) -> None:
-        self._news = news
+        self._time_updates = time_updates
         self._client = client
         self._stores = stores
         self._describe = describe
@@ -88,7 +88,7 @@ class Announcer:
                 if self._is_due(entry, loop.time()):
                     await producer.send(topic, msgspec.json.encode(entry), key=entry.worker.encode())
                     self._written, self._written_s = entry, loop.time()
-                for name, newest in self._news().items():
+                for name, newest in self._time_updates().items():
                     await producer.send(topic, msgspec.json.encode(newest), key=NEWEST + name.encode())
             except OttlaError as error:
                 if not error.retriable:
@@ -118,7 +118,9 @@ def _without_lag(entry: WorkerEntry) -> WorkerEntry:
 class Description:
     """A worker's description of itself."""
 
-    def __init__(self, graph: Graph, worker: str, consumer: GroupConsumer[bytes, bytes], address: str | None) -> None:
+    def __init__(
+        self, graph: Topology, worker: str, consumer: GroupConsumer[bytes, bytes], address: str | None
+    ) -> None:
         self._graph = graph
         self._worker = worker
         self._consumer = consumer
@@ -132,8 +134,8 @@ class Description:
         """Return the present entry. ``standbys`` are the tasks of which this worker has a copy."""
         lags: Counter[tuple[str, int]] = Counter()
         known = self._consumer.lag()
-        for place in self._consumer.assignment:
-            lags[self._graph.unit_of(place.topic), place.partition] += known.get(place) or 0
+        for partition in self._consumer.assignment:
+            lags[self._graph.subtopology_of(partition.topic), partition.partition] += known.get(partition) or 0
         tasks = [TaskEntry(*task, _state(engine, task), lag) for task, lag in sorted(lags.items())]
         tasks += [TaskEntry(*task, STANDBY, 0) for task in sorted(standbys)]
         return WorkerEntry(
@@ -150,8 +152,8 @@ class Description:
         )
 
 
-def _state(engine: Engine | TransactionalEngine, place: tuple[str, int]) -> str:
+def _state(engine: Engine | TransactionalEngine, task_key: tuple[str, int]) -> str:
     if not isinstance(engine, TransactionalEngine):
         return RUNNING
-    task = engine.tasks.get(place)
+    task = engine.tasks.get(task_key)
     return RUNNING if task is not None and task.is_loaded else LOADING

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from ..dsl.graph import PASSAGE
+from ..dsl.graph import REPARTITION_SUFFIX
 
 SUFFIX = "-roster"
 STORE = b"store "
@@ -33,7 +33,7 @@ class TaskEntry(msgspec.Struct, frozen=True):
     lag: int
 
 
-class UnitProgram(msgspec.Struct, frozen=True):
+class SubtopologyEntry(msgspec.Struct, frozen=True):
     """The part of a program for topics whose records meet: the stores that it keeps, and the topics that it writes."""
 
     topics: tuple[str, ...]
@@ -43,7 +43,7 @@ class UnitProgram(msgspec.Struct, frozen=True):
     @property
     def parts(self) -> frozenset[str]:
         """All of it in words, without topics between two tasks."""
-        reads = {f"reads {topic}" for topic in self.topics if not topic.endswith(PASSAGE)}
+        reads = {f"reads {topic}" for topic in self.topics if not topic.endswith(REPARTITION_SUFFIX)}
         return frozenset(
             reads | {f"has the store {store}" for store in self.stores} | {f"writes {topic}" for topic in self.outputs}
         )
@@ -63,7 +63,7 @@ class WorkerEntry(msgspec.Struct, frozen=True):
     network: str
     address: str | None
     tasks: tuple[TaskEntry, ...]
-    program: tuple[UnitProgram, ...] = ()
+    program: tuple[SubtopologyEntry, ...] = ()
     has_tls: bool = False  # its port answers TLS
     format: int = 2  # of the records that it writes to repartition topics
 

@@ -11,7 +11,7 @@ from ottla.client.administration.group_descriptions import GroupDescription
 from ottla.client.administration.permissions import check_permission
 
 from ..runtime.watermarks import InputProgress, MaxEventTime
-from .entries import NEWEST, PROGRAM, STANDBY, STORE, SUFFIX, UnitProgram, WorkerEntry
+from .entries import NEWEST, PROGRAM, STANDBY, STORE, SUFFIX, SubtopologyEntry, WorkerEntry
 
 log = logging.getLogger("ottla.streams")
 
@@ -24,7 +24,7 @@ class WorkerRegistry:
     def __init__(self) -> None:
         self.entries: dict[bytes, WorkerEntry] = {}
         self.stores: dict[str, str] = {}
-        self.program: tuple[UnitProgram, ...] = ()
+        self.program: tuple[SubtopologyEntry, ...] = ()
         self.newest: dict[str, MaxEventTime] = {}  # as it was written last
         self.progress = InputProgress()  # also with what this worker has seen
 
@@ -43,7 +43,7 @@ class WorkerRegistry:
                 self.newest[topic] = msgspec.json.decode(record.value or b"", type=MaxEventTime)
                 self.progress.note(topic, self.newest[topic])
             elif record.key == PROGRAM:
-                self.program = msgspec.json.decode(record.value or b"", type=tuple[UnitProgram, ...])
+                self.program = msgspec.json.decode(record.value or b"", type=tuple[SubtopologyEntry, ...])
             else:
                 self.entries[record.key] = msgspec.json.decode(record.value or b"", type=WorkerEntry)
         except msgspec.MsgspecError:  # removed, or not of a worker
@@ -63,7 +63,7 @@ class WorkerRegistry:
         tasks = (task for entry in self.entries.values() for task in entry.tasks)
         return {(task.topic, task.partition) for task in tasks if task.state == STANDBY}
 
-    def news(self, *, with_times: bool) -> dict[str, MaxEventTime]:
+    def time_updates(self, *, with_times: bool) -> dict[str, MaxEventTime]:
         """Return the input topics of which the roster does not say yet whether they are live, or their newest time."""
         known = {topic: self.newest.get(topic) for topic in self.progress.newest}
         return {
@@ -86,10 +86,10 @@ class WorkerRegistry:
 
 async def read_registry(client: Client, app: str) -> list[WorkerEntry]:
     """Return the present entries, or none if the application has no roster. Raises OttlaError."""
-    return list((await read_whole(client, app)).entries.values())
+    return list((await read_snapshot(client, app)).entries.values())
 
 
-async def read_whole(client: Client, app: str) -> WorkerRegistry:
+async def read_snapshot(client: Client, app: str) -> WorkerRegistry:
     """Return the present roster, which is empty before the first worker has run. Raises OttlaError."""
     registry = WorkerRegistry()
     if app + SUFFIX in {topic.name for topic in await client.admin.list_topics(current=True)}:

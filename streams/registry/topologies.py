@@ -7,31 +7,33 @@ from collections.abc import Collection, Iterable, Mapping
 
 from ottla.client import Client, OttlaError
 
-from ..dsl.graph import Graph
-from .entries import FORMAT, UnitProgram, WorkerEntry
-from .reader import WorkerRegistry, read_whole
+from ..dsl.graph import Topology
+from .entries import FORMAT, SubtopologyEntry, WorkerEntry
+from .reader import WorkerRegistry, read_snapshot
 
 log = logging.getLogger("ottla.streams")
 
 OLDER_POLL_S = 1.0
 
-Program = tuple[UnitProgram, ...]
+Program = tuple[SubtopologyEntry, ...]
 
 
-def program_of(graph: Graph) -> Program:
+def program_of(graph: Topology) -> Program:
     """Return what a program does, by unit. Functions are left out, since any release may change them."""
     stores: defaultdict[str, list[str]] = defaultdict(list)
     for spec in graph.stores.values():
         if (topic := graph.changelogs.get(spec.changelog)) is not None:
-            stores[graph.unit_of(topic)].append(f"{spec.name} ({spec.meaning})" if spec.meaning else spec.name)
+            stores[graph.subtopology_of(topic)].append(f"{spec.name} ({spec.meaning})" if spec.meaning else spec.name)
     return tuple(
-        UnitProgram(tuple(sorted(topics)), tuple(sorted(stores[unit])), tuple(sorted(graph.outputs_of(unit))))
-        for unit, topics in sorted(graph.units.items())
+        SubtopologyEntry(
+            tuple(sorted(topics)), tuple(sorted(stores[subtopology])), tuple(sorted(graph.outputs_of(subtopology)))
+        )
+        for subtopology, topics in sorted(graph.subtopologies.items())
     )
 
 
 def _parts(program: Program) -> frozenset[str]:
-    return frozenset(part for unit in program for part in unit.parts)
+    return frozenset(part for subtopology in program for part in subtopology.parts)
 
 
 def _listed(parts: Iterable[str]) -> str:
@@ -76,11 +78,11 @@ async def running_programs(client: Client, app: str, registry: WorkerRegistry) -
     return {entry.program: entry.host for entry in await _running(client, app, entries)}
 
 
-async def until_no_older_format(client: Client, graph: Graph) -> None:
+async def until_no_older_format(client: Client, graph: Topology) -> None:
     """Wait while workers run that could not read this one's repartition topics. Raises OttlaError."""
     has_logged = False
-    while graph.passages:
-        entries = (await read_whole(client, graph.app)).entries.values()
+    while graph.repartition_topics:
+        entries = (await read_snapshot(client, graph.app)).entries.values()
         older = await _running(client, graph.app, [entry for entry in entries if entry.format < FORMAT])
         if not older:
             return
@@ -95,7 +97,7 @@ async def until_no_older_format(client: Client, graph: Graph) -> None:
         await asyncio.sleep(OLDER_POLL_S)
 
 
-async def check_program(client: Client, graph: Graph, registry: WorkerRegistry) -> list[str]:
+async def check_program(client: Client, graph: Topology, registry: WorkerRegistry) -> list[str]:
     """Compare a program with those of the running workers, and return how they differ. Raises OTTLA-NAME-IN-USE."""
     own, differences = program_of(graph), []
     for other, host in (await running_programs(client, graph.app, registry)).items():

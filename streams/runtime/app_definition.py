@@ -2,7 +2,7 @@
 
 from typing import Any, Protocol
 
-from ..dsl.graph import Graph, Resource
+from ..dsl.graph import Resource, Topology
 from ..errors import OnError
 from ..queries.service import QueryService
 from ..steps.topic_limits import TopicLimits
@@ -17,7 +17,7 @@ class AppDefinition(Protocol):
     """
 
     name: str
-    graph: Graph
+    graph: Topology
     on_error: OnError
     idle_policy: IdlePolicy
     has_files: bool

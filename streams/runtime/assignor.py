@@ -10,7 +10,7 @@ import msgspec
 
 from ottla.client.group.assignors import TopicPartition
 
-from ..registry.entries import UnitProgram
+from ..registry.entries import SubtopologyEntry
 
 TaskKey = tuple[str, int]
 """A unit of topics and a partition number."""
@@ -46,14 +46,14 @@ class WorkerSubscription(msgspec.Struct, frozen=True):
     * ``ready``: the tasks of others that it has copied.
     """
 
-    program: tuple[UnitProgram, ...]
+    program: tuple[SubtopologyEntry, ...]
     copies: tuple[tuple[str, int, float], ...] = ()
     heavy: tuple[TaskKey, ...] = ()
     ready: tuple[TaskKey, ...] = ()
 
 
 class TaskAssignor:
-    """Assigns whole tasks. ``on_done`` returns what the assignor must know of this worker.
+    """Assigns whole tasks. ``subscription`` returns what the assignor must know of this worker.
 
     Each worker gets as many tasks as the others, give or take one. Of the present tasks, as few as possible move. A
     worker first gives a task up, and the next rebalance assigns it to the other. A task that moves goes to the newest
@@ -70,86 +70,88 @@ class TaskAssignor:
 
     def __init__(
         self,
-        on_done: Callable[[], WorkerSubscription],
+        subscription: Callable[[], WorkerSubscription],
         wants_rebalance: Callable[[], bool] = lambda: False,
         leaves: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._on_done = on_done
+        self._subscription = subscription
         self.wants_rebalance = wants_rebalance
         self.leaves = leaves
 
     def user_data(self) -> bytes:
         """Return what the assignor of another worker must know of this one."""
-        return msgspec.msgpack.encode(self._on_done())
+        return msgspec.msgpack.encode(self._subscription())
 
     def assign(
         self, members: Mapping[str, AssignorMember], partitions: Mapping[str, int]
     ) -> dict[str, frozenset[TopicPartition]]:
         """Return the partitions of each member. ``partitions`` has the number of partitions of each topic."""
-        told = {name: self._read(members[name]) for name in sorted(members)}
-        unit_of = _units(unit for one in told.values() for unit in one.program)
+        subscriptions = {name: self._read(members[name]) for name in sorted(members)}
+        subtopology_of = _subtopologies(subtopology for one in subscriptions.values() for subtopology in one.program)
         tasks: defaultdict[TaskKey, list[TopicPartition]] = defaultdict(list)
         for topic, count in partitions.items():
             for number in range(count):
-                tasks[unit_of.get(topic, topic), number].append(TopicPartition(topic, number))
+                tasks[subtopology_of.get(topic, topic), number].append(TopicPartition(topic, number))
         owners = _owners(members)
         holders = _holders(owners, tasks)
-        target = _balanced(told, tasks, holders, _takers(told, unit_of, holders))
+        target = _balanced(subscriptions, tasks, holders, _eligible_workers(subscriptions, subtopology_of, holders))
         given: dict[str, set[TopicPartition]] = {name: set() for name in members}
         for task, name in target.items():
             topics = members[name].topics
             given[name].update(
-                place for place in tasks[task] if place.topic in topics and owners.get(place, name) == name
+                partition
+                for partition in tasks[task]
+                if partition.topic in topics and owners.get(partition, name) == name
             )
-        return {name: frozenset(places) for name, places in given.items()}
+        return {name: frozenset(assigned) for name, assigned in given.items()}
 
     def _read(self, member: AssignorMember) -> WorkerSubscription:
         try:
             return msgspec.msgpack.decode(member.user_data, type=WorkerSubscription)
         except msgspec.MsgspecError:  # nothing
-            return WorkerSubscription(self._on_done().program)
+            return WorkerSubscription(self._subscription().program)
 
 
-def _units(units: Iterable[UnitProgram]) -> dict[str, str]:
+def _subtopologies(subtopologies: Iterable[SubtopologyEntry]) -> dict[str, str]:
     """Return the unit of each topic: the first of the topics that meet, be it only in one of several releases."""
     found: dict[str, str] = {}
-    for unit in frozenset(units):
-        together = {found.get(topic, topic) for topic in unit.topics}
-        found.update(dict.fromkeys(unit.topics, min(together)))
+    for subtopology in frozenset(subtopologies):
+        together = {found.get(topic, topic) for topic in subtopology.topics}
+        found.update(dict.fromkeys(subtopology.topics, min(together)))
         found.update({topic: min(together) for topic, first in found.items() if first in together})
     return found
 
 
-def _takers(
-    told: Mapping[str, WorkerSubscription], unit_of: Mapping[str, str], holders: Mapping[TaskKey, str]
+def _eligible_workers(
+    subscriptions: Mapping[str, WorkerSubscription], subtopology_of: Mapping[str, str], holders: Mapping[TaskKey, str]
 ) -> EligibleWorkers:
     """Return the function that tells which workers may get a task."""
     parts: defaultdict[str, defaultdict[str, frozenset[str]]] = defaultdict(lambda: defaultdict(frozenset))
-    for name, one in told.items():
-        for unit in one.program:
-            parts[unit_of[unit.topics[0]]][name] |= unit.parts | {*unit.topics}
+    for name, one in subscriptions.items():
+        for subtopology in one.program:
+            parts[subtopology_of[subtopology.topics[0]]][name] |= subtopology.parts | {*subtopology.topics}
 
     @cache
-    def of(unit: str, least: frozenset[str] | None) -> frozenset[str]:
-        known = parts[unit]
+    def of(subtopology: str, least: frozenset[str] | None) -> frozenset[str]:
+        known = parts[subtopology]
         if least is not None:
             return frozenset(name for name, some in known.items() if some >= least)
         return frozenset(name for name, some in known.items() if not any(some < other for other in known.values()))
 
     ready: defaultdict[TaskKey, set[str]] = defaultdict(set)
-    for name, one in told.items():
+    for name, one in subscriptions.items():
         for task in one.ready:
             ready[task].add(name)
-    heavy = {task for one in told.values() for task in one.heavy}
+    heavy = {task for one in subscriptions.values() for task in one.heavy}
 
-    def takers(task: TaskKey) -> frozenset[str]:
+    def eligible(task: TaskKey) -> frozenset[str]:
         if task in holders:
             able = of(task[0], parts[task[0]][holders[task]])
             return able & ready[task] if task in heavy else able
         able = of(task[0], None)
         return able & ready[task] or able
 
-    return takers
+    return eligible
 
 
 def _owners(members: Mapping[str, AssignorMember]) -> dict[TopicPartition, str]:
@@ -157,18 +159,18 @@ def _owners(members: Mapping[str, AssignorMember]) -> dict[TopicPartition, str]:
     found: dict[TopicPartition, tuple[int, str]] = {}
     for name in sorted(members):
         generation = members[name].generation
-        for place in members[name].owned:
+        for partition in members[name].owned:
             claim = (-1 if generation is None else generation), name
-            if place not in found or claim[0] > found[place][0]:
-                found[place] = claim
-    return {place: name for place, (_, name) in found.items()}
+            if partition not in found or claim[0] > found[partition][0]:
+                found[partition] = claim
+    return {partition: name for partition, (_, name) in found.items()}
 
 
 def _holders(owners: Mapping[TopicPartition, str], tasks: Mapping[TaskKey, list[TopicPartition]]) -> dict[TaskKey, str]:
     """Return the member that has most of each task."""
     found = {}
-    for task, places in tasks.items():
-        held = Counter(owners[place] for place in places if place in owners)
+    for task, assigned in tasks.items():
+        held = Counter(owners[partition] for partition in assigned if partition in owners)
         if held:
             found[task] = min(held, key=lambda name: (-held[name], name))
     return found
@@ -179,59 +181,59 @@ def _spread(task: TaskKey) -> tuple[int, str]:
     return task[1], task[0]
 
 
-def _copies(told: Mapping[str, WorkerSubscription]) -> dict[TaskKey, list[str]]:
+def _copies(subscriptions: Mapping[str, WorkerSubscription]) -> dict[TaskKey, list[str]]:
     """Return which members have files of each task, the newest first."""
     found: defaultdict[TaskKey, list[tuple[float, str]]] = defaultdict(list)
-    for name, one in told.items():
-        for unit, number, time_s in one.copies:
-            found[unit, number].append((time_s, name))
+    for name, one in subscriptions.items():
+        for subtopology, number, time_s in one.copies:
+            found[subtopology, number].append((time_s, name))
     newest = operator.itemgetter(0)
     return {task: [name for _, name in sorted(some, key=newest, reverse=True)] for task, some in found.items()}
 
 
-def evened(told: Mapping[str, WorkerSubscription], holders: Mapping[TaskKey, str]) -> dict[TaskKey, str]:
+def evened(subscriptions: Mapping[str, WorkerSubscription], holders: Mapping[TaskKey, str]) -> dict[TaskKey, str]:
     """Return an even assignment of tasks that all have a holder."""
-    unit_of = _units(unit for one in told.values() for unit in one.program)
-    return _balanced(told, holders, holders, _takers(told, unit_of, holders))
+    subtopology_of = _subtopologies(subtopology for one in subscriptions.values() for subtopology in one.program)
+    return _balanced(subscriptions, holders, holders, _eligible_workers(subscriptions, subtopology_of, holders))
 
 
 def _balanced(
-    told: Mapping[str, WorkerSubscription],
+    subscriptions: Mapping[str, WorkerSubscription],
     all_tasks: Iterable[TaskKey],
     holders: Mapping[TaskKey, str],
-    takers: EligibleWorkers,
+    eligible: EligibleWorkers,
 ) -> dict[TaskKey, str]:
     """Assign tasks evenly. A holder keeps what it has, unless another worker has fewer tasks and may take one."""
-    names, tasks, copies = list(told), sorted(all_tasks, key=_spread), _copies(told)
+    names, tasks, copies = list(subscriptions), sorted(all_tasks, key=_spread), _copies(subscriptions)
     given: dict[str, list[TaskKey]] = {name: [] for name in names}
     for task in tasks:
         if task in holders:
             given[holders[task]].append(task)
     fair = len(tasks) // len(names)
     for task in sorted((task for task in tasks if task not in holders), key=lambda task: task not in copies):
-        able = [name for name in names if name in takers(task)] or names
+        able = [name for name in names if name in eligible(task)] or names
         near = [name for name in copies.get(task, ()) if name in able and len(given[name]) <= fair]
-        poor = [name for name in able if len(given[name]) < fair]
-        name = next(iter(near + poor), None) or min(able, key=lambda name: len(given[name]))
+        least_loaded = [name for name in able if len(given[name]) < fair]
+        name = next(iter(near + least_loaded), None) or min(able, key=lambda name: len(given[name]))
         given[name].append(task)
-    while _move_one(given, copies, takers):
+    while _move_one(given, copies, eligible):
         pass
     return {task: name for name, some in given.items() for task in some}
 
 
 def _move_one(
-    given: Mapping[str, list[TaskKey]], copies: Mapping[TaskKey, Sequence[str]], takers: EligibleWorkers
+    given: Mapping[str, list[TaskKey]], copies: Mapping[TaskKey, Sequence[str]], eligible: EligibleWorkers
 ) -> bool:
     """Move a task from a worker with many to one with few. Returns False if that makes nothing more even."""
     order = sorted(given, key=lambda name: len(given[name]))
-    for rich in reversed(order):
-        for poor in order:
-            if len(given[rich]) - len(given[poor]) < 2:
+    for loaded in reversed(order):
+        for least_loaded in order:
+            if len(given[loaded]) - len(given[least_loaded]) < 2:
                 break
-            movable = [task for task in given[rich] if poor in takers(task)]
+            movable = [task for task in given[loaded] if least_loaded in eligible(task)]
             if movable:
-                task = ([task for task in movable if poor in copies.get(task, ())] or movable)[-1]
-                given[rich].remove(task)
-                given[poor].append(task)
+                task = ([task for task in movable if least_loaded in copies.get(task, ())] or movable)[-1]
+                given[loaded].remove(task)
+                given[least_loaded].append(task)
                 return True
     return False

@@ -35,16 +35,16 @@ class GroupInputs:
         batch, self._read = self._read, None
         return (batch,)
 
-    def is_at_end(self, place: TopicPartitionKey) -> bool:
-        return is_at_end(self._consumer, *place)
+    def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
+        return is_at_end(self._consumer, *topic_partition)
 
-    def pause(self, place: TopicPartitionKey) -> None:
-        if place in self._consumer.assignment:
-            self._consumer.pause(place)
+    def pause(self, topic_partition: TopicPartitionKey) -> None:
+        if topic_partition in self._consumer.assignment:
+            self._consumer.pause(topic_partition)
 
-    def resume(self, place: TopicPartitionKey) -> None:
-        if place in self._consumer.assignment:
-            self._consumer.resume(place)
+    def resume(self, topic_partition: TopicPartitionKey) -> None:
+        if topic_partition in self._consumer.assignment:
+            self._consumer.resume(topic_partition)
 
     async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
         await self._consumer.commit(offsets)
@@ -73,14 +73,14 @@ class ProducerOutputs:
                 return
             self._waiting.popleft()
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         self._push()
         while self._waiting:
             await self._producer.flush()
             self._push()
 
     async def stored(self) -> None:
-        await self.room()
+        await self.wait_for_capacity()
         sent = list(self._sent)
         await self._producer.flush()
         for future in sent:

@@ -36,10 +36,10 @@ class Inputs(Protocol):
     async def read(self) -> Sequence[InputBatch]:
         """Return the next records, with one batch for each partition. Waits for at least one."""
 
-    def pause(self, place: TopicPartitionKey) -> None:
+    def pause(self, topic_partition: TopicPartitionKey) -> None:
         """Return no more records of a partition until ``resume``."""
 
-    def resume(self, place: TopicPartitionKey) -> None:
+    def resume(self, topic_partition: TopicPartitionKey) -> None:
         """Undo ``pause``."""
 
     async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
@@ -49,7 +49,7 @@ class Inputs(Protocol):
 class AcknowledgedOutputs(Outputs, Protocol):
     """Outputs that tell when records are stored."""
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until there is room for more records. Raises OttlaError if some cannot be sent."""
 
     async def stored(self) -> None:
@@ -99,7 +99,7 @@ class Engine:
             await asyncio.gather(*work, return_exceptions=True)
             self._failed.cancel()
             try:
-                await self.give_up(list(self.tasks))
+                await self.revoke(list(self.tasks))
             except OttlaError as error:  # the first error says more
                 log.warning("The last records are not committed, and will be handled again: %s", error)
 
@@ -109,59 +109,67 @@ class Engine:
                 await self._feed(batch)
 
     async def _feed(self, batch: InputBatch) -> None:
-        place = batch.place
-        task = self.tasks.get(place)
+        topic_partition = batch.topic_partition
+        task = self.tasks.get(topic_partition)
         if task is None:
-            task = self.tasks[place] = self._begin(place)
-        while batch.offsets and self.tasks.get(place) is task:
+            task = self.tasks[topic_partition] = self._begin(topic_partition)
+        while batch.offsets and self.tasks.get(topic_partition) is task:
             some, batch = batch.split(self._batch_sizer.records)
             self._batch_sizer.begin()
             task.feed(some)
             self._batch_sizer.end(len(some.offsets))
             if task.failures.stopped is not None:
                 raise task.failures.stopped
-            if task.is_full and place not in self._paused:
-                self._paused.add(place)
-                self._inputs.pause(place)
-            await self._outputs.room()
+            if task.is_full and topic_partition not in self._paused:
+                self._paused.add(topic_partition)
+                self._inputs.pause(topic_partition)
+            await self._outputs.wait_for_capacity()
             await asyncio.sleep(0)  # let asynchronous functions, commits and heartbeats run
 
-    def _begin(self, place: TopicPartitionKey) -> Task:
+    def _begin(self, topic_partition: TopicPartitionKey) -> Task:
         app = self._app
         failures = FailureHandler(self._outputs, app.dead_letters, self.counts, app.limits)
-        parts = TaskContext(self._outputs, failures, app.on_error, partial(self._moved, place), self.counts)
-        parts.is_test, parts.now_ms, parts.limits = self._is_test, app.limits.now_ms, app.limits
-        return Task(app.graph, place[0], parts)
+        context = TaskContext(self._outputs, failures, app.on_error, partial(self._moved, topic_partition), self.counts)
+        context.is_test, context.now_ms, context.limits = self._is_test, app.limits.now_ms, app.limits
+        return Task(app.graph, topic_partition[0], context)
 
-    def _moved(self, place: TopicPartitionKey) -> None:
+    def _moved(self, topic_partition: TopicPartitionKey) -> None:
         self.moved.set()
-        task = self.tasks.get(place)
+        task = self.tasks.get(topic_partition)
         if task is None:
             return
         if task.failures.stopped is not None and not self._failed.done():
             self._failed.set_exception(task.failures.stopped)
-        elif place in self._paused and not task.is_full:
-            self._paused.discard(place)
-            self._inputs.resume(place)
+        elif topic_partition in self._paused and not task.is_full:
+            self._paused.discard(topic_partition)
+            self._inputs.resume(topic_partition)
 
     async def _commit_forever(self) -> None:
         while True:
             await asyncio.sleep(COMMIT_S)
             await self.commit(list(self.tasks))
 
-    async def commit(self, places: Collection[TopicPartitionKey]) -> None:
+    async def commit(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Store the positions of these tasks, once everything sent before is acknowledged. Raises OttlaError."""
         async with self._committing:
-            positions = {place: task.position for place in places if (task := self.tasks.get(place)) is not None}
+            positions = {
+                topic_partition: task.position
+                for topic_partition in topic_partitions
+                if (task := self.tasks.get(topic_partition)) is not None
+            }
             changed = {
-                place: position
-                for place, position in positions.items()
-                if position is not None and position != self.tasks[place].committed
+                topic_partition: position
+                for topic_partition, position in positions.items()
+                if position is not None and position != self.tasks[topic_partition].committed
             }
             if not changed:
                 return
             await self._outputs.stored()
-            changed = {place: position for place, position in changed.items() if place in self.tasks}  # not lost since
+            changed = {
+                topic_partition: position
+                for topic_partition, position in changed.items()
+                if topic_partition in self.tasks
+            }  # not lost since
             try:
                 await self._inputs.commit(changed)
             except OttlaError as error:
@@ -169,13 +177,13 @@ class Engine:
                     raise
                 log.warning("A commit failed; the next one includes it: %s", error)
                 return
-            for place, position in changed.items():
-                if (task := self.tasks.get(place)) is not None:
+            for topic_partition, position in changed.items():
+                if (task := self.tasks.get(topic_partition)) is not None:
                     task.committed = position
 
-    async def give_up(self, places: Collection[TopicPartitionKey]) -> None:
+    async def revoke(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Finish and commit the tasks of these partitions, because others get them or the worker stops."""
-        tasks = [self.tasks[place] for place in places if place in self.tasks]
+        tasks = [self.tasks[topic_partition] for topic_partition in topic_partitions if topic_partition in self.tasks]
         try:
             async with asyncio.timeout(LAST_CALLS_S):
                 while any(task.is_busy and task.failures.stopped is None for task in tasks):
@@ -184,13 +192,13 @@ class Engine:
         except TimeoutError:
             log.warning("Some calls did not end within %g s. Another worker makes them again.", LAST_CALLS_S)
         try:
-            await self.commit(places)
+            await self.commit(topic_partitions)
         finally:
-            self.lose(places)
+            self.lose(topic_partitions)
 
-    def lose(self, places: Collection[TopicPartitionKey]) -> None:
+    def lose(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Drop the tasks of these partitions, because others may already have them."""
-        for place in places:
-            self._paused.discard(place)
-            if (task := self.tasks.pop(place, None)) is not None:
+        for topic_partition in topic_partitions:
+            self._paused.discard(topic_partition)
+            if (task := self.tasks.pop(topic_partition, None)) is not None:
                 task.drop()

@@ -173,9 +173,9 @@ async def http_port(
         await authorize()
         return await while_authorized(request, handler, authorize)
 
-    served = web.Application(middlewares=[problems, guard])
-    served.add_routes([web.get("/metrics", metrics), web.get("/health/live", live), *routes])
-    runner = web.AppRunner(served, access_log=None, shutdown_timeout=LAST_REQUESTS_S, handler_cancellation=True)
+    application = web.Application(middlewares=[problems, guard])
+    application.add_routes([web.get("/metrics", metrics), web.get("/health/live", live), *routes])
+    runner = web.AppRunner(application, access_log=None, shutdown_timeout=LAST_REQUESTS_S, handler_cancellation=True)
     host, number = parse_address(address)
     async with serving(runner, tls) as port:
         try:

@@ -111,14 +111,14 @@ class Channels:
     ) -> None:
         self.topic = topic
         self._counts = senders
-        self.has_one_unit = len(senders) == 1
+        self.has_one_subtopology = len(senders) == 1
         self._saved = saved
         self._store = store
         self._by_name: dict[str, Channel] = {}
         self.all: list[Channel] = []  # by rank
-        for unit, count in senders.items():
+        for subtopology, count in senders.items():
             for number in range(count):
-                self._channel(channel_of(unit, number))
+                self._channel(channel_of(subtopology, number))
         for key in list(saved):
             if key.startswith(f"{topic} ") and key.split()[1] in self._counts:
                 self._channel(key.removeprefix(f"{topic} "))
@@ -128,9 +128,13 @@ class Channels:
     def _channel(self, name: str) -> Channel:
         channel = self._by_name.get(name)
         if channel is None:
-            unit, _, number = name.rpartition(" ")
+            subtopology, _, number = name.rpartition(" ")
             # Ranks must not depend on the order in which channels become known.
-            rank = sorted(self._counts).index(unit) << 32 | int(number) if unit in self._counts else -len(self.all) - 1
+            rank = (
+                sorted(self._counts).index(subtopology) << 32 | int(number)
+                if subtopology in self._counts
+                else -len(self.all) - 1
+            )
             time_ms = known_watermark(self._saved.get(f"{self.topic} {name}", NEVER))
             channel = self._by_name[name] = Channel(name, rank, time_ms)
             self.all = sorted(self._by_name.values(), key=lambda each: each.rank)
@@ -381,7 +385,7 @@ class InputMerger:
         self._tables = {topic for topic in self._plain if topic in task.graph.tables and not task.has_own_times(topic)}
         # Records wait for the open windows of other tasks only among equals. A stream would otherwise wait for a grace.
         only = next(iter(channels.values())) if channels and len(self._ranks) == 1 and not self._is_single else None
-        self._sorted = only if only is not None and only.has_one_unit else None
+        self._sorted = only if only is not None and only.has_one_subtopology else None
         self._last_topic = ""
         self._complete_ms = NEVER
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from ottla.client import Client, ConfigError, OttlaError, TopicExists
 from ottla.client.records import TopicPartitionKey
 
-from ..dsl.graph import Graph
+from ..dsl.graph import Topology
 from ..steps.topic_limits import NO_LIMIT_MS
 
 log = logging.getLogger("ottla.streams")
@@ -45,20 +45,22 @@ class InternalTopicLayout(NamedTuple):
         return self.counts
 
 
-def internal_configs(graph: Graph) -> dict[str, Mapping[str, object]]:
+def internal_configs(graph: Topology) -> dict[str, Mapping[str, object]]:
     """Return the settings of each internal topic."""
-    return {**dict.fromkeys(graph.passages, PASSAGE), **dict.fromkeys(graph.changelogs, CHANGELOG)}
+    return {**dict.fromkeys(graph.repartition_topics, PASSAGE), **dict.fromkeys(graph.changelogs, CHANGELOG)}
 
 
-def layout_of(graph: Graph, present: Mapping[str, int]) -> InternalTopicLayout:
+def layout_of(graph: Topology, present: Mapping[str, int]) -> InternalTopicLayout:
     """Return the layout of an application. ``present`` has the topics that exist, with their numbers of partitions.
 
     A new internal topic gets as many partitions as the other topics of its unit, or else as the largest input.
     """
     layout = InternalTopicLayout({}, {})
-    most = max((present.get(topic, 1) for topic in graph.topics if topic not in graph.passages), default=1)
-    for unit, topics in graph.units.items():
-        changelogs = [changelog for changelog, topic in graph.changelogs.items() if graph.unit_of(topic) == unit]
+    most = max((present.get(topic, 1) for topic in graph.topics if topic not in graph.repartition_topics), default=1)
+    for subtopology, topics in graph.subtopologies.items():
+        changelogs = [
+            changelog for changelog, topic in graph.changelogs.items() if graph.subtopology_of(topic) == subtopology
+        ]
         known = {topic: present[topic] for topic in (*topics, *changelogs) if topic in present}
         layout.counts.update(dict.fromkeys((*topics, *changelogs), next(iter(known.values()), most)))
         if len(set(known.values())) > 1:
@@ -67,18 +69,18 @@ def layout_of(graph: Graph, present: Mapping[str, int]) -> InternalTopicLayout:
     return layout
 
 
-def _conflict(graph: Graph, known: Mapping[str, int]) -> tuple[str, ConfigError]:
+def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigError]:
     """Return the topic at fault and the error for a unit whose topics have these numbers of partitions."""
     inputs = {topic: count for topic, count in known.items() if topic not in internal_configs(graph)}
     stores = {spec.name: known[spec.changelog] for spec in graph.stores.values() if spec.changelog in known}
     each = ", ".join(f"{topic} {count}" for topic, count in known.items())
     if len(set(stores.values())) == 1:
-        store, parts = next(iter(stores.items()))
+        store, store_count = next(iter(stores.items()))
         for topic, count in inputs.items():
-            if count != parts:
+            if count != store_count:
                 return topic, ConfigError(
-                    f"{topic} has {count} partitions, but the store {store} was built with {parts}. Its keys are in "
-                    "other partitions now, so the results would be wrong.",
+                    f"{topic} has {count} partitions, but the store {store} was built with {store_count}. "
+                    "Its keys are in other partitions now, so the results would be wrong.",
                     hint=f"To keep the store, put .repartition() behind app.stream({topic!r}, ...); for a table, "
                     f"write app.stream({topic!r}, ...).repartition().table({topic!r}). Or begin anew with: "
                     "ottla streams reset",
@@ -94,7 +96,7 @@ def _conflict(graph: Graph, known: Mapping[str, int]) -> tuple[str, ConfigError]
     )
 
 
-async def create_internal_topics(client: Client, graph: Graph) -> Mapping[str, int]:
+async def create_internal_topics(client: Client, graph: Topology) -> Mapping[str, int]:
     """Create the topics that are missing. Returns the number of partitions of each topic that the application reads.
 
     Raises ConfigError, and errors of the client.
@@ -114,14 +116,16 @@ async def create_internal_topics(client: Client, graph: Graph) -> Mapping[str, i
 class PartitionWatch:
     """Follows the numbers of partitions while a worker runs. ``counts`` has them by topic."""
 
-    def __init__(self, client: Client, graph: Graph, counts: Mapping[str, int]) -> None:
+    def __init__(self, client: Client, graph: Topology, counts: Mapping[str, int]) -> None:
         self._cluster = client.cluster
         self._graph = graph
         self.counts = counts
         self._stateful = frozenset(
-            topic for unit in graph.changelogs.values() for topic in graph.units[graph.unit_of(unit)]
+            topic
+            for subtopology in graph.changelogs.values()
+            for topic in graph.subtopologies[graph.subtopology_of(subtopology)]
         )
-        self._keyed_inputs = self._stateful.difference(graph.passages)
+        self._keyed_inputs = self._stateful.difference(graph.repartition_topics)
         self._is_due = asyncio.Event()
 
     async def run(self) -> None:
@@ -142,11 +146,15 @@ class PartitionWatch:
             await self._refresh(self._keyed_inputs)
         return self.counts
 
-    def usable(self, places: Collection[TopicPartitionKey]) -> list[TopicPartitionKey]:
+    def usable(self, topic_partitions: Collection[TopicPartitionKey]) -> list[TopicPartitionKey]:
         """Return those of the assigned partitions that a task can handle. For the others ``run`` soon raises."""
-        if any(number >= self.counts[topic] for topic, number in places):
+        if any(number >= self.counts[topic] for topic, number in topic_partitions):
             self._is_due.set()
-        return [place for place in places if place[0] not in self._stateful or place[1] < self.counts[place[0]]]
+        return [
+            topic_partition
+            for topic_partition in topic_partitions
+            if topic_partition[0] not in self._stateful or topic_partition[1] < self.counts[topic_partition[0]]
+        ]
 
     async def _refresh(self, topics: Collection[str]) -> None:
         try:
@@ -165,14 +173,14 @@ ReadCommittedOffsets = Callable[[], Awaitable[Mapping[Any, int | None]]]
 """Returns the group's committed offsets of this worker's partitions."""
 
 
-async def trim_forever(client: Client, graph: Graph, committed: ReadCommittedOffsets) -> None:
+async def trim_forever(client: Client, graph: Topology, committed: ReadCommittedOffsets) -> None:
     """Delete the records of passages that are handled, as nothing else limits these topics. Runs until cancelled."""
     done: dict[tuple[str, int], int] = {}
-    while graph.passages:
+    while graph.repartition_topics:
         await asyncio.sleep(TRIM_S)
         try:
             for (topic, partition), offset in (await committed()).items():
-                if topic in graph.passages and offset is not None and done.get((topic, partition)) != offset:
+                if topic in graph.repartition_topics and offset is not None and done.get((topic, partition)) != offset:
                     await client.admin.delete_records(topic, {partition: offset})
                     done[topic, partition] = offset
         except OttlaError as error:  # the next round tries again

@@ -60,6 +60,6 @@ def known_watermark(time_ms: int) -> int:
     return NEVER if time_ms == IDLE else time_ms
 
 
-def channel_of(unit: str, number: int) -> str:
+def channel_of(subtopology: str, number: int) -> str:
     """Return the name of a task's channel."""
-    return f"{unit} {number}"
+    return f"{subtopology} {number}"

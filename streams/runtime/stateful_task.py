@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 from ottla.client import OttlaError
 
-from ..dsl.graph import Graph
+from ..dsl.graph import Topology
 from ..outputs import Outputs
-from ..rows import made_rows
+from ..rows import synthetic_rows
 from ..state.changelog import FEW_RECORDS, TIMES, Changelogs, StoreRestorer
 from ..state.storage import TaskStorage
 from ..state.store import Store
@@ -34,24 +34,24 @@ class TaskInputs(NamedTuple):
 
 
 class StatefulTask:
-    """The task of one unit and partition number. ``make_parts`` gets its stores and its event times.
+    """The task of one unit and partition number. ``make_context`` gets its stores and its event times.
 
     After an aborted transaction, ``roll_back`` returns to the state of the last commit.
     """
 
     def __init__(
         self,
-        graph: Graph,
-        unit: str,
+        graph: Topology,
+        subtopology: str,
         number: int,
-        make_parts: Callable[[dict[str, Store[Any, Any]], dict[str, int]], TaskContext],
+        make_context: Callable[[dict[str, Store[Any, Any]], dict[str, int]], TaskContext],
         storage: TaskStorage,
         inputs: TaskInputs,
     ) -> None:
         self._inputs = inputs
-        self.unit, self.number = unit, number
+        self.subtopology, self.number = subtopology, number
         self._graph = graph
-        self._make_parts = make_parts
+        self._make_context = make_context
         self.storage = storage
         self._loadings: list[StoreRestorer] = []
         self._times: dict[str, int] = {}  # as they were committed
@@ -64,20 +64,20 @@ class StatefulTask:
 
     def _begin(self, stores: dict[str, Store[Any, Any]]) -> None:
         graph, inputs = self._graph, self._inputs
-        self._parts = parts = self._make_parts(stores, dict(self._times))
-        parts.channel = channel_of(self.unit, self.number)
-        self.steps = Task(graph, self.unit, parts)
+        self._context = context = self._make_context(stores, dict(self._times))
+        context.channel = channel_of(self.subtopology, self.number)
+        self.steps = Task(graph, self.subtopology, context)
         channels = {}
-        for topic in inputs.inbox.queues.keys() & graph.passages:
-            store = parts.store(graph.ordered[topic]) if topic in graph.ordered else None
-            channels[topic] = Channels(topic, inputs.senders(topic), parts.times, store, parts.now_ms())
+        for topic in inputs.inbox.queues.keys() & graph.repartition_topics:
+            store = context.store(graph.ordered[topic]) if topic in graph.ordered else None
+            channels[topic] = Channels(topic, inputs.senders(topic), context.times, store, context.now_ms())
         channels = dict(sorted(channels.items()))
         self.merge = InputMerger(self.steps, self.number, inputs.inbox, channels, inputs.may_have_more, inputs.progress)
 
     @property
     def stores(self) -> dict[str, Store[Any, Any]]:
         """The task's part of each store, by name."""
-        return self._parts.stores
+        return self._context.stores
 
     # --- loading -----------------------------------------------------------------------------------------------------
 
@@ -136,7 +136,7 @@ class StatefulTask:
     async def _load_store(self, store: Store[Any, Any], changelogs: Changelogs) -> None:
         loading = StoreRestorer(store.spec, self.number, self.storage, store.load)
         self._loadings.append(loading)
-        await loading.go_on(changelogs, await changelogs.bounds(loading.topic, self.number))
+        await loading.restore(changelogs, await changelogs.bounds(loading.topic, self.number))
         assert loading.position is not None
         self._positions[loading.topic] = loading.position
         if store.spec.keeps_times:
@@ -146,7 +146,7 @@ class StatefulTask:
 
     def write_changes(self, outputs: Outputs) -> None:
         """Send what has changed in the stores since the last commit."""
-        times = self._parts.times
+        times = self._context.times
         self.merge.save()
         for store in self.stores.values():
             changes = list(store.changes())
@@ -154,8 +154,8 @@ class StatefulTask:
                 changes.append((TIMES, json.dumps(times).encode()))
             if changes:
                 keys, values = zip(*changes, strict=True)
-                nows = [self._parts.now_ms()] * len(keys)
-                rows = made_rows(store.spec.changelog, keys, values, nows, [()] * len(keys))
+                nows = [self._context.now_ms()] * len(keys)
+                rows = synthetic_rows(store.spec.changelog, keys, values, nows, [()] * len(keys))
                 outputs.send(store.spec.changelog, rows, rows, self.number)
                 self._sent[store.spec.changelog] = len(changes)
 
@@ -164,32 +164,32 @@ class StatefulTask:
 
         With ``are_wanted``, ordered topics get marks even if the watermark has not moved.
         """
-        parts = self._parts
-        for topic, time_ms in parts.marks.items():
-            if self._marks.get(topic) != time_ms or (are_wanted and topic in parts.ordered):
+        context = self._context
+        for topic, time_ms in context.marks.items():
+            if self._marks.get(topic) != time_ms or (are_wanted and topic in context.ordered):
                 complete_ms, pending_ms = self.merge.progress(now_ms)
-                if topic in parts.ordered and (own_ms := self.steps.pending_ms(topic)) is not None:
+                if topic in context.ordered and (own_ms := self.steps.pending_ms(topic)) is not None:
                     pending_ms = min(pending_ms, own_ms)
-                mark = WatermarkRecord(parts.channel, time_ms, complete_ms, pending_ms, now_ms, topic in parts.sent)
-                rows = made_rows(topic, [None], [None], [now_ms], [mark.headers])
+                mark = WatermarkRecord(context.channel, time_ms, complete_ms, pending_ms, now_ms, topic in context.sent)
+                rows = synthetic_rows(topic, [None], [None], [now_ms], [mark.headers])
                 for number in range(partitions[topic]):
                     outputs.send(topic, rows, rows, number)
 
     @property
     def has_sent(self) -> bool:
         """Whether the open transaction has records of this task for an ordered topic."""
-        return bool(self._parts.sent)
+        return bool(self._context.sent)
 
     @property
     def feeds_ordered(self) -> bool:
         """Whether other tasks may wait for the marks of this one."""
-        return any(topic in self._parts.ordered for topic in self._parts.marks)
+        return any(topic in self._context.ordered for topic in self._context.marks)
 
     @property
-    def has_news(self) -> bool:
+    def has_changes(self) -> bool:
         """Whether a commit would write something, although no record came."""
-        parts, stores = self._parts, self.stores.values()
-        return parts.marks != self._marks or parts.times != self._times or any(store.is_changed for store in stores)
+        context, stores = self._context, self.stores.values()
+        return context.marks != self._marks or context.times != self._times or any(store.is_changed for store in stores)
 
     @property
     def changed_bytes(self) -> float:
@@ -198,8 +198,8 @@ class StatefulTask:
 
     def commit(self) -> None:
         """Note that the present state is durable in the cluster."""
-        self._times, self._marks = dict(self._parts.times), dict(self._parts.marks)
-        self._parts.sent.clear()
+        self._times, self._marks = dict(self._context.times), dict(self._context.marks)
+        self._context.sent.clear()
         for store in self.stores.values():
             store.commit()
         times = json.dumps(self._times).encode()

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
-from ..dsl.graph import Graph
+from ..dsl.graph import Topology
 from ..rows import InputBatch, rows_of
 from ..steps.calls import CallStep
 from ..steps.send import SendStep
@@ -17,10 +17,10 @@ class Task:
     the order depend on the size of the batch, so such a topic is fed one record at a time.
     """
 
-    def __init__(self, graph: Graph, unit: str, parts: TaskContext, only: str | None = None) -> None:
+    def __init__(self, graph: Topology, subtopology: str, context: TaskContext, only: str | None = None) -> None:
         self.graph = graph
-        self._entries, self._steps = graph.steps_for(unit, parts, only)
-        self.failures = parts.failures
+        self._entries, self._steps = graph.steps_for(subtopology, context, only)
+        self.failures = context.failures
         self._calls = [step for step in self._steps if isinstance(step, CallStep)]
         self._serial = {topic for topic, sources in self._entries.items() if _meet_again(sources)}
         for step in self._steps:

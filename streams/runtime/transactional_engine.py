@@ -47,7 +47,7 @@ INBOX_MAX = 20_000
 class TransactionOutputs(Outputs, Protocol):
     """Outputs of one transaction."""
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until there is room for more records."""
 
     def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
@@ -60,13 +60,13 @@ class TransactionalIO(Protocol):
     async def read(self) -> Sequence[InputBatch]:
         """Return the next records, with one batch for each partition. Waits for at least one."""
 
-    def is_at_end(self, place: TopicPartitionKey) -> bool:
+    def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
         """Whether all records of a partition were read, as far as is known."""
 
-    def pause(self, place: TopicPartitionKey) -> None:
+    def pause(self, topic_partition: TopicPartitionKey) -> None:
         """Return no more records of a partition until ``resume``."""
 
-    def resume(self, place: TopicPartitionKey) -> None:
+    def resume(self, topic_partition: TopicPartitionKey) -> None:
         """Undo ``pause``."""
 
     def begin(self) -> AbstractAsyncContextManager[TransactionOutputs]:
@@ -86,7 +86,7 @@ class TransactionalIO(Protocol):
         """Yield all records of a topic: first those that are there, then nothing once, then new ones for ever."""
 
 
-class _Current:
+class _CurrentOutputs:
     """The outputs of the present transaction. What is sent while none is open belongs to the next one."""
 
     def __init__(self) -> None:
@@ -138,8 +138,10 @@ class TransactionalEngine:
         self._now_ms = now_ms
         self._storages = storages
         self._is_test = is_test
-        self._units = self._graph.units
-        self._units_before = {topic: sorted(self._graph.units_before(topic)) for topic in self._graph.passages}
+        self._subtopologies = self._graph.subtopologies
+        self._subtopologies_before = {
+            topic: sorted(self._graph.subtopologies_before(topic)) for topic in self._graph.repartition_topics
+        }
         self._progress = InputProgress() if progress is None else progress
         warns = set(self._graph.topics) - self._graph.tables if self._graph.follows_time else set[str]()
         time = TimeContext(
@@ -148,12 +150,12 @@ class TransactionalEngine:
         self._time = time if self._graph.has_watermarks else None
         self._are_marks_wanted = False
         self._marked_ms = 0
-        self._current = _Current()
+        self._current = _CurrentOutputs()
         self._reading: asyncio.Task[Sequence[InputBatch]] | None = None
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._read: list[InputBatch] = []  # what was read before ``lose``, and is not in an inbox yet
-        self._leaving = 0  # calls of ``give_up`` that wait
-        self._is_hurried = False
+        self._revocations = 0  # calls of ``give_up`` that wait
+        self._must_commit = False
         self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
         self._has_lost = False  # whether results of a task that is gone wait for the commit
         self._ticked_s = -inf
@@ -162,7 +164,7 @@ class TransactionalEngine:
         self._inboxes: dict[TopicPartitionKey, Inbox] = {}
         self.tasks: dict[TopicPartitionKey, StatefulTask] = {}  # by unit and partition number
         self.counts: dict[str, Counts] = {}
-        self._whole = {topic: GlobalTable(spec) for topic, spec in self._graph.whole.items()}
+        self._global_tables = {topic: GlobalTable(spec) for topic, spec in self._graph.global_tables.items()}
         self._following: list[asyncio.Task[None]] = []
         self.is_ending = False
         self.large: set[TopicPartitionKey] = set()  # the tasks with large stores that this worker had at its end
@@ -176,61 +178,61 @@ class TransactionalEngine:
 
     # --- the group ---------------------------------------------------------------------------------------------------
 
-    def assign(self, places: Collection[TopicPartitionKey]) -> None:
+    def assign(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Begin the tasks whose partitions all belong to this worker now."""
-        self._owned.update((topic, number) for topic, number in places)
-        for topic, number in places:
-            unit = self._graph.unit_of(topic)
-            is_whole = all((other, number) in self._owned for other in self._units[unit])
-            if is_whole and (unit, number) not in self.tasks:
-                storage = self._storages(unit, number)
+        self._owned.update((topic, number) for topic, number in topic_partitions)
+        for topic, number in topic_partitions:
+            subtopology = self._graph.subtopology_of(topic)
+            is_whole = all((other, number) in self._owned for other in self._subtopologies[subtopology])
+            if is_whole and (subtopology, number) not in self.tasks:
+                storage = self._storages(subtopology, number)
                 may_have_more = partial(self._may_have_more, number)
-                inputs = TaskInputs(self._inbox((unit, number)), may_have_more, self._senders, self._progress)
-                task = StatefulTask(self._graph, unit, number, self._make_parts, storage, inputs)
-                self.tasks[unit, number] = task
-                task.start(self._transactional_io.changelogs, self._news.set)
+                inputs = TaskInputs(self._inbox((subtopology, number)), may_have_more, self._senders, self._progress)
+                task = StatefulTask(self._graph, subtopology, number, self._make_context, storage, inputs)
+                self.tasks[subtopology, number] = task
+                task.start(self._transactional_io.changelogs, self._wakeup.set)
 
-    async def give_up(self, places: Collection[TopicPartitionKey]) -> None:
+    async def revoke(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """End the tasks of these partitions after the open transaction, because other workers get them."""
-        self._leaving += 1  # no transaction begins meanwhile
-        self._is_hurried = True
-        self._news.set()
+        self._revocations += 1  # no transaction begins meanwhile
+        self._must_commit = True
+        self._wakeup.set()
         try:
             await self._current.is_over.wait()
-            self.lose(places)
+            self.lose(topic_partitions)
         finally:
-            self._leaving -= 1
+            self._revocations -= 1
 
-    def lose(self, places: Collection[TopicPartitionKey]) -> None:
+    def lose(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Drop the tasks of these partitions, because other workers may already have them."""
-        self._drop_read(places)
-        for topic, number in places:
-            place = self._graph.unit_of(topic), number
+        self._drop_read(topic_partitions)
+        for topic, number in topic_partitions:
+            topic_partition = self._graph.subtopology_of(topic), number
             self._owned.discard((topic, number))
             self._paused.discard((topic, number))
-            if (inbox := self._inboxes.get(place)) is not None:
+            if (inbox := self._inboxes.get(topic_partition)) is not None:
                 inbox.clear(topic)
-            if (task := self.tasks.pop(place, None)) is not None:
+            if (task := self.tasks.pop(topic_partition, None)) is not None:
                 self._has_lost |= bool(self._current.waiting) or not self._current.is_over.is_set()
                 task.drop()
-                self._news.set()
+                self._wakeup.set()
 
-    def _drop_read(self, places: Collection[TopicPartitionKey]) -> None:
+    def _drop_read(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Forget what was just read of these partitions. If they come back, it comes again."""
         reading = self._reading
         if reading is not None and reading.done() and not reading.cancelled() and reading.exception() is None:
             self._read += reading.result()
             self._reading = None
-            self._news.set()  # so that the rest is taken
-        self._read = [batch for batch in self._read if batch.place not in places]
+            self._wakeup.set()  # so that the rest is taken
+        self._read = [batch for batch in self._read if batch.topic_partition not in topic_partitions]
 
-    def _make_parts(self, stores: dict[str, Store[Any, Any]], times: dict[str, int]) -> TaskContext:
+    def _make_context(self, stores: dict[str, Store[Any, Any]], times: dict[str, int]) -> TaskContext:
         app = self._app
         return TaskContext(
             self._current,
             FailureHandler(self._current, app.dead_letters, self.counts, app.limits),
             app.on_error,
-            self._news.set,
+            self._wakeup.set,
             self.counts,
             stores,
             app.limits,
@@ -239,16 +241,16 @@ class TransactionalEngine:
             self._now_ms,
             times,
             ordered=self._graph.ordered,
-            whole=self._whole,
+            global_tables=self._global_tables,
         )
 
-    def _inbox(self, place: TopicPartitionKey) -> Inbox:
-        if place not in self._inboxes:
-            self._inboxes[place] = Inbox(self._units[place[0]])
-        return self._inboxes[place]
+    def _inbox(self, topic_partition: TopicPartitionKey) -> Inbox:
+        if topic_partition not in self._inboxes:
+            self._inboxes[topic_partition] = Inbox(self._subtopologies[topic_partition[0]])
+        return self._inboxes[topic_partition]
 
     def _senders(self, topic: str) -> dict[str, int]:
-        return {unit: self._partitions[unit] for unit in self._units_before[topic]}
+        return {subtopology: self._partitions[subtopology] for subtopology in self._subtopologies_before[topic]}
 
     # --- the loop ----------------------------------------------------------------------------------------------------
 
@@ -263,12 +265,12 @@ class TransactionalEngine:
     def refresh(self) -> None:
         """Look at the clock soon."""
         self._ticked_s = -inf
-        self._news.set()
+        self._wakeup.set()
 
     def _want_marks(self) -> None:
         if any(task.feeds_ordered for task in self._loaded()):
             self._are_marks_wanted = True
-            self._news.set()
+            self._wakeup.set()
 
     def _waits_for_marks(self) -> bool:
         return bool(self._graph.ordered) and any(task.merge.waits_for_marks for task in self._loaded())
@@ -279,11 +281,11 @@ class TransactionalEngine:
         try:
             await self._load_global_tables()
             while True:
-                if self._leaving:
+                if self._revocations:
                     await asyncio.sleep(0)
                     continue
                 self._check_global_tables()
-                self._take()
+                self._fill_inboxes()
                 self._tick()
                 if self._waits_for_marks():
                     self._progress.request_marks()
@@ -308,7 +310,7 @@ class TransactionalEngine:
         finally:
             self.is_ending = True
             self._progress.listeners.remove(self._want_marks)
-            self.large = {place for place, task in self.tasks.items() if task.is_heavy}
+            self.large = {topic_partition for topic_partition, task in self.tasks.items() if task.is_heavy}
             for following in self._following:
                 following.cancel()
             if self._reading is not None:
@@ -318,10 +320,10 @@ class TransactionalEngine:
 
     async def _load_global_tables(self) -> None:
         """Read the tables of which this worker has all partitions, and follow their changes from then on."""
-        loaded = {topic: asyncio.Event() for topic in self._whole}
+        loaded = {topic: asyncio.Event() for topic in self._global_tables}
         self._following = [asyncio.create_task(self._follow(topic, event)) for topic, event in loaded.items()]
         for following in self._following:
-            following.add_done_callback(lambda _: self._news.set())
+            following.add_done_callback(lambda _: self._wakeup.set())
         for event, following in zip(loaded.values(), self._following, strict=True):
             waiting = asyncio.create_task(event.wait())
             await asyncio.wait([waiting, following], return_when=asyncio.FIRST_COMPLETED)
@@ -330,9 +332,9 @@ class TransactionalEngine:
 
     async def _follow(self, topic: str, is_loaded: asyncio.Event) -> None:
         async for batches in self._transactional_io.follow(topic):
-            self._whole[topic].put(batches)
+            self._global_tables[topic].put(batches)
             self._ticked_s = -inf  # steps may look for changes at once
-            self._news.set()
+            self._wakeup.set()
             if not batches:
                 is_loaded.set()  # the first time
 
@@ -343,8 +345,8 @@ class TransactionalEngine:
 
     def _has_work(self) -> bool:
         """Whether a transaction would write something."""
-        has_news = self._are_marks_wanted or any(task.has_news or task.steps.is_busy for task in self._loaded())
-        return has_news or bool(self._current.waiting) or self._has_records()
+        has_changes = self._are_marks_wanted or any(task.has_changes or task.steps.is_busy for task in self._loaded())
+        return has_changes or bool(self._current.waiting) or self._has_records()
 
     def _has_records(self) -> bool:
         """Whether a task could handle a record now."""
@@ -352,7 +354,11 @@ class TransactionalEngine:
 
     def _awaits_end(self) -> bool:
         """Whether records may wait for another partition to reach its end, which it can without returning a record."""
-        waiting = ((place[1], inbox.counts) for place, inbox in self._inboxes.items() if any(inbox.counts.values()))
+        waiting = (
+            (topic_partition[1], inbox.counts)
+            for topic_partition, inbox in self._inboxes.items()
+            if any(inbox.counts.values())
+        )
         empty = ((topic, number) for number, counts in waiting for topic, count in counts.items() if not count)
         return not all(map(self._transactional_io.is_at_end, empty))
 
@@ -360,26 +366,26 @@ class TransactionalEngine:
         """Wait for records, a loaded task, the end of a call, or the timeout."""
         if self._reading is None:
             self._reading = asyncio.create_task(self._transactional_io.read())
-            self._reading.add_done_callback(lambda _: self._news.set())
+            self._reading.add_done_callback(lambda _: self._wakeup.set())
         try:
             async with asyncio.timeout(timeout_s):
-                await self._news.wait()
+                await self._wakeup.wait()
         except TimeoutError:
             return
-        self._news.clear()
+        self._wakeup.clear()
 
-    def _take(self) -> None:
+    def _fill_inboxes(self) -> None:
         """Put what was read into the inboxes."""
         read, self._read = self._read, []
         if self._reading is not None and self._reading.done():
             done, self._reading = self._reading, None
             read += done.result()
         for batch in read:
-            inbox = self._inbox((self._graph.unit_of(batch.topic), batch.partition))
+            inbox = self._inbox((self._graph.subtopology_of(batch.topic), batch.partition))
             inbox.add(batch, self._now_ms())
-            if inbox.counts[batch.topic] > INBOX_MAX and batch.place not in self._paused:
-                self._paused.add(batch.place)
-                self._transactional_io.pause(batch.place)
+            if inbox.counts[batch.topic] > INBOX_MAX and batch.topic_partition not in self._paused:
+                self._paused.add(batch.topic_partition)
+                self._transactional_io.pause(batch.topic_partition)
 
     def _may_have_more(self, number: int, topic: str) -> bool:
         is_taken = self._reading is None or not self._reading.done()
@@ -395,8 +401,8 @@ class TransactionalEngine:
         due_ms = min((due_ms for steps in ready if (due_ms := steps.due_ms) is not None), default=None)
         return None if due_ms is None else max(TICK_S, (due_ms - self._now_ms()) / 1000)
 
-    def _has_handled_all(self, place: TopicPartitionKey, topic: str) -> bool:
-        return not self._inbox(place).counts[topic] and not self._may_have_more(place[1], topic)
+    def _has_handled_all(self, topic_partition: TopicPartitionKey, topic: str) -> bool:
+        return not self._inbox(topic_partition).counts[topic] and not self._may_have_more(topic_partition[1], topic)
 
     def _tick(self) -> None:
         """Let steps that depend on time notice that time passes."""
@@ -404,15 +410,15 @@ class TransactionalEngine:
         if self._time is None or now_s - self._ticked_s < TICK_S:
             return
         # In a test, new marks at each look at the clock would keep the workers busy for ever.
-        looks_at_inputs, self._ticked_s = not self._is_test or self._ticked_s == -inf, now_s
+        checks_idleness, self._ticked_s = not self._is_test or self._ticked_s == -inf, now_s
         if not self._is_test:
             now_ms -= now_ms % MARK_MS
             if now_ms != self._marked_ms:
                 self._marked_ms = now_ms
                 self._want_marks()
         for task in self._loaded():
-            if looks_at_inputs:
-                task.steps.notice_idle(now_ms, partial(self._has_handled_all, (task.unit, task.number)))
+            if checks_idleness:
+                task.steps.notice_idle(now_ms, partial(self._has_handled_all, (task.subtopology, task.number)))
             task.steps.tick()
             if task.steps.failures.stopped is not None:
                 raise task.steps.failures.stopped
@@ -439,7 +445,7 @@ class TransactionalEngine:
                 finally:
                     self._current.close()
         finally:
-            self._is_hurried = False
+            self._must_commit = False
         self._is_slow = self._has_lost = False
         for task in self._loaded():
             task.commit()
@@ -451,10 +457,10 @@ class TransactionalEngine:
         while True:
             await self._handle(outputs, began_s + COMMIT_S)
             until_s = began_s + (COMMIT_S if self._has_records() else QUIET_COMMIT_S)
-            if self._is_hurried or until_s - loop.time() < 1e-6:  # a shorter timeout ends before the clock moves
+            if self._must_commit or until_s - loop.time() < 1e-6:  # a shorter timeout ends before the clock moves
                 break
             await self._wait(until_s - loop.time())
-            self._take()
+            self._fill_inboxes()
             self._tick()
         await self._until_calls_end()
 
@@ -470,30 +476,30 @@ class TransactionalEngine:
             self._check(task)
             task.write_changes(outputs)
             task.write_marks(outputs, self._partitions, now_ms, are_wanted=are_wanted)
-        await outputs.room()
+        await outputs.wait_for_capacity()
         await self._follow_partitions()
         # Records read since then belong to the next transaction. From here to the commit no other task runs.
-        self._take()
+        self._fill_inboxes()
         left = [inbox.unhandled(number) for (_, number), inbox in self._inboxes.items()]
-        outputs.consumed_up_to({place: offset for some in left for place, offset in some.items()})
+        outputs.consumed_up_to({topic_partition: offset for some in left for topic_partition, offset in some.items()})
 
     async def _handle(self, outputs: TransactionOutputs | None, until_s: float) -> None:
         """Let all tasks handle what they can handle now, in turns, until this time of the loop."""
         loop, idle = asyncio.get_running_loop(), 0
         while idle < len(self.tasks) and loop.time() < until_s:
-            place = next(iter(self.tasks))
-            task = self.tasks[place] = self.tasks.pop(place)  # the others come first next time
+            topic_partition = next(iter(self.tasks))
+            task = self.tasks[topic_partition] = self.tasks.pop(topic_partition)  # the others come first next time
             idle += 1
-            if self._handle_some(place, task):
+            if self._handle_some(topic_partition, task):
                 idle = 0
                 if outputs is not None:
-                    await outputs.room()
+                    await outputs.wait_for_capacity()
                 if sum(each.changed_bytes for each in self.tasks.values()) > self._app.memory_bytes / 4:
-                    self._is_hurried = True
+                    self._must_commit = True
                     return
                 await asyncio.sleep(0)  # let reading go on
 
-    def _handle_some(self, place: TopicPartitionKey, task: StatefulTask) -> bool:
+    def _handle_some(self, topic_partition: TopicPartitionKey, task: StatefulTask) -> bool:
         """Let a task handle its next records. Returns False if there are none."""
         if not task.is_loaded or task.steps.is_full:
             return False
@@ -508,7 +514,7 @@ class TransactionalEngine:
         if not count:
             return False
         task.batch_sizer.end(count)
-        for topic, unread in self._inbox(place).counts.items():
+        for topic, unread in self._inbox(topic_partition).counts.items():
             if (topic, task.number) in self._paused and unread < INBOX_MAX // 2:
                 self._paused.discard((topic, task.number))
                 self._transactional_io.resume((topic, task.number))
@@ -519,7 +525,7 @@ class TransactionalEngine:
 
     def _check(self, task: StatefulTask) -> None:
         if task.must_start_again:
-            raise TransactionAborted(f"the file of {task.unit}-{task.number} is damaged, so it is restored.")
+            raise TransactionAborted(f"the file of {task.subtopology}-{task.number} is damaged, so it is restored.")
         if task.steps.failures.stopped is not None:
             raise task.steps.failures.stopped
 
@@ -532,10 +538,10 @@ class TransactionalEngine:
                 self._check(task)
             if not (steps := sorted({name for task in self.tasks.values() for name in task.steps.busy_steps})):
                 return
-            self._news.clear()
+            self._wakeup.clear()
             try:
                 async with asyncio.timeout_at(began_s + limit_s):
-                    await self._news.wait()
+                    await self._wakeup.wait()
             except TimeoutError:
                 message = "The commit has waited %g s for a call of %s, and so have all other records of this worker."
                 log.warning(f"{message} The step's option timeout limits that.", limit_s, " and ".join(steps))
@@ -555,6 +561,6 @@ class TransactionalEngine:
         self._has_lost = False
         for task in self.tasks.values():
             if task.must_start_again:
-                task.start(self._transactional_io.changelogs, self._news.set)
+                task.start(self._transactional_io.changelogs, self._wakeup.set)
             else:
                 task.roll_back()

@@ -51,7 +51,7 @@ log = logging.getLogger("ottla.streams")
 BEATS_PER_SESSION = 8
 
 
-class _Pulse(threading.Thread):
+class _HeartbeatThread(threading.Thread):
     """Sends heartbeats as long as the event loop does not call ``alive``."""
 
     def __init__(self, servers: str, consumer: GroupConsumer[Any, Any], session_s: float) -> None:
@@ -86,19 +86,19 @@ class _Pulse(threading.Thread):
 @asynccontextmanager
 async def kept_alive(servers: str, consumer: GroupConsumer[Any, Any], session_s: float) -> AsyncIterator[None]:
     """Keep the consumer in its group, whatever blocks this event loop. A thread sends its heartbeats then."""
-    pulse = _Pulse(servers, consumer, session_s)
+    heartbeat_thread = _HeartbeatThread(servers, consumer, session_s)
 
     async def beat() -> None:
         while True:
-            pulse.alive()
-            await asyncio.sleep(pulse.pause_s / 2)
+            heartbeat_thread.alive()
+            await asyncio.sleep(heartbeat_thread.pause_s / 2)
 
     beating = asyncio.create_task(beat())
-    pulse.start()
+    heartbeat_thread.start()
     try:
         yield
     finally:
-        pulse.ended.set()
+        heartbeat_thread.ended.set()
         beating.cancel()
 
 
@@ -182,7 +182,7 @@ class ApplicationWorker:
                 protocol="classic",  # sessions of the other one last 45 s
                 session_timeout_s=SESSION_S,
                 instance_id=self._name if self._stores else None,  # so that a restart soon gets its tasks back
-                assignors=(TaskAssignor(self._tell, self._wants_rebalance, self._leaves),),
+                assignors=(TaskAssignor(self._subscription, self._wants_rebalance, self._leaves),),
                 on_assigned=self._assign,
                 on_revoked=self._give_up,
                 on_lost=self._lose,
@@ -209,7 +209,7 @@ class ApplicationWorker:
                 client,
                 lambda: description.entry(engine, standbys.ready if standbys else (), has_tls=tls.context is not None),
                 stores,
-                partial(self._registry.news, with_times=not app.idle_policy.wall_clock),
+                partial(self._registry.time_updates, with_times=not app.idle_policy.wall_clock),
             )
             run_beside(self._announcer.run(), opened)
             await until_no_older_format(client, app.graph)
@@ -237,8 +237,8 @@ class ApplicationWorker:
         assert engine is not None
         routes: Sequence[web.RouteDef] = ()
         if isinstance(engine, TransactionalEngine) and app.graph.stores:
-            responses = self._make_responses(engine, partitions, opened)
-            routes = [*store_routes(responses, Events(client)), copy_route(self._file)]
+            service = self._make_query_service(engine, partitions, opened)
+            routes = [*store_routes(service, Events(client)), copy_route(self._file)]
         if self._http is not None:
             metrics = StreamsMetrics(app.name, engine, lambda: sum(lag or 0 for lag in consumer.lag().values()))
             check = partial(authenticator.check, operation="read", resource=f"group:{app.name}", is_strict=False)
@@ -284,24 +284,24 @@ class ApplicationWorker:
             app, transactional_io, partitions, wall_clock_ms, storages, progress=self._registry.progress
         )
 
-    def _make_responses(
+    def _make_query_service(
         self, engine: TransactionalEngine, partitions: Mapping[str, int], opened: AsyncExitStack
     ) -> QueryService:
         app, standbys = self._app, self._standbys
         assert self._others is not None
         read = standbys.read if standbys is not None else lambda *_: None
-        responses = QueryService(app.graph, engine, partitions, self._others, wall_clock_ms, read)
-        app.query_services.append(responses)
-        opened.callback(app.query_services.remove, responses)
-        return responses
+        service = QueryService(app.graph, engine, partitions, self._others, wall_clock_ms, read)
+        app.query_services.append(service)
+        opened.callback(app.query_services.remove, service)
+        return service
 
-    def _tell(self) -> WorkerSubscription:
+    def _subscription(self) -> WorkerSubscription:
         """Return what the assignor must know of this worker."""
         engine, standbys = self.engine, self._standbys
         if self._stores is None or standbys is None or not isinstance(engine, TransactionalEngine):
             return WorkerSubscription(self._program)
         files = tuple((*task, time_s) for task, time_s in copies(self._stores).items())
-        heavy = tuple(place for place, task in engine.tasks.items() if task.is_heavy)
+        heavy = tuple(task_key for task_key, task in engine.tasks.items() if task.is_heavy)
         return WorkerSubscription(self._program, files, heavy, tuple(standbys.ready))
 
     def _wants_rebalance(self) -> bool:
@@ -312,9 +312,9 @@ class ApplicationWorker:
         large = self.engine.large if isinstance(self.engine, TransactionalEngine) else set[TopicPartitionKey]()
         return large <= self._registry.copied
 
-    def _file(self, unit: str, number: int) -> TaskFile | None:
+    def _file(self, subtopology: str, number: int) -> TaskFile | None:
         """Return the file of a task, for workers that copy it."""
-        task = self.engine.tasks.get((unit, number)) if isinstance(self.engine, TransactionalEngine) else None
+        task = self.engine.tasks.get((subtopology, number)) if isinstance(self.engine, TransactionalEngine) else None
         if task is None or not task.is_loaded or not isinstance(task.storage, TaskFile):
             return None
         return task.storage
@@ -326,18 +326,18 @@ class ApplicationWorker:
         if self._announcer is not None:
             self._announcer.changed.set()
 
-    def _assign(self, places: Collection[TopicPartitionKey]) -> None:
+    def _assign(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         self._announce()
         if isinstance(self.engine, TransactionalEngine):
             assert self._watch is not None
-            self.engine.assign(self._watch.usable(places))
+            self.engine.assign(self._watch.usable(topic_partitions))
 
-    async def _give_up(self, places: Collection[TopicPartitionKey]) -> None:
+    async def _give_up(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         if self.engine is not None:
-            await self.engine.give_up(places)
+            await self.engine.revoke(topic_partitions)
         self._announce()
 
-    def _lose(self, places: Collection[TopicPartitionKey]) -> None:
+    def _lose(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         self._announce()
         if self.engine is not None:
-            self.engine.lose(places)
+            self.engine.lose(topic_partitions)

@@ -44,7 +44,7 @@ class SimulatedWorker:
         self._topics = topics
         self._outputs = MemoryOutputs(topics)
         self._resources = AsyncExitStack()
-        self.units: set[TopicPartitionKey] = set()
+        self.subtopologies: set[TopicPartitionKey] = set()
         self.committed_drops: Counter[tuple[str, str]] = Counter()
         self.running: asyncio.Task[None] | None = None
         self.inputs: MemoryInputs
@@ -68,7 +68,7 @@ class SimulatedWorker:
             self._resources.callback(_forget, resource, opened)
 
         def is_chosen() -> bool:
-            return not app.graph.topics or (app.graph.unit_of(app.graph.topics[0]), 0) in self.units
+            return not app.graph.topics or (app.graph.subtopology_of(app.graph.topics[0]), 0) in self.subtopologies
 
         regular = [schedule.run(self._topics.now_ms, is_chosen) for schedule in app.schedules]
         self.running = asyncio.create_task(run_together(self.engine.run(), regular))
@@ -86,25 +86,25 @@ class SimulatedWorker:
         self.engine.lose(list(self.engine.tasks))
         await self.stop()
 
-    def _places(self, units: Iterable[TopicPartitionKey]) -> list[TopicPartitionKey]:
-        topics = self._app.graph.units
-        return [(topic, number) for unit, number in sorted(units) for topic in topics[unit]]
+    def _partitions_of(self, subtopologies: Iterable[TopicPartitionKey]) -> list[TopicPartitionKey]:
+        topics = self._app.graph.subtopologies
+        return [(topic, number) for subtopology, number in sorted(subtopologies) for topic in topics[subtopology]]
 
-    def assign(self, units: set[TopicPartitionKey]) -> None:
+    def assign(self, subtopologies: set[TopicPartitionKey]) -> None:
         """Begin these tasks."""
-        self.units |= units
-        self.inputs.assign(self._places(units))
+        self.subtopologies |= subtopologies
+        self.inputs.assign(self._partitions_of(subtopologies))
         if isinstance(self.engine, TransactionalEngine):
-            self.engine.assign(self._places(units))
+            self.engine.assign(self._partitions_of(subtopologies))
 
-    async def revoke(self, units: set[TopicPartitionKey]) -> None:
+    async def revoke(self, subtopologies: set[TopicPartitionKey]) -> None:
         """Commit and end these tasks."""
-        places = self._places(units)
+        topic_partitions = self._partitions_of(subtopologies)
         if isinstance(self.engine, Engine):  # it would begin a task anew for a record that it reads meanwhile
-            self.inputs.revoke(places)
-        await self.engine.give_up(places)
-        self.inputs.revoke(places)
-        self.units -= units
+            self.inputs.revoke(topic_partitions)
+        await self.engine.revoke(topic_partitions)
+        self.inputs.revoke(topic_partitions)
+        self.subtopologies -= subtopologies
 
     @property
     def drops(self) -> Counter[tuple[str, str]]:
@@ -143,15 +143,19 @@ class SimulatedGroup:
         while len(self.members) < self._size:
             self.members.append(SimulatedWorker(app, self._topics, self._storages, self._progress))
             await self.members[-1].start()
-        units = [(unit, number) for unit in app.graph.units for number in range(self._topics.partitions)]
+        subtopologies = [
+            (subtopology, number)
+            for subtopology in app.graph.subtopologies
+            for number in range(self._topics.partitions)
+        ]
         if self._size > 1:
-            self._topics.rng.shuffle(units)
-        shares = [(member, set(units[index :: self._size])) for index, member in enumerate(self.members)]
+            self._topics.rng.shuffle(subtopologies)
+        shares = [(member, set(subtopologies[index :: self._size])) for index, member in enumerate(self.members)]
         for member, share in shares:
-            if moving := member.units - share:
+            if moving := member.subtopologies - share:
                 await member.revoke(moving)
         for member, share in shares:
-            member.assign(share - member.units)
+            member.assign(share - member.subtopologies)
 
     def _create_topics(self, app: AppDefinition) -> None:
         """Give the topics the settings with which a worker creates them, and those of the test."""
@@ -217,33 +221,33 @@ class SimulatedGroup:
         self._app = app
         if app is not None:
             partitions = dict.fromkeys(app.graph.topics, self._topics.partitions)
-            responses = QueryService(app.graph, self, partitions, self, self._topics.now_ms, lambda *_: None)
+            service = QueryService(app.graph, self, partitions, self, self._topics.now_ms, lambda *_: None)
             self.queries = Queries(app.name)
-            self.queries.query_services.append(responses)
-            app.query_services.append(responses)
+            self.queries.query_services.append(service)
+            app.query_services.append(service)
 
     async def items(self, store: str) -> list[tuple[Any, Any]]:
         """Return all committed keys and values of a store."""
-        [responses] = self.queries.query_services
-        spec = responses.spec_of(store)
-        found = await responses.entries(spec, [(b"", None)], sys.maxsize)
-        return [responses.decoded(spec, entry) for entry in found.entries]
+        [service] = self.queries.query_services
+        spec = service.spec_of(store)
+        found = await service.entries(spec, [(b"", None)], sys.maxsize)
+        return [service.decoded(spec, entry) for entry in found.entries]
 
     @property
     def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:
         engines = (member.engine for member in self.members)
         return {
-            place: task
+            task_key: task
             for each in engines
             if isinstance(each, TransactionalEngine)
-            for place, task in each.tasks.items()
+            for task_key, task in each.tasks.items()
         }
 
-    async def ask(self, store: str, unit: str, question: StoreQuery) -> list[QueryResult]:
+    async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
         """See RemoteTasks.ask. All tasks are local."""
         return []
 
-    def silent(self, unit: str, partitions: Iterable[int]) -> None: ...
+    def unresponsive(self, subtopology: str, partitions: Iterable[int]) -> None: ...
 
 
 # --- virtual time -----------------------------------------------------------------------------------------------------

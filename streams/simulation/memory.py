@@ -122,25 +122,33 @@ class MemoryInputs:
         self._paused: set[TopicPartitionKey] = set()
         self.is_cut = False
 
-    def assign(self, places: Iterable[TopicPartitionKey]) -> None:
+    def assign(self, topic_partitions: Iterable[TopicPartitionKey]) -> None:
         """Read these partitions, too."""
-        self._positions.update({place: self._topics.committed.get(place, 0) for place in places})
+        self._positions.update(
+            {topic_partition: self._topics.committed.get(topic_partition, 0) for topic_partition in topic_partitions}
+        )
         self._topics.wake()
 
-    def revoke(self, places: Iterable[TopicPartitionKey]) -> None:
+    def revoke(self, topic_partitions: Iterable[TopicPartitionKey]) -> None:
         """Read these partitions no longer."""
-        for place in places:
-            self._positions.pop(place, None)
-            self._paused.discard(place)
+        for topic_partition in topic_partitions:
+            self._positions.pop(topic_partition, None)
+            self._paused.discard(topic_partition)
 
     @property
     def has_read_all(self) -> bool:
         """Whether everything was read."""
-        return all(position == len(self._topics.logs[place]) for place, position in self._positions.items())
+        return all(
+            position == len(self._topics.logs[topic_partition]) for topic_partition, position in self._positions.items()
+        )
 
     def _ready(self) -> list[TopicPartitionKey]:
         logs = self._topics.logs
-        return [place for place, at in self._positions.items() if place not in self._paused and at < len(logs[place])]
+        return [
+            topic_partition
+            for topic_partition, at in self._positions.items()
+            if topic_partition not in self._paused and at < len(logs[topic_partition])
+        ]
 
     async def read(self) -> Sequence[InputBatch]:
         topics = self._topics
@@ -148,20 +156,20 @@ class MemoryInputs:
             await topics.appended.wait()
             if self._ready():
                 await topics.delay()
-        place = topics.rng.choice(ready)
-        begin = self._positions[place]
-        records = topics.logs[place][begin : begin + topics.rng.randint(1, topics.batch)]
-        self._positions[place] += len(records)
+        topic_partition = topics.rng.choice(ready)
+        begin = self._positions[topic_partition]
+        records = topics.logs[topic_partition][begin : begin + topics.rng.randint(1, topics.batch)]
+        self._positions[topic_partition] += len(records)
         return batches_of(records)
 
-    def is_at_end(self, place: TopicPartitionKey) -> bool:
-        return self._positions.get(place) == len(self._topics.logs[place])
+    def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
+        return self._positions.get(topic_partition) == len(self._topics.logs[topic_partition])
 
-    def pause(self, place: TopicPartitionKey) -> None:
-        self._paused.add(place)
+    def pause(self, topic_partition: TopicPartitionKey) -> None:
+        self._paused.add(topic_partition)
 
-    def resume(self, place: TopicPartitionKey) -> None:
-        self._paused.discard(place)
+    def resume(self, topic_partition: TopicPartitionKey) -> None:
+        self._paused.discard(topic_partition)
         self._topics.wake()
 
     async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
@@ -190,7 +198,7 @@ class MemoryOutputs:
             stored = self._topics.append(topic, key, value, headers, time_ms, partition)
             self._topics.kinds[stored[:3]] = type(plain_key), type(plain_value)
 
-    async def room(self) -> None: ...
+    async def wait_for_capacity(self) -> None: ...
 
     async def stored(self) -> None: ...
 
@@ -209,7 +217,7 @@ class MemoryTransactionalIO(MemoryInputs):
         self._topics.check(topic, encoded, partition)
         self._sent.append((topic, encoded, rows, partition))
 
-    async def room(self) -> None: ...
+    async def wait_for_capacity(self) -> None: ...
 
     async def partitions(self) -> Mapping[str, int]:
         return dict.fromkeys(self._names, self._topics.partitions)
@@ -223,7 +231,9 @@ class MemoryTransactionalIO(MemoryInputs):
         try:
             yield self
         except BaseException:
-            self._positions.update({place: self._topics.committed.get(place, 0) for place in self._positions})
+            self._positions.update(
+                {topic_partition: self._topics.committed.get(topic_partition, 0) for topic_partition in self._positions}
+            )
             raise
         positions = {**self._positions, **self._up_to}
         await self._topics.delay()

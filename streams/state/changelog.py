@@ -95,7 +95,7 @@ class StoreRestorer:
         self.times: bytes | None = None
         self.is_over = False
 
-    async def go_on(self, changelogs: Changelogs, bounds: ChangelogBounds) -> None:
+    async def restore(self, changelogs: Changelogs, bounds: ChangelogBounds) -> None:
         """Read what is missing, unless ``is_over`` is set meanwhile. Raises OttlaError."""
         self.bounds = bounds
         if self.position is None:

@@ -77,7 +77,7 @@ def usable(directory: Path) -> Iterator[None]:
 # --- directory --------------------------------------------------------------------------------------------------------
 
 BOOT = Path("/proc/sys/kernel/random/boot_id")
-SEAL = "in-use-since-boot"
+IN_USE_MARKER = "in-use-since-boot"
 PART = ".part"
 UNUSED_S = 7 * 86_400
 """A file that was not written for so long probably belongs to a task that other workers have now."""
@@ -93,24 +93,26 @@ def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) 
 
     The files are not synced while they are in use. So if the machine has stopped meanwhile, they are deleted.
     """
-    seal = directory / SEAL
+    marker = directory / IN_USE_MARKER
     with usable(directory):
         directory.mkdir(0o700, exist_ok=True)
         boot = BOOT.read_text().strip()
-        is_intact = seal.exists() and seal.read_text() in ("", boot)
+        is_intact = marker.exists() and marker.read_text() in ("", boot)
         for file in directory.rglob("*.sqlite*"):
             if not is_intact or file.stat().st_mtime < time.time() - UNUSED_S:
                 file.unlink()
         for file in directory.rglob(f"*{PART}"):  # a copy that was not complete
             file.unlink()
-        _write(seal, boot)
+        _write(marker, boot)
     try:
-        yield lambda unit, number: TaskFile(directory / quote(unit, safe="") / f"{number}.sqlite", memory, now_ms)
+        yield lambda subtopology, number: TaskFile(
+            directory / quote(subtopology, safe="") / f"{number}.sqlite", memory, now_ms
+        )
     finally:
         with usable(directory):
             for file in directory.rglob("*"):
                 _sync(file)
-            _write(seal, "")
+            _write(marker, "")
 
 
 def copies(directory: Path) -> dict[tuple[str, int], float]:

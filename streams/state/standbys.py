@@ -16,7 +16,7 @@ from ottla.client import Client, OttlaError
 from ottla.client.cluster.streamed_responses import write_while_read
 from ottla.client.cluster.worker_port import Peer
 
-from ..dsl.graph import Graph
+from ..dsl.graph import Topology
 from ..registry.entries import RUNNING, STANDBY, WorkerEntry
 from ..registry.reader import WorkerRegistry
 from ..runtime.assignor import TaskKey, WorkerSubscription, evened
@@ -51,7 +51,7 @@ class StandbyTask:
         self._is_stopped = self._has_fetched = False
         self.complete_ms: int | None = None
 
-    async def go_on(
+    async def catch_up(
         self,
         changelogs: ClusterChangelogs,
         ends: Mapping[str, Mapping[int, ChangelogBounds]],
@@ -76,7 +76,7 @@ class StandbyTask:
         for loading in list(self._loadings):
             bound = ends[loading.topic][self._number]
             if not loading.is_over and loading.position != bound.end:
-                await loading.go_on(changelogs, bound)
+                await loading.restore(changelogs, bound)
         self._file.write()
         if self._file.failure is not None:
             self._close()  # the next call opens it again
@@ -111,9 +111,9 @@ class StandbyTask:
 # --- standbys ---------------------------------------------------------------------------------------------------------
 
 NO_GROUP = "OTTLA-GROUP-ID-NOT-FOUND"
-LOOK_S = 2.0
+POLL_S = 2.0
 """How often the copies get new changes. The new worker of a task reads the rest."""
-LOOKS_FOR_MEMBERS = 5
+POLLS_PER_MEMBER_CHECK = 5
 """The worker asks at least every so many times which others are alive."""
 
 
@@ -126,7 +126,7 @@ class Standbys:
     def __init__(
         self,
         client: Client,
-        graph: Graph,
+        graph: Topology,
         registry: WorkerRegistry,
         worker: str,
         copies: int,
@@ -148,11 +148,11 @@ class Standbys:
         self._specs: defaultdict[str, list[StoreSpec]] = defaultdict(list)  # by unit
         for spec in graph.stores.values():
             if (topic := graph.changelogs.get(spec.changelog)) is not None:
-                self._specs[graph.unit_of(topic)].append(spec)
+                self._specs[graph.subtopology_of(topic)].append(spec)
         self._members: set[str | None] = set()
         self._copies: dict[TaskKey, StandbyTask] = {}
         self._coming: set[TaskKey] = set()
-        self._asked: set[TaskKey] = set()
+        self._announced: set[TaskKey] = set()
 
     @property
     def ready(self) -> Collection[TaskKey]:
@@ -161,23 +161,23 @@ class Standbys:
 
     def wants_rebalance(self) -> bool:
         """Whether a task that should come to this worker is ready now. Returns True once for each."""
-        news = self._coming.intersection(self.ready) - self._asked
-        self._asked = self._asked & self._coming | news
-        return bool(news)
+        newly_ready = self._coming.intersection(self.ready) - self._announced
+        self._announced = self._announced & self._coming | newly_ready
+        return bool(newly_ready)
 
     def read(
-        self, unit: str, number: int, store: str, spans: Sequence[tuple[bytes, bytes | None]], limit: int
+        self, subtopology: str, number: int, store: str, spans: Sequence[tuple[bytes, bytes | None]], limit: int
     ) -> tuple[list[tuple[bytes, bytes]], int] | None:
         """Return the first entries in the copy of a store, and how old it is at most, or None without a copy."""
-        copy = self._copies.get((unit, number))
+        copy = self._copies.get((subtopology, number))
         if copy is None or copy.complete_ms is None:
             return None
         return copy.read(store, spans, limit), max(1, self._now_ms() - copy.complete_ms)
 
-    def storage(self, unit: str, number: int) -> TaskStorage:
+    def storage(self, subtopology: str, number: int) -> TaskStorage:
         """Return the place for the stores of a task that this worker gets now. See ``Storages``."""
-        self._stop((unit, number))
-        return self._files(unit, number)
+        self._stop((subtopology, number))
+        return self._files(subtopology, number)
 
     def _stop(self, task: TaskKey) -> None:
         if (copy := self._copies.pop(task, None)) is not None:
@@ -185,20 +185,20 @@ class Standbys:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        looks = count()
+        polls = count()
         try:
             while True:
                 try:
-                    told = {entry.member for entry in self._registry.entries.values()}
-                    if next(looks) % LOOKS_FOR_MEMBERS == 0 or not told <= self._members:
+                    registered = {entry.member for entry in self._registry.entries.values()}
+                    if next(polls) % POLLS_PER_MEMBER_CHECK == 0 or not registered <= self._members:
                         group = await self._client.admin.describe_group(self._group)
                         self._members = {member.member_id for member in group.members}
                     self._choose()
-                    await self._go_on()
+                    await self._catch_up()
                 except OttlaError as error:  # the next round tries again
                     if error.code != NO_GROUP:  # which is made when the first worker joins
                         log.info("The copies of other workers' stores are not up to date: %s", error)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
         finally:
             for task in list(self._copies):
                 self._stop(task)
@@ -225,14 +225,14 @@ class Standbys:
         for task in wanted - self._copies.keys():
             self._copies[task] = StandbyTask(self._specs[task[0]], task[1], self._files(*task))
 
-    async def _go_on(self) -> None:
-        units = {unit for unit, _ in self._copies}
-        topics = [spec.changelog for unit in units for spec in self._specs[unit]]
+    async def _catch_up(self) -> None:
+        subtopologies = {subtopology for subtopology, _ in self._copies}
+        topics = [spec.changelog for subtopology in subtopologies for spec in self._specs[subtopology]]
         now_ms = self._now_ms()
         ends = {topic: await self._changelogs.ends(topic) for topic in topics}
         for task, copy in list(self._copies.items()):
             if self._copies.get(task) is copy and all(task[1] in ends[spec.changelog] for spec in self._specs[task[0]]):
-                await copy.go_on(self._changelogs, ends, now_ms, partial(self._fetch, task))
+                await copy.catch_up(self._changelogs, ends, now_ms, partial(self._fetch, task))
 
 
 def standbys_of(task: TaskKey, owner: str, workers: Iterable[str], copies: int) -> list[str]:
@@ -271,13 +271,13 @@ def copy_route(file_of: Callable[[str, int], TaskFile | None]) -> web.RouteDef:
     """Return the route that sends the file of a task, which ``file_of`` returns if this worker has it."""
 
     async def send(request: web.Request) -> web.StreamResponse:
-        unit, number = request.match_info["unit"], request.match_info["number"]
-        file = file_of(unit, int(number))
+        subtopology, number = request.match_info["unit"], request.match_info["number"]
+        file = file_of(subtopology, int(number))
         if file is not None:
             await file.catch_up()
-            file = file_of(unit, int(number))  # unless the task has ended meanwhile
+            file = file_of(subtopology, int(number))  # unless the task has ended meanwhile
         if file is None:
-            raise OttlaError(f"this worker does not have the stores of {unit}-{number}.", code="OTTLA-NOT-FOUND")
+            raise OttlaError(f"this worker does not have the stores of {subtopology}-{number}.", code="OTTLA-NOT-FOUND")
         response = web.StreamResponse()
         # Closing another handle of the file ends SQLite's lock on it. Nobody else uses this worker's directory.
         with file.at_rest() as is_at_rest, file.path.open("rb") as source:

@@ -84,12 +84,12 @@ class FoldStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         spec: StoreSpec,
         fold: Fold,
         on_error: OnError | None = None,
     ) -> None:
-        self._store = store = parts.store(spec)
+        self._store = store = context.store(spec)
         self.is_repeatable = fold.counts or fold.name.startswith("agg ")
         add, result_of = fold.add, fold.result
 
@@ -99,7 +99,7 @@ class FoldStep(PlainStep):
                 raise MissingKey("a record without a key has no place in a store")
             return result_of(store.fold(key, add, value))
 
-        super().__init__(name, parts, MAP, update, on_error)
+        super().__init__(name, context, MAP, update, on_error)
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
@@ -119,13 +119,13 @@ class ProcessStep(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         function: UserFunction,
         specs: tuple[StoreSpec, ...],
         on_error: OnError | None,
     ) -> None:
-        stores = [parts.store(spec) for spec in specs]
-        super().__init__(name, parts, PROCESS, lambda record: function(record, *stores), on_error)
+        stores = [context.store(spec) for spec in specs]
+        super().__init__(name, context, PROCESS, lambda record: function(record, *stores), on_error)
 
     def feed(self, rows: Rows) -> None:
         self._atomically(super().feed, rows)
@@ -139,8 +139,8 @@ class KeyEncodeStep(PlainStep):
 
     is_stateless = is_undoable = is_repeatable = True
 
-    def __init__(self, name: str, parts: TaskContext, codec: ExactCodec) -> None:
-        super().__init__(name, parts, KEY_BY, lambda key: None if key is None else codec.encode(key))
+    def __init__(self, name: str, context: TaskContext, codec: ExactCodec) -> None:
+        super().__init__(name, context, KEY_BY, lambda key: None if key is None else codec.encode(key))
         self._codec = codec
 
     def feed(self, rows: Rows) -> None:
@@ -158,8 +158,8 @@ class KeyRestoreStep(PlainStep):
 
     is_stateless = True
 
-    def __init__(self, name: str, parts: TaskContext, codec: ExactCodec) -> None:
-        super().__init__(name, parts, PROCESS, self._restored)
+    def __init__(self, name: str, context: TaskContext, codec: ExactCodec) -> None:
+        super().__init__(name, context, PROCESS, self._restored)
         self._codec = codec
 
     def feed(self, rows: Rows) -> None:
@@ -187,9 +187,9 @@ class ExpiryStep(Step):
     changes_values = False
     is_undoable = is_repeatable = True
 
-    def __init__(self, name: str, parts: TaskContext, spec: StoreSpec) -> None:
-        super().__init__(name, parts)
-        expiry = parts.store(spec).expiry
+    def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
+        super().__init__(name, context)
+        expiry = context.store(spec).expiry
         assert expiry is not None
         self._expiry = expiry
 

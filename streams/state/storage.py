@@ -76,6 +76,6 @@ class MemoryStorage:
     def close(self) -> None: ...
 
 
-def in_memory(unit: str, number: int) -> TaskStorage:
+def in_memory(subtopology: str, number: int) -> TaskStorage:
     """Return a place in memory only. See ``Storages``."""
     return MemoryStorage()

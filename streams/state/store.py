@@ -149,11 +149,11 @@ def _itself(value: Any) -> Any:
 class StoreSpec(NamedTuple):
     """The description of a store. ``changelog`` is its topic. A codec of None is for bytes.
 
-    With ``keeps_times``, the changelog also has the task's event times. The keys are never that short then.
-    ``result`` returns what queries show of a value. ``meaning`` says what the values are; a release that changes it
-    needs a new store. ``grouped`` is set if a key has several entries. ``lends`` is set if a program's functions get
-    the store: what they change in place is then stored. With ``ttl_ms``, the store ``write_times`` has the event time
-    of each key's last write. ``framing`` is for values that are lists of records: steps use this codec in place of
+    With ``keeps_times``, the changelog also has the task's event times. The keys are never that short then. ``result``
+    returns what queries show of a value. ``meaning`` says what the values are; a release that changes it needs a new
+    store. ``grouped`` is set if a key has several entries. ``tracks_mutations`` is set if a program's functions get the
+    store: what they change in place is then stored. With ``ttl_ms``, the store ``write_times`` has the event time of
+    each key's last write. ``framing`` is for values that are lists of records: steps use this codec in place of
     ``value``. It leaves the records encoded, so that a step decodes only those that it needs.
     """
 
@@ -165,7 +165,7 @@ class StoreSpec(NamedTuple):
     result: Callable[[Any], Any] = _itself
     meaning: str = ""
     grouped: Grouped | None = None
-    lends: bool = False
+    tracks_mutations: bool = False
     ttl_ms: int = 0
     write_times: Any = None  # a StoreSpec
     framing: Codec[Any] | None = None
@@ -212,8 +212,8 @@ class Store(MutableMapping[K, V]):
         self._bound = bound_of(spec.value)
         self._has_tagged_keys = isinstance(spec.key, ExactCodec)
         self._committed = MemoryEntries() if committed is None else committed
-        self._now: dict[bytes, Any] = {}  # since the last commit: bytes, a value on the fast path, or None if deleted
-        self._lent: dict[bytes, tuple[Any, bytes]] = {}  # the objects that a function has, and how they are stored
+        self._dirty: dict[bytes, Any] = {}  # since the last commit: bytes, a value on the fast path, or None if deleted
+        self._tracked: dict[bytes, tuple[Any, bytes]] = {}  # the objects that a function has, and how they are stored
         self._changes: list[EntryChange] | None = None
         self._size: int | None = None  # known after the first call of len
 
@@ -221,7 +221,7 @@ class Store(MutableMapping[K, V]):
 
     def get(self, key: K, default: Any = None) -> Any:
         """Return the value of a key, or ``default``."""
-        value = None if key is None else self._read(self._place(key))
+        value = None if key is None else self._read(self._encode_key(key))
         return default if value is None else value
 
     def __getitem__(self, key: K) -> V:
@@ -233,27 +233,27 @@ class Store(MutableMapping[K, V]):
     def __setitem__(self, key: K, value: V) -> None:
         if key is None:
             raise StateRefused(f"the store {self.spec.name} cannot have a key of None")
-        self._write(self._place(key), value)
+        self._write(self._encode_key(key), value)
 
     def __delitem__(self, key: K) -> None:
-        if key is None or not self._has(place := self._place(key)):
+        if key is None or not self._has(raw_key := self._encode_key(key)):
             raise KeyError(key)
-        self.remove(place)
+        self.remove(raw_key)
 
     def __contains__(self, key: object) -> bool:
         try:
-            return key is not None and self._has(self._place(key))
+            return key is not None and self._has(self._encode_key(key))
         except StateRefused:
             return False
 
     def __len__(self) -> int:
         if self._size is None:
-            before = sum(self._committed.get(place) is not None for place in self._now)
-            self._size = len(self._committed) - before + sum(held is not None for held in self._now.values())
+            before = sum(self._committed.get(raw_key) is not None for raw_key in self._dirty)
+            self._size = len(self._committed) - before + sum(held is not None for held in self._dirty.values())
         return self._size if self.expiry is None else self._size - self.expiry.count_hidden()
 
     def __iter__(self) -> Iterator[K]:
-        return (self.spec.read_key(place) for place in self.places() if self._has(place))
+        return (self.spec.read_key(raw_key) for raw_key in self.raw_keys() if self._has(raw_key))
 
     def items(self) -> "_Items[K, V]":
         """Return a view of all keys and values, which is also an iterator."""
@@ -261,66 +261,66 @@ class Store(MutableMapping[K, V]):
 
     def clear(self) -> None:
         """Delete all keys."""
-        for place in self.places():
-            self.remove(place)
+        for raw_key in self.raw_keys():
+            self.remove(raw_key)
 
     def __repr__(self) -> str:
         return f"<Store {self.spec.name}>"
 
     # --- entries -----------------------------------------------------------------------------------------------------
 
-    def _place(self, key: Any) -> bytes:
+    def _encode_key(self, key: Any) -> bytes:
         """Return the encoded key."""
         try:
-            place = self._key.encode(key)
+            raw_key = self._key.encode(key)
         except Exception as error:  # the codec may be the program's and raise anything
             raise StateRefused(f"the store {self.spec.name} cannot have the key {key!r:.100}: {error}") from error
-        if self._has_tagged_keys and MARK in place and self._held(place) is None:
-            self._adopt(place)
-        return place
+        if self._has_tagged_keys and MARK in raw_key and self._lookup(raw_key) is None:
+            self._adopt(raw_key)
+        return raw_key
 
-    def _adopt(self, place: bytes) -> None:
+    def _adopt(self, raw_key: bytes) -> None:
         """Take over the entry that an earlier release has written under the plain JSON of a key."""
-        plain = plain_key(self._key, place)
-        if (held := self._held(plain)) is not None:
-            self._put(place, held)
+        plain = plain_key(self._key, raw_key)
+        if (held := self._lookup(plain)) is not None:
+            self._put(raw_key, held)
             if self.expiry is not None:
-                self.expiry.move(plain, place)
+                self.expiry.move(plain, raw_key)
             self.remove(plain)
 
-    def _held(self, place: bytes) -> Any:
-        held = self._now.get(place, _UNKNOWN)
-        return self._committed.get(place) if held is _UNKNOWN else held
+    def _lookup(self, raw_key: bytes) -> Any:
+        held = self._dirty.get(raw_key, _UNKNOWN)
+        return self._committed.get(raw_key) if held is _UNKNOWN else held
 
-    def _has(self, place: bytes) -> bool:
-        return self._held(place) is not None and (self.expiry is None or not self.expiry.hides(place))
+    def _has(self, raw_key: bytes) -> bool:
+        return self._lookup(raw_key) is not None and (self.expiry is None or not self.expiry.hides(raw_key))
 
-    def _read(self, place: bytes) -> Any:
-        if place in self._lent:
-            return self._lent[place][0]
-        held = self._held(place)
-        if held is None or (self.expiry is not None and self.expiry.hides(place)):
+    def _read(self, raw_key: bytes) -> Any:
+        if raw_key in self._tracked:
+            return self._tracked[raw_key][0]
+        held = self._lookup(raw_key)
+        if held is None or (self.expiry is not None and self.expiry.hides(raw_key)):
             return None
         if type(held) is not bytes:
             return held
-        value = self.spec.read_value(place, held, self._value)
-        if self.spec.lends:
-            self._lend(place, value, held)
+        value = self.spec.read_value(raw_key, held, self._value)
+        if self.spec.tracks_mutations:
+            self._track(raw_key, value, held)
         return value
 
-    def _write(self, place: bytes, value: Any) -> None:
+    def _write(self, raw_key: bytes, value: Any) -> None:
         bound = None if value is None else self._bound(value)
-        if bound is not None and len(place) + bound + BATCH_BYTES <= self.message_bytes_max:
-            self._put(place, value)
+        if bound is not None and len(raw_key) + bound + BATCH_BYTES <= self.message_bytes_max:
+            self._put(raw_key, value)
         else:
-            data = self._encoded(place, value, self._value)
-            self._put(place, data)
-            if self.spec.lends:
-                self._lend(place, value, data)
+            data = self._encoded(raw_key, value, self._value)
+            self._put(raw_key, data)
+            if self.spec.tracks_mutations:
+                self._track(raw_key, value, data)
         if self.expiry is not None:
-            self.expiry.touch(place)
+            self.expiry.touch(raw_key)
 
-    def _encoded(self, place: bytes, value: Any, codec: Codec[Any]) -> bytes:
+    def _encoded(self, raw_key: bytes, value: Any, codec: Codec[Any]) -> bytes:
         spec = self.spec
         if value is None:
             raise StateRefused(f"the store {spec.name} cannot have a value of None")
@@ -330,87 +330,89 @@ class Store(MutableMapping[K, V]):
                 data = BYTES.encode(data)
         except Exception as error:
             raise StateRefused(
-                f"the store {spec.name} cannot keep the value of {spec.describe(place)}: {error}"
+                f"the store {spec.name} cannot keep the value of {spec.describe(raw_key)}: {error}"
             ) from error
-        if (size := len(place) + len(data) + BATCH_BYTES) > self.message_bytes_max:
+        if (size := len(raw_key) + len(data) + BATCH_BYTES) > self.message_bytes_max:
             raise StateTooLarge(
-                f"the state of {spec.describe(place)} in the store {spec.name} needs {size} bytes, and the limit is "
+                f"the state of {spec.describe(raw_key)} in the store {spec.name} needs {size} bytes, and the limit is "
                 f"{self.message_bytes_max}. Keep less for each key, or raise the limit and restart the workers: "
                 f"ottla topic set {spec.changelog} max.message.bytes={2 * size}"
             )
         return data
 
-    def _put(self, place: bytes, held: Any) -> None:
+    def _put(self, raw_key: bytes, held: Any) -> None:
         if self.journal.depth:
-            self.journal.undos.append((self._restore, (place, self._now.get(place, _UNKNOWN), self._size)))
+            self.journal.undos.append((self._restore, (raw_key, self._dirty.get(raw_key, _UNKNOWN), self._size)))
         if self._size is not None:
-            self._size += (held is not None) - (self._held(place) is not None)
-        if self._lent:
-            self._lent.pop(place, None)
-        self._now[place] = held
+            self._size += (held is not None) - (self._lookup(raw_key) is not None)
+        if self._tracked:
+            self._tracked.pop(raw_key, None)
+        self._dirty[raw_key] = held
         self.is_changed = True
 
-    def _restore(self, place: bytes, held: Any, size: int | None) -> None:
+    def _restore(self, raw_key: bytes, held: Any, size: int | None) -> None:
         if held is _UNKNOWN:
-            del self._now[place]
+            del self._dirty[raw_key]
         else:
-            self._now[place] = held
+            self._dirty[raw_key] = held
         self._size = size
 
     # --- changes in place --------------------------------------------------------------------------------------------
 
-    def _lend(self, place: bytes, value: Any, data: bytes) -> None:
+    def _track(self, raw_key: bytes, value: Any, data: bytes) -> None:
         if not is_immutable(value):
-            if self.journal.depth and self._settle not in self.journal.lenders:
-                self.journal.lenders.append(self._settle)
-            self._lent[place] = value, data
+            if self.journal.depth and self._write_back not in self.journal.write_backs:
+                self.journal.write_backs.append(self._write_back)
+            self._tracked[raw_key] = value, data
 
-    def _settle(self, has_succeeded: bool) -> None:
+    def _write_back(self, has_succeeded: bool) -> None:
         """Store what a function has changed in place. The objects are its own from now on."""
-        lent, self._lent = self._lent, {}
-        for place, (value, before) in lent.items() if has_succeeded else ():
-            data = self._encoded(place, value, self._value)
+        tracked, self._tracked = self._tracked, {}
+        for raw_key, (value, before) in tracked.items() if has_succeeded else ():
+            data = self._encoded(raw_key, value, self._value)
             if data == before:
                 continue
             # Equal values may have different bytes, and a read must not extend the life of an entry.
-            if self.expiry is None or not is_same(self.spec.read_value(place, before), self._value.decode(data)):
-                self._put(place, data)
+            if self.expiry is None or not is_same(self.spec.read_value(raw_key, before), self._value.decode(data)):
+                self._put(raw_key, data)
                 if self.expiry is not None:
-                    self.expiry.touch(place)
+                    self.expiry.touch(raw_key)
 
     # --- for steps ---------------------------------------------------------------------------------------------------
 
     def fold(self, key: K, add: Callable[[Any, Any], V], value: Any) -> V:
         """Replace the state of a key, or None, by ``add(state, value)``, and return that."""
-        place = self._place(key)
-        state = add(self._read(place), value)
-        self._write(place, state)
+        raw_key = self._encode_key(key)
+        state = add(self._read(raw_key), value)
+        self._write(raw_key, state)
         return state
 
     def framed(self, key: K, records: Any) -> Any:
         """Return records of a key as ``spec.framing`` has them. Raises what a write raises."""
-        return self._value.decode(self._encoded(self._place(key), records, self.spec.codecs[1]))
+        return self._value.decode(self._encoded(self._encode_key(key), records, self.spec.codecs[1]))
 
     def unframed(self, key: K, records: Any) -> Any:
         """Undo ``framed``. Raises StoreUnreadable."""
-        return self.spec.read_value(self._place(key), self._value.encode(records))
+        return self.spec.read_value(self._encode_key(key), self._value.encode(records))
 
-    def places(self) -> Iterator[bytes]:
+    def raw_keys(self) -> Iterator[bytes]:
         """Iterate in order over the encoded keys that the store has now, also over those that have expired."""
-        known = {place for place, held in self._now.items() if held is not None}
-        committed = (place for place in self._committed if place not in known)
-        return (place for place in merge(sorted(known), committed) if self._now.get(place, _UNKNOWN) is not None)
+        known = {raw_key for raw_key, held in self._dirty.items() if held is not None}
+        committed = (raw_key for raw_key in self._committed if raw_key not in known)
+        return (
+            raw_key for raw_key in merge(sorted(known), committed) if self._dirty.get(raw_key, _UNKNOWN) is not None
+        )
 
-    def stored(self, place: bytes) -> Any:
+    def stored(self, raw_key: bytes) -> Any:
         """Return the value of an encoded key, also if it has expired, or None."""
-        held = self._held(place)
-        return self.spec.read_value(place, held, self._value) if type(held) is bytes else held
+        held = self._lookup(raw_key)
+        return self.spec.read_value(raw_key, held, self._value) if type(held) is bytes else held
 
-    def remove(self, place: bytes) -> None:
+    def remove(self, raw_key: bytes) -> None:
         """Delete an encoded key."""
-        self._put(place, None)
+        self._put(raw_key, None)
         if self.expiry is not None:
-            self.expiry.forget(place)
+            self.expiry.forget(raw_key)
 
     # --- for queries -------------------------------------------------------------------------------------------------
 
@@ -425,10 +427,10 @@ class Store(MutableMapping[K, V]):
         if self._committed.entry_bytes:
             try:
                 distinct = set(keys) if are_plain_keys(self.spec.key, keys) else keys
-                places = {self._key.encode(key) for key in distinct if key is not None}
+                raw_keys = {self._key.encode(key) for key in distinct if key is not None}
             except Exception:  # ``get`` raises it for the right record
                 return
-            self._committed.prefetch(place for place in places if place not in self._now)
+            self._committed.prefetch(raw_key for raw_key in raw_keys if raw_key not in self._dirty)
 
     def load(self, records: Iterable[EntryChange]) -> None:
         """Apply records of the changelog. A value of None removes the key."""
@@ -437,17 +439,18 @@ class Store(MutableMapping[K, V]):
 
     def changes(self) -> list[EntryChange]:
         """Return the records that bring the changelog from the last commit to the present state."""
-        self._settle(True)
+        self._write_back(True)
         encode = self._value.encode
         self._changes = [
-            (place, held if held is None or type(held) is bytes else encode(held)) for place, held in self._now.items()
+            (raw_key, held if held is None or type(held) is bytes else encode(held))
+            for raw_key, held in self._dirty.items()
         ]
         return self._changes
 
     @property
     def changed_bytes(self) -> float:
         """About how much memory the changes since the last commit take. 0 if that has no limit."""
-        return len(self._now) * self._committed.entry_bytes
+        return len(self._dirty) * self._committed.entry_bytes
 
     def commit(self) -> None:
         """Note that the present state is durable. The last call of ``changes`` has returned it."""
@@ -461,8 +464,8 @@ class Store(MutableMapping[K, V]):
         self._end()
 
     def _end(self) -> None:
-        self._now.clear()
-        self._lent.clear()
+        self._dirty.clear()
+        self._tracked.clear()
         self._changes = None
         self.is_changed = False
 
@@ -479,8 +482,8 @@ class _Items(ItemsView[K, V]):
         if self._rest is not None:
             return self._rest
         store = self._store
-        found = ((place, store._read(place)) for place in store.places())
-        return ((store.spec.read_key(place), value) for place, value in found if value is not None)
+        found = ((raw_key, store._read(raw_key)) for raw_key in store.raw_keys())
+        return ((store.spec.read_key(raw_key), value) for raw_key, value in found if value is not None)
 
     def __next__(self) -> tuple[K, V]:
         self._rest = iter(self)
@@ -510,14 +513,14 @@ class Expiry:
         self._journal = store.journal
         # Invariant: each key with a write time is in the heap with its time in _queued, which is not later.
         self._queued = {key[len(PREFIX) :]: time_ms for key, time_ms in times.items()}
-        self._heap = [(time_ms, place) for place, time_ms in self._queued.items()]
+        self._heap = [(time_ms, raw_key) for raw_key, time_ms in self._queued.items()]
         heapify(self._heap)
-        self._undated = [place for place in store.places() if place not in self._queued]  # from before the ttl
+        self._undated = [raw_key for raw_key in store.raw_keys() if raw_key not in self._queued]  # from before the ttl
         self.on_removed: Callable[[Any, Any, int], None] | None = None  # gets the key, the value and the expiry time
 
-    def hides(self, place: bytes) -> bool:
+    def hides(self, raw_key: bytes) -> bool:
         """Return whether an entry has expired for the present record."""
-        written_ms = self._times.get(PREFIX + place)
+        written_ms = self._times.get(PREFIX + raw_key)
         return written_ms is not None and written_ms + self._ttl_ms <= self._journal.time_ms
 
     def count_hidden(self) -> int:
@@ -531,23 +534,23 @@ class Expiry:
                     hidden.add(heap[index][1])
         return len(hidden)
 
-    def touch(self, place: bytes) -> None:
+    def touch(self, raw_key: bytes) -> None:
         """Note that the present record has written an entry. A record out of order does not shorten its life."""
-        self._date(place, max(self._journal.time_ms, self._times.get(PREFIX + place, NEVER)))
+        self._date(raw_key, max(self._journal.time_ms, self._times.get(PREFIX + raw_key, NEVER)))
 
-    def _date(self, place: bytes, time_ms: int) -> None:
-        self._times[PREFIX + place] = time_ms
-        if place not in self._queued or time_ms < self._queued[place]:
-            self._queued[place] = time_ms
-            heappush(self._heap, (time_ms, place))
+    def _date(self, raw_key: bytes, time_ms: int) -> None:
+        self._times[PREFIX + raw_key] = time_ms
+        if raw_key not in self._queued or time_ms < self._queued[raw_key]:
+            self._queued[raw_key] = time_ms
+            heappush(self._heap, (time_ms, raw_key))
 
     def move(self, old: bytes, new: bytes) -> None:
         """Note that an entry has another key now."""
         self._date(new, self._times.get(PREFIX + old, self._journal.time_ms))
 
-    def forget(self, place: bytes) -> None:
+    def forget(self, raw_key: bytes) -> None:
         """Note that an entry was deleted."""
-        self._times.pop(PREFIX + place, None)
+        self._times.pop(PREFIX + raw_key, None)
 
     @property
     def due_time_ms(self) -> int | None:
@@ -563,23 +566,23 @@ class Expiry:
         if watermark_ms == NEVER:
             return
         while self._undated:
-            place = self._undated.pop()
-            if PREFIX + place not in self._times and self._store.stored(place) is not None:
-                self._date(place, watermark_ms)
+            raw_key = self._undated.pop()
+            if PREFIX + raw_key not in self._times and self._store.stored(raw_key) is not None:
+                self._date(raw_key, watermark_ms)
         while self._heap and self._heap[0][0] + self._ttl_ms <= watermark_ms:
-            queued_ms, place = heappop(self._heap)
-            if self._queued.get(place) != queued_ms:
+            queued_ms, raw_key = heappop(self._heap)
+            if self._queued.get(raw_key) != queued_ms:
                 continue
-            del self._queued[place]
-            written_ms = self._times.get(PREFIX + place)
+            del self._queued[raw_key]
+            written_ms = self._times.get(PREFIX + raw_key)
             if written_ms == queued_ms:
-                self._remove(place, written_ms + self._ttl_ms)
+                self._remove(raw_key, written_ms + self._ttl_ms)
             elif written_ms is not None:
-                self._queued[place] = written_ms
-                heappush(self._heap, (written_ms, place))
+                self._queued[raw_key] = written_ms
+                heappush(self._heap, (written_ms, raw_key))
 
-    def _remove(self, place: bytes, time_ms: int) -> None:
-        value = None if self.on_removed is None else self._store.stored(place)
-        self._store.remove(place)
+    def _remove(self, raw_key: bytes, time_ms: int) -> None:
+        value = None if self.on_removed is None else self._store.stored(raw_key)
+        self._store.remove(raw_key)
         if self.on_removed is not None and value is not None:
-            self.on_removed(self._store.spec.read_key(place), value, time_ms)
+            self.on_removed(self._store.spec.read_key(raw_key), value, time_ms)

@@ -185,7 +185,7 @@ class Tagged:
         if kind is None:
             known = [each for each in self._classes.values() if each.__qualname__ == name]
             kind = self._classes[module, name] = _find_class(module, name, known)
-        return _made(kind, *parts)
+        return _build_object(kind, *parts)
 
 
 # --- objects of a program's classes ----------------------------------------------------------------------------------
@@ -210,13 +210,13 @@ def _parts_of(value: Any, is_key: bool) -> list[Any]:
     return [{name: others.pop(name) for name in field_names(kind) or () if name in others}, others]
 
 
-def _made(kind: Any, *parts: Any) -> Any:
+def _build_object(kind: Any, *parts: Any) -> Any:
     """Undo ``_parts_of``. As in plain JSON, a new field gets its default, and one that is gone is left out."""
     if issubclass(kind, enum.Enum):
         return _member(kind, *parts)
-    made: Any
+    instance: Any
     if _is_model(kind):
-        made, given = object.__new__(kind), parts[0]
+        instance, given = object.__new__(kind), parts[0]
         for name, field in kind.model_fields.items():
             if name not in given:
                 if field.is_required():
@@ -227,25 +227,25 @@ def _made(kind: Any, *parts: Any) -> Any:
                 del given[name]
                 parts[3].discard(name)
         for name, part in zip(MODEL_PARTS, parts, strict=True):
-            object.__setattr__(made, name, part)
-        return made
+            object.__setattr__(instance, name, part)
+        return instance
     given, others = parts
     fields = {name: given[name] if name in given else _default(kind, name) for name in field_names(kind) or ()}
     put: Callable[[Any, str, Any], None] = object.__setattr__
     if issubclass(kind, tuple):
-        made, fields = tuple.__new__(kind, fields.values()), {}
+        instance, fields = tuple.__new__(kind, fields.values()), {}
     elif issubclass(kind, msgspec.Struct):
-        made, put = kind(**fields), msgspec.structs.force_setattr
+        instance, put = kind(**fields), msgspec.structs.force_setattr
         fields = {name: given[name] for name in fields if name in given}
     else:
-        made = object.__new__(kind)
+        instance = object.__new__(kind)
         if hasattr(kind, "_attrs_cached_hash"):  # the slot of cache_hash=True
-            put(made, "_attrs_cached_hash", None)
+            put(instance, "_attrs_cached_hash", None)
     for name, each in fields.items():
-        put(made, name, each)
+        put(instance, name, each)
     if others:
-        vars(made).update(others)
-    return made
+        vars(instance).update(others)
+    return instance
 
 
 def _member(kind: type[enum.Enum], value: Any) -> enum.Enum:

@@ -15,7 +15,7 @@ from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
 from ..errors import OnError
-from ..rows import Record, Rows, Timer, made_rows
+from ..rows import Record, Rows, Timer, synthetic_rows
 from ..runtime.watermarks import NEVER
 from ..steps.plain import PROCESS, PlainStep, UserFunction
 from ..steps.step import Step, TaskContext
@@ -53,24 +53,24 @@ class TimedProcess(PlainStep):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         function: UserFunction,
         on_time: UserFunction,
         specs: tuple[StoreSpec, ...],
         timers: StoreSpec,
         on_error: OnError | None,
     ) -> None:
-        super().__init__(name, parts, PROCESS, function, on_error)
-        self._stores = [parts.store(spec) for spec in specs]
+        super().__init__(name, context, PROCESS, function, on_error)
+        self._stores = [context.store(spec) for spec in specs]
         self._on_record, self._on_timer = partial(self._call, function), partial(self._call, on_time)
-        self._timers: Store[TimerKey, Any] = parts.store(timers)
+        self._timers: Store[TimerKey, Any] = context.store(timers)
         self._order = timers.codecs[0].encode
         self._due: tuple[list[_Due], list[_Due]] = [], []  # heaps by clock; some entries are out of date
         self._names: dict[bytes, set[str]] = {}  # of the timers in event time by encoded key; also of former ones
         self._numbers = count()
         self._scheduled = self._scheduled_max = 0  # entries since the last rebuild
         self._rebuild()
-        self.time_ms = parts.times.get(timers.name, NEVER)
+        self.time_ms = context.times.get(timers.name, NEVER)
 
     def _rebuild(self) -> None:
         for heap in self._due:
@@ -89,15 +89,15 @@ class TimedProcess(PlainStep):
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
-        failures = self._parts.failures
-        for place, own_ms in enumerate(self._parts.own_watermarks(rows)):
+        failures = self._context.failures
+        for index, own_ms in enumerate(self._context.own_watermarks(rows)):
             if own_ms > self.time_ms:
-                self._fire_of_key(rows.keys[place], own_ms)
+                self._fire_of_key(rows.keys[index], own_ms)
             if failures.stopped is not None:
                 return
-            self._handle(self._on_record, rows.part(place, place + 1))
+            self._handle(self._on_record, rows.part(index, index + 1))
             self.on_time()  # a record that is out of order may set a timer that is already due
-        self._parts.times[self._timers.spec.name] = self.time_ms
+        self._context.times[self._timers.spec.name] = self.time_ms
 
     def _handle(self, function: UserFunction, row: Rows) -> None:
         self._function = function
@@ -125,7 +125,7 @@ class TimedProcess(PlainStep):
         if timer.after_ms is None:
             self._timers.pop(key, None)
             return
-        due_ms = timer.after_ms + (self._parts.now_ms() if timer.wall else record.timestamp_ms)
+        due_ms = timer.after_ms + (self._context.now_ms() if timer.wall else record.timestamp_ms)
         self._timers[key] = due_ms, record.headers, record.value
         self._schedule((clock, (timer.name, copied(record.key))), due_ms)
 
@@ -149,11 +149,11 @@ class TimedProcess(PlainStep):
         self._fire_until(EVENT, self.time_ms)
 
     def tick(self) -> None:
-        self._fire_until(WALL, self._parts.now_ms())
+        self._fire_until(WALL, self._context.now_ms())
 
     def _fire_until(self, clock: int, now_ms: int) -> None:
         heap = self._due[clock]
-        while heap and heap[0].due_ms <= now_ms and self._parts.failures.stopped is None:
+        while heap and heap[0].due_ms <= now_ms and self._context.failures.stopped is None:
             due = heappop(heap)
             found = self._timers.get(due.key)
             if found is not None and found[0] == due.due_ms:
@@ -162,7 +162,7 @@ class TimedProcess(PlainStep):
     def _fire_of_key(self, plain: Any, until_ms: int) -> None:
         """Fire the timers of one key that are due by this time, in order."""
         encoded = self._order((EVENT, ("", plain)))
-        while self._parts.failures.stopped is None and (names := self._names.get(encoded)):
+        while self._context.failures.stopped is None and (names := self._names.get(encoded)):
             keys = [key for name in names if (key := (EVENT, (name, plain))) in self._timers]
             first = min(((self._timers[key][0], self._order(key), key) for key in keys), default=None)
             if first is None or first[0] > until_ms:
@@ -171,7 +171,7 @@ class TimedProcess(PlainStep):
 
     def _fire(self, key: TimerKey) -> None:
         due_ms, headers, value = self._timers.pop(key)
-        self._handle(self._on_timer, made_rows(self.name, [key[1][1]], [value], [due_ms], [headers]))
+        self._handle(self._on_timer, synthetic_rows(self.name, [key[1][1]], [value], [due_ms], [headers]))
 
 
 ARRAY_OF_3 = b"\x93"

@@ -38,7 +38,7 @@ class CallStep(Step):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         operation: StepOperation,
         function: Callable[[Any], Awaitable[Any]],
         *,
@@ -47,13 +47,13 @@ class CallStep(Step):
         pauses_s: Sequence[float] = (),
         on_error: OnError | None = None,
     ) -> None:
-        super().__init__(name, parts)
+        super().__init__(name, context)
         self._operation = operation
         self._function = function
         self._concurrency = concurrency
         self._timeout_s = timeout_s
         self._pauses_s = pauses_s
-        self._on_error = parts.on_error if on_error is None else on_error
+        self._on_error = context.on_error if on_error is None else on_error
         self._waiting: deque[_Call] = deque()
         self._begun: deque[_Call] = deque()
         self._running: set[asyncio.Task[None]] = set()
@@ -83,7 +83,7 @@ class CallStep(Step):
             task.cancel()
 
     def _begin(self) -> None:
-        while self._waiting and len(self._running) < self._concurrency and self._parts.failures.stopped is None:
+        while self._waiting and len(self._running) < self._concurrency and self._context.failures.stopped is None:
             call = self._waiting.popleft()
             self._begun.append(call)
             task = asyncio.create_task(self._carry_out(call), name=self.name)
@@ -116,13 +116,13 @@ class CallStep(Step):
             try:
                 self._release()
             except Exception as error:  # of a later step; the event loop would only log it
-                self._parts.failures.handle(self.name, first.batch.record(first.row[-1]), error, "stop")
+                self._context.failures.handle(self.name, first.batch.record(first.row[-1]), error, "stop")
         self._begin()
-        self._parts.moved()
+        self._context.moved()
 
     def _release(self) -> None:
         """Pass on the results of all calls before the oldest one that still runs, and the watermarks between them."""
-        while self._begun and self._begun[0].is_done and self._parts.failures.stopped is None:
+        while self._begun and self._begun[0].is_done and self._context.failures.stopped is None:
             self._release_until(self._times[0][0] if self._times else self._fed)
             self._pass_times()
 
@@ -132,7 +132,7 @@ class CallStep(Step):
 
     def _release_until(self, count: int) -> None:
         done: list[_Call] = []
-        failures = self._parts.failures
+        failures = self._context.failures
         while self._begun and self._begun[0].is_done and self._released < count and failures.stopped is None:
             call = self._begun[0]
             if call.error is None:

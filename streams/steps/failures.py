@@ -13,7 +13,7 @@ from ottla.client.serializers import codec_for
 
 from ..errors import ACTIONS, MissingKey, OnError, StepFailed
 from ..outputs import Outputs
-from ..rows import Headers, InputRecordOrigin, made_rows
+from ..rows import Headers, InputRecordOrigin, synthetic_rows
 from .topic_limits import TIMESTAMP, RecordLimits, TopicLimits
 
 log = logging.getLogger("ottla.streams")
@@ -162,7 +162,7 @@ class FailureHandler:
                 text = "%s: %s does not accept the timestamp %s, so the dead letter has it in the header %s."
                 log.warning(text, step, self._dead_letters, time_ms, TIMESTAMP)
             time_ms = now_ms
-        rows = made_rows(record.topic, [key], [value], [time_ms], [headers])
+        rows = synthetic_rows(record.topic, [key], [value], [time_ms], [headers])
         self._outputs.send(self._dead_letters, rows, rows)
 
 
@@ -182,8 +182,8 @@ def _fitted(
                 headers = (*record.headers, *_as_headers(each))
                 limits.check_size(key, value, headers)
                 return key, value, headers
-    place = f"{record.topic}:{record.partition}:{record.offset}"
-    return place.encode(), None, _as_headers(short | {INCOMPLETE: "true"})
+    location = f"{record.topic}:{record.partition}:{record.offset}"
+    return location.encode(), None, _as_headers(short | {INCOMPLETE: "true"})
 
 
 def _as_headers(about: dict[str, object]) -> Headers:

@@ -71,8 +71,8 @@ def _processed(results: Sequence[list[Any]], rows: Rows) -> Rows:
     if not any(isinstance(value, Record) for value in flat.values):
         return flat
     rows_so_far = zip(flat.keys, flat.values, flat.times, flat.headers, strict=True)
-    made = [row[1][:4] if isinstance(row[1], Record) else row for row in rows_so_far]
-    keys, values, times, headers = zip(*made, strict=True)
+    built = [row[1][:4] if isinstance(row[1], Record) else row for row in rows_so_far]
+    keys, values, times, headers = zip(*built, strict=True)
     return Rows(keys, values, times, headers, flat.indices, flat.batch)
 
 
@@ -113,16 +113,16 @@ class PlainStep(Step):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         operation: StepOperation,
         function: UserFunction,
         on_error: OnError | None = None,
     ) -> None:
-        super().__init__(name, parts)
+        super().__init__(name, context)
         if type(self) is PlainStep:
             self.is_stateless = self.is_undoable = True
         self._operation = operation
-        self._on_error = parts.on_error if on_error is None else on_error
+        self._on_error = context.on_error if on_error is None else on_error
         finish = operation.finish
         self._function = function if finish is None else lambda given: finish(function(given))
 
@@ -140,26 +140,26 @@ class PlainStep(Step):
         results: list[Any] = []
         failed: list[int] = []
         began_s = time.perf_counter()
-        while (place := len(results) + len(failed)) < len(column):
-            arguments = islice(column, place, None)
+        while (index := len(results) + len(failed)) < len(column):
+            arguments = islice(column, index, None)
             try:
                 if self.is_stateless:
                     results.extend(map(self._function, arguments))
                 else:
-                    times = islice(rows.times, place, None)
-                    results.extend(map(self._parts.journal.call, repeat(self._function), arguments, times))
+                    times = islice(rows.times, index, None)
+                    results.extend(map(self._context.journal.call, repeat(self._function), arguments, times))
                 if len(results) + len(failed) < len(column):
                     raise RuntimeError("the function raised StopIteration")
             except StoreUnreadable:  # no fault of the record
                 raise
             except Exception as error:
-                place = len(results) + len(failed)
+                index = len(results) + len(failed)
                 self._counts.errors += 1
-                self._parts.failures.handle(self.name, rows.origin(place), error, self._on_error)
-                if self._parts.failures.stopped is not None:
-                    rows = rows.first(place)
+                self._context.failures.handle(self.name, rows.origin(index), error, self._on_error)
+                if self._context.failures.stopped is not None:
+                    rows = rows.first(index)
                     break
-                failed.append(place)
+                failed.append(index)
         seconds = time.perf_counter() - began_s
         self._counts.seconds += seconds
         if column and seconds > SLOW_S * len(column) and not self._counts.is_slow:
@@ -190,20 +190,20 @@ class PlainStep(Step):
 
     def _atomically(self, handle: Callable[[Rows], None], rows: Rows) -> None:
         """Call ``handle``, which changes stores and passes on results. A row that fails in a later step is undone."""
-        parts = self._parts
-        if parts.journal.deferred is not None or not self._later_steps:
+        context = self._context
+        if context.journal.deferred is not None or not self._later_steps:
             handle(rows)
             return
-        outputs, held = parts.outputs, DeferredOutputs()
-        parts.outputs = held
+        outputs, held = context.outputs, DeferredOutputs()
+        context.outputs = held
         try:
             if not self._try_all(handle, rows, held):
-                for place in range(len(rows.values)):
-                    self._in_savepoint(handle, rows.part(place, place + 1), held, Undoing.AFTER_ON_ERROR)
-                    if parts.failures.stopped is not None:
+                for index in range(len(rows.values)):
+                    self._in_savepoint(handle, rows.part(index, index + 1), held, Undoing.AFTER_ON_ERROR)
+                    if context.failures.stopped is not None:
                         break
         finally:
-            parts.outputs = outputs
+            context.outputs = outputs
         held.flush(outputs)
 
     def _try_all(self, handle: Callable[[Rows], None], rows: Rows, held: DeferredOutputs) -> bool:
@@ -219,7 +219,7 @@ class PlainStep(Step):
         return False
 
     def _in_savepoint(self, handle: Callable[[Rows], None], rows: Rows, held: DeferredOutputs, how: Undoing) -> bool:
-        journal, failures, sent = self._parts.journal, self._parts.failures, len(held.sent)
+        journal, failures, sent = self._context.journal, self._context.failures, len(held.sent)
         deferred = journal.deferred = []
         failures.undoing = how
         try:

@@ -29,7 +29,7 @@ class RowConsumer(Protocol):
 class Journal:
     """The undo log of one task.
 
-    ``time_ms`` is the event time of the record in the innermost savepoint, or NEVER. ``lenders`` has a callback for
+    ``time_ms`` is the event time of the record in the innermost savepoint, or NEVER. ``write_backs`` has a callback for
     each store whose values the present function may have changed in place. ``deferred`` is a list while a savepoint
     includes later steps.
     """
@@ -38,7 +38,7 @@ class Journal:
         self.time_ms = NEVER
         self.depth = 0
         self.undos: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
-        self.lenders: list[Callable[[bool], None]] = []
+        self.write_backs: list[Callable[[bool], None]] = []
         self.deferred: list[tuple[RowConsumer, Rows]] | None = None
 
     @contextmanager
@@ -52,17 +52,17 @@ class Journal:
 
     def call(self, function: Callable[[Any], Any], argument: Any, time_ms: int) -> Any:
         """Call a function in a savepoint, for a record of this event time."""
-        undos, lenders, outer_ms = self.undos, self.lenders, self.time_ms
+        undos, write_backs, outer_ms = self.undos, self.write_backs, self.time_ms
         savepoint = len(undos)
         self.time_ms = time_ms
         self.depth += 1
         try:
             result = function(argument)
-            while lenders:
-                lenders.pop()(True)
+            while write_backs:
+                write_backs.pop()(True)
         except BaseException:
-            while lenders:
-                lenders.pop()(False)
+            while write_backs:
+                write_backs.pop()(False)
             while len(undos) > savepoint:
                 undo, arguments = undos.pop()
                 undo(*arguments)

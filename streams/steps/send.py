@@ -31,9 +31,9 @@ class SendStep(PlainStep):
     changes_values = False
 
     def __init__(
-        self, name: str, parts: TaskContext, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
+        self, name: str, context: TaskContext, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
     ) -> None:
-        super().__init__(name, parts, MAP, bytes)
+        super().__init__(name, context, MAP, bytes)
         self.topic = topic
         self._key = key
         self._value = value
@@ -41,40 +41,40 @@ class SendStep(PlainStep):
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
         keys, rows = self._encoded(self._key, rows.keys, rows)
-        places = range(len(keys))
-        values, kept = self._encoded(self._value, rows.values, rows._replace(keys=places))
+        indices = range(len(keys))
+        values, kept = self._encoded(self._value, rows.values, rows._replace(keys=indices))
         if not values:
             return
-        if kept.keys is places:
+        if kept.keys is indices:
             kept = rows
         else:  # some values could not be encoded
-            keys, plain_keys = ([column[place] for place in kept.keys] for column in (keys, rows.keys))
+            keys, plain_keys = ([column[index] for index in kept.keys] for column in (keys, rows.keys))
             kept = kept._replace(keys=plain_keys)
-        limits = self._parts.limits
+        limits = self._context.limits
         encoded, accepted = kept._replace(keys=keys, values=values), limits.of(self.topic)
         if not self._accepts_all(encoded, accepted, limits.now_ms()):
             encoded, kept = self._checked(encoded, kept)
             if not encoded.values:
                 return
         limits.warn_of_retention(self.topic, encoded.times)
-        self._parts.outputs.send(self.topic, encoded, kept)
+        self._context.outputs.send(self.topic, encoded, kept)
 
     def _accepts_all(self, encoded: Rows, limits: RecordLimits, now_ms: int) -> bool:
         return limits.accepts_all(encoded, now_ms)
 
     def _checked(self, encoded: Rows, rows: Rows) -> tuple[Rows, Rows]:
         """Return the rows that the topic accepts, encoded and plain. The others are errors of their records."""
-        limits, now_ms = self._parts.limits.of(self.topic), self._parts.limits.now_ms()
+        limits, now_ms = self._context.limits.of(self.topic), self._context.limits.now_ms()
 
-        def check(place: int) -> tuple[Any, ...]:
-            key, value, time_ms = encoded.keys[place], encoded.values[place], _whole_ms(encoded.times[place])
+        def check(index: int) -> tuple[Any, ...]:
+            key, value, time_ms = encoded.keys[index], encoded.values[index], _whole_ms(encoded.times[index])
             if key is None and limits.is_compacted:
                 raise ValueError(f"the topic {self.topic} is compacted, so every record needs a key")
-            headers = header_list(encoded.headers[place])
+            headers = header_list(encoded.headers[index])
             stamp_ms, headers = self._stamped(time_ms, headers, limits, now_ms)
             limits.check_size(key, value, headers)
             if stamp_ms != time_ms:
-                self._note_restamped(time_ms, rows.origin(place))
+                self._note_restamped(time_ms, rows.origin(index))
             return key, value, stamp_ms, headers
 
         self._function = check
@@ -111,33 +111,33 @@ class SendStep(PlainStep):
         return self._results(column, rows)
 
 
-class PassageStep(SendStep):
+class RepartitionSendStep(SendStep):
     """Sends all rows to another task of the application, and notes the watermark that it must know."""
 
     def __init__(
-        self, name: str, parts: TaskContext, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
+        self, name: str, context: TaskContext, topic: str, key: Codec[Any] | None, value: Codec[Any] | None
     ) -> None:
-        super().__init__(name, parts, topic, key, value)
-        self._is_ordered = topic in parts.ordered
-        if parts.time is not None:
-            parts.marks[topic] = NEVER
+        super().__init__(name, context, topic, key, value)
+        self._is_ordered = topic in context.ordered
+        if context.time is not None:
+            context.marks[topic] = NEVER
 
     def feed(self, rows: Rows) -> None:
         if self._is_ordered:
-            self._parts.sent.add(self.topic)
+            self._context.sent.add(self.topic)
             rows = rows._replace(headers=self._with_order(rows))
         super().feed(rows)
 
     def _with_order(self, rows: Rows) -> list[Headers]:
         """Return the headers of the rows behind the one that orders them. See ``repartition``."""
         batch, count = rows.batch, len(rows.values)
-        watermarks, own = [self.time_ms] * count, self._parts.own_watermarks(rows)
-        written = [self._parts.times.get(WRITTEN, NEVER)] * count
+        watermarks, own = [self.time_ms] * count, self._context.own_watermarks(rows)
+        written = [self._context.times.get(WRITTEN, NEVER)] * count
         if isinstance(batch, TimedBatch):
             written = [batch.written[index] for index in rows.indices]
             if self.is_direct:
                 watermarks = [batch.watermarks[index] for index in rows.indices]
-        channel, pack = self._parts.channel.encode(), ORDER_TIMES.pack
+        channel, pack = self._context.channel.encode(), ORDER_TIMES.pack
         return [
             ((ORDER, pack(watermark, its_own, when) + channel), *(some if type(some) is tuple else _listed(some)))
             for watermark, its_own, when, some in zip(watermarks, own, written, rows.headers, strict=True)
@@ -149,7 +149,7 @@ class PassageStep(SendStep):
         return self._is_ordered and not self.is_direct
 
     def pass_time(self, time_ms: int) -> None:
-        self._parts.marks[self.topic] = time_ms
+        self._context.marks[self.topic] = time_ms
 
     def _accepts_all(self, encoded: Rows, limits: RecordLimits, now_ms: int) -> bool:
         return not limits.is_log_append_time and limits.accepts_all(encoded, now_ms)

@@ -43,8 +43,8 @@ class SourceStep(PlainStep):
 
     is_stateless = True
 
-    def __init__(self, name: str, parts: TaskContext, given: InputTopic, *, is_passage: bool = False) -> None:
-        super().__init__(name, parts, MAP, bytes)
+    def __init__(self, name: str, context: TaskContext, given: InputTopic, *, is_repartition: bool = False) -> None:
+        super().__init__(name, context, MAP, bytes)
         self.given = given
         self.timed: Sequence[Step] = ()
         self._decoders: list[tuple[UserFunction, StepOperation, int]] = []
@@ -55,9 +55,9 @@ class SourceStep(PlainStep):
         if (time := given.time) is not None:
             self._decoders.append((lambda value: milliseconds(time(value)), TIME, 1))
         self._time: PartitionWatermark | None = None
-        if parts.time is not None and not is_passage:
+        if context.time is not None and not is_repartition:
             self._time = PartitionWatermark(
-                name, given.topic, given.disorder_ms, parts.time, parts.times, parts.now_ms()
+                name, given.topic, given.disorder_ms, context.time, context.times, context.now_ms()
             )
 
     def feed(self, rows: Rows) -> None:
@@ -79,19 +79,25 @@ class SourceStep(PlainStep):
         if len(times) < len(batch.offsets):  # some records have failed
             by_index = dict(zip(rows.indices, times, strict=True))
             times = [by_index.get(index, NEVER) for index in range(len(batch.offsets))]
-        watermarks, ahead = time.seen(times, self._parts.now_ms())
+        watermarks, ahead = time.seen(times, self._context.now_ms())
         if ahead and self._counts.may_log("ahead"):
             log.warning(
                 "%s: the record at offset %d of partition %d has the time %d, which is more than an hour ahead of the "
                 "clock, %d. Such records are handled, but do not move event time.",
-                *(self.name, batch.offsets[times.index(max(times))], batch.partition, max(times), self._parts.now_ms()),
+                *(
+                    self.name,
+                    batch.offsets[times.index(max(times))],
+                    batch.partition,
+                    max(times),
+                    self._context.now_ms(),
+                ),
             )
         return TimedBatch.of(batch, watermarks, watermarks, batch.times)
 
     def _pass_on_timed(self, rows: Rows, batch: TimedBatch) -> None:
-        count, begin, times = len(rows.values), 0, self._parts.times
+        count, begin, times = len(rows.values), 0, self._context.times
         watermarks = batch.watermarks if count == len(batch.offsets) else [batch.watermarks[at] for at in rows.indices]
-        while begin < count and self._parts.failures.stopped is None:
+        while begin < count and self._context.failures.stopped is None:
             time_ms, end = watermarks[begin], count
             for step in self.timed:
                 end = bisect_left(watermarks, step.next_due_ms(time_ms) if step.is_direct else time_ms + 1, begin, end)

@@ -24,7 +24,7 @@ class TaskContext:
     """The objects that the steps of one task share.
 
     ``moved`` is called when records that waited in a step have left it. ``is_test`` is set in tests, which look for
-    more mistakes. ``whole`` has the tables of which each worker has all partitions.
+    more mistakes. ``global_tables`` has the tables of which each worker has all partitions.
 
     The others are for event time. ``time`` is set if steps follow it, and ``now_ms`` returns the wall clock. ``times``
     has what must survive the worker. ``marks`` has the watermarks that the next tasks must know, by the topic that
@@ -48,7 +48,7 @@ class TaskContext:
     channel: str = ""
     ordered: Container[str] = ()
     requested: list[str] = field(default_factory=list)  # the name of the store at each call of ``store``
-    whole: Mapping[str, GlobalTable] = field(default_factory=dict)
+    global_tables: Mapping[str, GlobalTable] = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
 
@@ -92,7 +92,7 @@ class Step(ABC):
     is_repeatable = False
     """Whether the step leaves its values as they are, and calls no function of the program that may have effects."""
 
-    def __init__(self, name: str, parts: TaskContext) -> None:
+    def __init__(self, name: str, context: TaskContext) -> None:
         self.name = name
         self.outputs: tuple[Step, ...] = ()
         self.ways = 1
@@ -100,8 +100,8 @@ class Step(ABC):
         self.is_direct = False
         self.is_serial = False  # set if its branches meet again, so that each row must pass all before the next
         self.time_ms = NEVER
-        self._parts = parts
-        self._counts = parts.counts_of(name)
+        self._context = context
+        self._counts = context.counts_of(name)
         self._reached: dict[Step, int] = {}
         self._received_ms = NEVER
 
@@ -123,7 +123,7 @@ class Step(ABC):
                 for at in range(len(rows.values)):
                     Step.pass_on(self, rows.part(at, at + 1))
                 return
-            before = repr(rows.values) if self._parts.is_test else ""
+            before = repr(rows.values) if self._context.is_test else ""
             for step in outputs[:-1]:
                 if not step.changes_values:
                     self._give(step, rows)
@@ -134,7 +134,7 @@ class Step(ABC):
         self._give(outputs[-1], rows)
 
     def _give(self, step: "Step", rows: Rows) -> None:
-        deferred = self._parts.journal.deferred
+        deferred = self._context.journal.deferred
         if deferred is None or step.is_undoable:
             step.feed(rows)
         else:

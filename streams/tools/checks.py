@@ -12,8 +12,8 @@ from typing import Any, Literal, NamedTuple
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.administration.permissions import check_permission
 
-from ..dsl.graph import PASSAGE, Graph
-from ..registry.reader import WorkerRegistry, read_whole
+from ..dsl.graph import REPARTITION_SUFFIX, Topology
+from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import Program, check_program
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
@@ -74,7 +74,7 @@ class StartChecks:
         self._transactional_id = transactional_id
         self._values_max = values_max
         self._internal = internal_configs(app.graph) if app.is_transactional else {}
-        self._inputs = sorted({*app.graph.topics, *app.graph.whole} - {*app.graph.passages})
+        self._inputs = sorted({*app.graph.topics, *app.graph.global_tables} - {*app.graph.repartition_topics})
         self._configs: dict[str, dict[str, str]] = {}
         self.registry = WorkerRegistry()
         self.present: dict[str, int] = {}
@@ -88,7 +88,7 @@ class StartChecks:
             self._refuse("application", self._app.name, ConfigError(NO_INPUT))
             return
         await self._find_topics()
-        self.registry = await read_whole(self._client, self._app.name)
+        self.registry = await read_snapshot(self._client, self._app.name)
         await self._check_permissions()
         await self._check_name()
         self._check_meanings()
@@ -236,7 +236,9 @@ class StartChecks:
 
     def _check_formats(self) -> None:
         subjects = {spec.changelog: ("store", name) for name, spec in self._graph.stores.items()}
-        for topic, (what, name) in (subjects | {topic: ("topic", topic) for topic in self._graph.passages}).items():
+        for topic, (what, name) in (
+            subjects | {topic: ("topic", topic) for topic in self._graph.repartition_topics}
+        ).items():
             change = changed_format(self._graph, self.registry, topic)
             if change and topic in self.present and not self._is_refused((what, name)):
                 hint = "Keep the type, give its store or step another name, or begin anew with: ottla streams reset"
@@ -291,7 +293,7 @@ class StartChecks:
                     failures.pop((number, record.key), None)
                     if record.value is not None:
                         count += 1
-                        if reason := _why_undecodable(spec, record.key, record.value):
+                        if reason := _decode_error(spec, record.key, record.value):
                             failures[number, record.key] = record.offset, reason
         self.decoded[spec.name] = count
         if failures:
@@ -305,7 +307,7 @@ class StartChecks:
             self._refuse("store", spec.name, error, CHANGED)
 
 
-def _why_undecodable(spec: StoreSpec, key: bytes, value: bytes) -> str | None:
+def _decode_error(spec: StoreSpec, key: bytes, value: bytes) -> str | None:
     for what, codec, data in zip(("key", "value"), spec.codecs, (key, value), strict=True):
         try:
             codec.decode(data)
@@ -347,7 +349,7 @@ async def plan(client: Client, app: AppDefinition) -> list[PlannedChange]:
     return refused + [change for change in others if change[:2] not in at_fault]
 
 
-def _stores(graph: Graph, checks: StartChecks) -> list[PlannedChange]:
+def _stores(graph: Topology, checks: StartChecks) -> list[PlannedChange]:
     changes = []
     for name, spec in sorted(graph.stores.items()):
         if spec.changelog not in checks.present:
@@ -364,11 +366,11 @@ def _stores(graph: Graph, checks: StartChecks) -> list[PlannedChange]:
     return changes
 
 
-def _topics(graph: Graph, last: Program) -> list[PlannedChange]:
+def _topics(graph: Topology, last: Program) -> list[PlannedChange]:
     """Compare the inputs and outputs with those of the last release."""
-    inner = frozenset(graph.passages)
-    read = {topic for unit in last for topic in unit.topics if not topic.endswith(PASSAGE)}
-    written = {topic for unit in last for topic in unit.outputs}
+    inner = frozenset(graph.repartition_topics)
+    read = {topic for subtopology in last for topic in subtopology.topics if not topic.endswith(REPARTITION_SUFFIX)}
+    written = {topic for subtopology in last for topic in subtopology.outputs}
     changes = []
     for what, now, before in (("input", set(graph.topics) - inner, read), ("output", set(graph.outputs), written)):
         for topic in sorted(now | before):

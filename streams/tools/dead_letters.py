@@ -62,19 +62,19 @@ async def waiting_dead_letters(client: Client, app: App) -> list[StepDeadLetter]
             found = [record async for record in consumer.read_to_end()]
     except TopicNotFound:
         return []
-    return [_letter(record) for record in found if record.offset >= done.get((record.topic, record.partition), 0)]
+    return [_dead_letter(record) for record in found if record.offset >= done.get((record.topic, record.partition), 0)]
 
 
-def _letter(record: InputRecordOrigin) -> StepDeadLetter:
+def _dead_letter(record: InputRecordOrigin) -> StepDeadLetter:
     about: dict[str, str] = {}
     for name, content in record.headers:
         for prefix in PREFIXES:
             if name.startswith(prefix):
                 about[name.removeprefix(prefix)] = (content or b"").decode("utf-8", "replace")
     headers = tuple(header for header in record.headers if not header[0].startswith(PREFIXES))
-    place = about.get("topic", ""), int(about.get("partition", -1)), int(about.get("offset", -1))
+    location = about.get("topic", ""), int(about.get("partition", -1)), int(about.get("offset", -1))
     time_ms = int(about["timestamp"]) if about.get("timestamp", "").lstrip("-").isdecimal() else record.timestamp_ms
-    origin: InputRecordOrigin = ConsumerRecord(*place, time_ms, record.key, record.value, headers)
+    origin: InputRecordOrigin = ConsumerRecord(*location, time_ms, record.key, record.value, headers)
     error = f"{about.get('exception', '?')}: {about.get('message', '')}".rstrip(": ")
     step, attempts = about.get("step", ""), int(about.get("attempts", 1))
     return StepDeadLetter(record.partition, record.offset, step, error, attempts, origin, "incomplete" not in about)
@@ -123,8 +123,8 @@ async def retry(client: Client, app: App, step: str | None = None) -> StepRetryR
         await outputs.stored()
         done: defaultdict[tuple[str, int], int] = defaultdict(int)
         for dead_letter in dead_letters:
-            place = app.dead_letters, dead_letter.partition
-            done[place] = max(done[place], dead_letter.offset + 1)
+            location = app.dead_letters, dead_letter.partition
+            done[location] = max(done[location], dead_letter.offset + 1)
         await transaction.commit_offsets(done, group_of(app))
     return StepRetryResult(len(chosen) - failed, failed + gone)
 
@@ -139,7 +139,7 @@ def _send_again(app: App, outputs: ProducerOutputs, dead_letter: StepDeadLetter)
     )
 
 
-class _StatelessParts(TaskContext):
+class _StatelessContext(TaskContext):
     """The parts of steps that run outside of the application's workers, and so without its stores."""
 
     def store(self, spec: Any) -> Any:
@@ -152,22 +152,22 @@ class _StatelessParts(TaskContext):
         )
 
 
-class _OncePerLetter(Step):
+class _OncePerDeadLetter(Step):
     """Stands before the step of some letters, and notices a record that reaches it in several parts.
 
     A letter has the input record, and does not say which of its parts has failed. The others must not be repeated.
     """
 
-    def __init__(self, step: str, parts: TaskContext, batch: InputBatch) -> None:
-        super().__init__(f"letters for {step}", parts)
+    def __init__(self, step: str, context: TaskContext, batch: InputBatch) -> None:
+        super().__init__(f"letters for {step}", context)
         self._step = step
-        self._letters = Counter(batch.offsets)
+        self._dead_letters = Counter(batch.offsets)
         self.refusal: ConfigError | None = None
 
     def feed(self, rows: Rows) -> None:
         for record in map(rows.origin, range(len(rows.values))):
-            self._letters[record.offset] -= 1
-            if self._letters[record.offset] < 0 and self.refusal is None:
+            self._dead_letters[record.offset] -= 1
+            if self._dead_letters[record.offset] < 0 and self.refusal is None:
                 self.refusal = ConfigError(
                     f"the record {record.topic}-{record.partition} at offset {record.offset} reaches the step "
                     f"{self._step} in several parts, so a retry would repeat those that have succeeded.",
@@ -196,11 +196,11 @@ class _Retry:
         for step, records in by_step.items():
             for batch in batches_of(records):
                 failures = FailureHandler(self._outputs, app.dead_letters, None, app.limits)
-                parts = _StatelessParts(
+                context = _StatelessContext(
                     self._outputs, failures, app.on_error, self._moved.set, counts, limits=app.limits
                 )
-                task = Task(app.graph, app.graph.unit_of(batch.topic), parts, step)
-                task.insert_before(step, guard := _OncePerLetter(step, parts, batch))
+                task = Task(app.graph, app.graph.subtopology_of(batch.topic), context, step)
+                task.insert_before(step, guard := _OncePerDeadLetter(step, context, batch))
                 await self._handle(task, batch)
                 if guard.refusal is not None:
                     raise guard.refusal

@@ -12,7 +12,7 @@ import msgspec
 
 from ottla.client import Client, OttlaError, TopicExists
 
-from ..dsl.graph import Graph
+from ..dsl.graph import Topology
 from ..registry.entries import STORE, SUFFIX
 from ..registry.reader import WorkerRegistry
 
@@ -21,13 +21,13 @@ log = logging.getLogger("ottla.streams")
 WRITE_S = 5.0
 
 
-def _entries(graph: Graph, topic: str) -> list[tuple[str, str, str]]:
+def _entries(graph: Topology, topic: str) -> list[tuple[str, str, str]]:
     """Return "keys" and "values", each with its name in the roster and its format in this release."""
     formats = zip(("keys", "values"), graph.formats.get(topic, ()), strict=False)
     return [(what, f"{what} of {topic}", present) for what, present in formats]
 
 
-def changed_format(graph: Graph, registry: WorkerRegistry, topic: str) -> str | None:
+def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str | None:
     """Say how this release would misread an internal topic, or return None."""
     for what, name, present in _entries(graph, topic):
         known = registry.stores.get(name)
@@ -36,11 +36,11 @@ def changed_format(graph: Graph, registry: WorkerRegistry, topic: str) -> str | 
     return None
 
 
-async def record_formats(client: Client, graph: Graph, registry: WorkerRegistry) -> None:
+async def record_formats(client: Client, graph: Topology, registry: WorkerRegistry) -> None:
     """Write the formats that the roster lacks. Errors are only logged, since the tasks do not need the roster."""
     entries = (entry for topic in graph.formats for entry in _entries(graph, topic))
-    news = {name: present for _, name, present in entries if registry.stores.get(name, "") != present}
-    if not news:
+    updates = {name: present for _, name, present in entries if registry.stores.get(name, "") != present}
+    if not updates:
         return
     topic = graph.app + SUFFIX
     try:
@@ -48,7 +48,7 @@ async def record_formats(client: Client, graph: Graph, registry: WorkerRegistry)
             with contextlib.suppress(TopicExists):
                 await client.admin.create_topic(topic, partitions=1, config={"cleanup.policy": "compact"})
             async with client.producer(linger_ms=0) as producer:
-                for name, present in news.items():
+                for name, present in updates.items():
                     await producer.send(topic, msgspec.json.encode(present), key=STORE + name.encode())
     except (OttlaError, TimeoutError) as error:
         log.warning("The roster %s lacks the types of the stores, so a change of them is not noticed: %r", topic, error)

@@ -15,10 +15,10 @@ async def reset(client: Client, app: App, to: str, *, validate_only: bool = Fals
     workers still run. If it fails in between, repeat it.
     """
     graph = app.graph
-    inputs = [topic for topic in graph.topics if topic not in graph.passages]
+    inputs = [topic for topic in graph.topics if topic not in graph.repartition_topics]
     await client.admin.set_offsets(app.name, to, topics=inputs, validate_only=True)
     present = {topic.name for topic in await client.admin.list_topics(current=True)}
-    names = (*graph.passages, *graph.changelogs, app.name + SUFFIX)
+    names = (*graph.repartition_topics, *graph.changelogs, app.name + SUFFIX)
     own = [topic for topic in names if topic in present]
     for topic in names:  # also those that the list hides, and before the first one is deleted
         with suppress(TopicNotFound):

@@ -17,8 +17,8 @@ from .step import ADDED, NO_VALUE, PARTLY_LATE, TOO_LATE, WindowKey, WindowResul
 class _KnownEnds(WindowStep):
     """Windows whose end follows from the time in their store key. A later time means a later end."""
 
-    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: FixedKind | Calendar | Until) -> None:
-        super().__init__(name, parts, spec, kind)
+    def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: FixedKind | Calendar | Until) -> None:
+        super().__init__(name, context, spec, kind)
         self._open: dict[int, dict[bytes, Any]] = {}  # the keys of open windows, by time and encoded key
         self._ends: list[tuple[int, int]] = []  # a heap of the ends and these times
         for window in list(self._store):
@@ -64,14 +64,14 @@ class FixedWindows(_KnownEnds):
     def __init__(
         self,
         name: str,
-        parts: TaskContext,
+        context: TaskContext,
         spec: WindowSpec,
         kind: FixedKind | Calendar,
         starts_of: Callable[[int], Sequence[int]] | None = None,
     ) -> None:
         self._kind = kind
         self._starts_of = starts_of or kind.starts_of
-        super().__init__(name, parts, spec, kind)
+        super().__init__(name, context, spec, kind)
 
     def _end_of(self, time_ms: int) -> int:
         return self._kind.end_of(time_ms)
@@ -92,7 +92,7 @@ class FixedWindows(_KnownEnds):
         if self._is_closed(min(starts)):
             return False
         try:
-            begun = self._parts.journal.call(self._count_all, zip(starts, rows.keys, strict=True), starts[0])
+            begun = self._context.journal.call(self._count_all, zip(starts, rows.keys, strict=True), starts[0])
         except (TypeError, ValueError):  # a key is refused or too large; the slow path finds its record
             return False
         for window in begun:
@@ -140,9 +140,9 @@ def _plus(count: int | None, more: int) -> int:
 class DeadlineWindows(_KnownEnds):
     """Keeps windows whose end is in the values. The store has the first and last time and the state by end and key."""
 
-    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: Until) -> None:
+    def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: Until) -> None:
         self._end = kind.end
-        super().__init__(name, parts, spec, kind)
+        super().__init__(name, context, spec, kind)
 
     def _end_of(self, time_ms: int) -> int:
         return time_ms
@@ -180,8 +180,8 @@ class CountedWindows(WindowStep):
     A window closes with its last record, whatever the time.
     """
 
-    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: CountedKind) -> None:
-        super().__init__(name, parts, spec, kind)
+    def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: CountedKind) -> None:
+        super().__init__(name, context, spec, kind)
         self._records = kind.records
 
     def _add(self, time_ms: int, key: Any, value: Any) -> int:

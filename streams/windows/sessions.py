@@ -22,8 +22,8 @@ class SessionWindows(WindowStep):
     result of None for each start that is gone.
     """
 
-    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: SessionKind) -> None:
-        super().__init__(name, parts, spec, kind._replace(grace_ms=kind.grace_ms + 1))
+    def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: SessionKind) -> None:
+        super().__init__(name, context, spec, kind._replace(grace_ms=kind.grace_ms + 1))
         self._gap_ms = kind.gap_ms
         self._open: defaultdict[bytes, dict[int, int]] = defaultdict(dict)  # the ends by encoded key and start
         # A heap of end, encoded key, start, number and key. A session may have been extended or merged since.

@@ -19,22 +19,22 @@ class SlidingWindows(WindowStep):
     A window that ends with a record at ``time_ms`` ends one millisecond later, since ends are exclusive.
     """
 
-    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: Sliding) -> None:
-        super().__init__(name, parts, spec, kind)
+    def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: Sliding) -> None:
+        super().__init__(name, context, spec, kind)
         self._size_ms = kind.size_ms
-        self._moments: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key, in order
+        self._timestamps: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key, in order
         self._due: list[tuple[int, bytes, int, int, Any]] = []  # a heap of when, encoded key, moment, number and key
         self._numbers = count()
-        for time_ms, key in sorted(self._store, key=lambda moment: moment[0]):
-            self._moments[self.order(key)].append(time_ms)
+        for time_ms, key in sorted(self._store, key=lambda timestamp: timestamp[0]):
+            self._timestamps[self.order(key)].append(time_ms)
             self._wait_for(time_ms, key)
 
-    def _closes_ms(self, moment_ms: int) -> int:
-        return moment_ms + 1 + self._grace_ms
+    def _closes_ms(self, timestamp_ms: int) -> int:
+        return timestamp_ms + 1 + self._grace_ms
 
-    def _wait_for(self, moment_ms: int, key: Any) -> None:
+    def _wait_for(self, timestamp_ms: int, key: Any) -> None:
         """Come back when the window that ends with a moment closes, and when nothing needs the moment any more."""
-        closes_ms, about = self._closes_ms(moment_ms), (self.order(key), moment_ms, next(self._numbers), key)
+        closes_ms, about = self._closes_ms(timestamp_ms), (self.order(key), timestamp_ms, next(self._numbers), key)
         if closes_ms > self.time_ms:
             heappush(self._due, (closes_ms, *about))
         heappush(self._due, (closes_ms + self._size_ms + self._keep_ms, *about))
@@ -47,20 +47,20 @@ class SlidingWindows(WindowStep):
         if state is None and value is None:
             return NO_VALUE
         self._store[time_ms, key] = state
-        moments = self._moments[self.order(key)]
+        timestamps = self._timestamps[self.order(key)]
         if is_new:
-            insort(moments, time_ms)
+            insort(timestamps, time_ms)
             self._wait_for(time_ms, key)
-        for later in moments[bisect_left(moments, time_ms) : bisect_left(moments, time_ms + self._size_ms)]:
+        for later in timestamps[bisect_left(timestamps, time_ms) : bisect_left(timestamps, time_ms + self._size_ms)]:
             self._changed((later, key), later)
         return ADDED
 
     def _result(self, window: WindowKey) -> WindowResult:
-        moment_ms, key = window
-        moments, begin_ms = self._moments[self.order(key)], moment_ms + 1 - self._size_ms
-        inside = moments[bisect_left(moments, begin_ms) : bisect_right(moments, moment_ms)]
+        timestamp_ms, key = window
+        timestamps, begin_ms = self._timestamps[self.order(key)], timestamp_ms + 1 - self._size_ms
+        inside = timestamps[bisect_left(timestamps, begin_ms) : bisect_right(timestamps, timestamp_ms)]
         state = merged(self._fold, [self._store[each, key] for each in inside])
-        return WindowResult(key, self._fold.result(state), begin_ms, moment_ms + 1)
+        return WindowResult(key, self._fold.result(state), begin_ms, timestamp_ms + 1)
 
     def _open_windows(self) -> Iterable[tuple[WindowKey, int]]:
         return [(window, window[0]) for window in self._store if self._closes_ms(window[0]) > self.time_ms]
@@ -72,13 +72,13 @@ class SlidingWindows(WindowStep):
     def _close_due(self) -> bool:
         before = len(self._due)
         while self._due and self._due[0][0] <= self.time_ms:
-            due_ms, encoded, moment_ms, _, key = heappop(self._due)
-            if due_ms == self._closes_ms(moment_ms):
-                self._close((moment_ms, key))
+            due_ms, encoded, timestamp_ms, _, key = heappop(self._due)
+            if due_ms == self._closes_ms(timestamp_ms):
+                self._close((timestamp_ms, key))
                 continue
-            del self._store[moment_ms, key]
-            moments = self._moments[encoded]
-            moments.remove(moment_ms)
-            if not moments:
-                del self._moments[encoded]
+            del self._store[timestamp_ms, key]
+            timestamps = self._timestamps[encoded]
+            timestamps.remove(timestamp_ms)
+            if not timestamps:
+                del self._timestamps[encoded]
         return len(self._due) < before

@@ -19,7 +19,7 @@ from ottla.client import Codec
 from ottla.client.serializers import FunctionCodec
 
 from ..errors import MissingKey, OnError, StateRefused, StoreUnreadable
-from ..rows import Headers, Rows, Window, made_rows
+from ..rows import Headers, Rows, Window, synthetic_rows
 from ..runtime.watermarks import NEVER
 from ..state.codecs import BYTES, Bounded, bound_of
 from ..state.steps import Fold, merged
@@ -58,8 +58,8 @@ class WindowResult(NamedTuple):
 class WindowOutput(Step):
     """One of the streams that leave a window step."""
 
-    def __init__(self, name: str, parts: TaskContext) -> None:
-        super().__init__(name, parts)
+    def __init__(self, name: str, context: TaskContext) -> None:
+        super().__init__(name, context)
         self._results: list[WindowResult] = []
         self._times: list[int] = []
 
@@ -81,7 +81,7 @@ class WindowOutput(Step):
             some = results[begin : begin + ROWS_MAX]
             keys, values = copied_all([result.key for result in some]), [result.value for result in some]
             headers = [result.headers for result in some]
-            self.feed(made_rows(self.name, keys, values, times[begin : begin + ROWS_MAX], headers))
+            self.feed(synthetic_rows(self.name, keys, values, times[begin : begin + ROWS_MAX], headers))
 
 
 class FinalOutput(WindowOutput):
@@ -103,12 +103,12 @@ class PeriodicChangeOutput(WindowOutput):
     so a crash neither loses nor repeats a result. The watermark behind this port does not pass a pending result.
     """
 
-    def __init__(self, name: str, parts: TaskContext, store: str, every_ms: int, bit: int) -> None:
-        super().__init__(name, parts)
+    def __init__(self, name: str, context: TaskContext, store: str, every_ms: int, bit: int) -> None:
+        super().__init__(name, context)
         self.bit = bit
         self._every_ms = every_ms
-        self._step: WindowStep = parts.shared[store]
-        self._next_ms = parts.now_ms() + every_ms
+        self._step: WindowStep = context.shared[store]
+        self._next_ms = context.now_ms() + every_ms
         self._pending: dict[tuple[bytes, int], tuple[int, WindowKey]] = {}  # timestamps and windows, by ``_index``
         self._oldest_ms: int | None = None  # at most the smallest of these timestamps
         for window, time_ms in self._step.pending(bit):
@@ -135,7 +135,7 @@ class PeriodicChangeOutput(WindowOutput):
         return self._next_ms if self._pending else None
 
     def tick(self) -> None:
-        now_ms, step = self._parts.now_ms(), self._step
+        now_ms, step = self._context.now_ms(), self._step
         if not self._pending or now_ms < self._next_ms:
             return
         pending, self._pending, self._oldest_ms = self._pending, {}, None
@@ -218,7 +218,7 @@ def after_numbers(codec: Codec[Any] | None, count: int = 1) -> Codec[Any]:
 # | length of the key: u32 | key | start: i64 |
 
 
-def place_of(key: bytes, start_ms: int) -> bytes:
+def encode_window_key(key: bytes, start_ms: int) -> bytes:
     """Return the encoded start and key of a window, for an encoded key."""
     return b"%b%b%b" % (len(key).to_bytes(LENGTH, "big"), key, start_ms.to_bytes(SIZE, "big", signed=True))
 
@@ -228,7 +228,7 @@ def window_keys(codec: Codec[Any] | None) -> Codec[Any]:
 
     def encode(given: tuple[int, Any]) -> bytes:
         start_ms, key = given
-        return place_of(key if codec is None else codec.encode(key), start_ms)
+        return encode_window_key(key if codec is None else codec.encode(key), start_ms)
 
     def decode(data: bytes) -> tuple[int, Any]:
         key = data[LENGTH:-SIZE]
@@ -261,17 +261,17 @@ class WindowStep(PlainStep):
     ``kind`` says how long a window stays open after its end, and then in the store for queries, in event time.
     """
 
-    def __init__(self, name: str, parts: TaskContext, spec: WindowSpec, kind: WindowKind) -> None:
-        super().__init__(name, parts, MAP, self._update, spec.on_error)
-        self._store: Store[WindowKey, Any] = parts.store(spec.store)
-        self._changes: Store[WindowKey, tuple[int, int]] | None = spec.changes and parts.store(spec.changes)
+    def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: WindowKind) -> None:
+        super().__init__(name, context, MAP, self._update, spec.on_error)
+        self._store: Store[WindowKey, Any] = context.store(spec.store)
+        self._changes: Store[WindowKey, tuple[int, int]] | None = spec.changes and context.store(spec.changes)
         self._fold = spec.fold
         self.order = key_order(spec.key, f"the store {spec.store.name}")
         self._key_codec = spec.key
         self._grace_ms, self._keep_ms = (0, 0) if isinstance(kind, CountedKind) else (kind.grace_ms, kind.keep_ms)
         self._kept: defaultdict[int, list[WindowKey]] = defaultdict(list)  # closed windows, by the time of removal
-        self.time_ms = parts.times.get(spec.store.name, self.time_ms)
-        parts.shared[spec.store.name] = self
+        self.time_ms = context.times.get(spec.store.name, self.time_ms)
+        context.shared[spec.store.name] = self
 
     @cached_property
     def _ports(self) -> WindowOutputs:
@@ -281,7 +281,7 @@ class WindowStep(PlainStep):
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
-        self._parts.times[self._store.spec.name] = self.time_ms
+        self._context.times[self._store.spec.name] = self.time_ms
         rows = rows._replace(keys=copied_all(rows.keys))  # the indexes keep them
         if not self._ports.changes and not self._ports.periodic and self._add_all(rows):
             return
@@ -336,8 +336,8 @@ class WindowStep(PlainStep):
             raise
         except Exception as error:
             self._counts.errors += 1
-            origin = made_rows(self.name, [window[1]], [None], [max(0, window[0])], [()]).origin(0)
-            self._parts.failures.handle(self.name, origin, error, self._on_error)
+            origin = synthetic_rows(self.name, [window[1]], [None], [max(0, window[0])], [()]).origin(0)
+            self._context.failures.handle(self.name, origin, error, self._on_error)
             return None
 
     def _changed(self, window: WindowKey, time_ms: int) -> None:
@@ -398,7 +398,7 @@ class WindowStep(PlainStep):
             for window in self._kept.pop(until_ms):
                 self._remove(window)
         if has_closed or old:
-            self._parts.times[self._store.spec.name] = self.time_ms
+            self._context.times[self._store.spec.name] = self.time_ms
             self._flush()
 
     @abstractmethod
@@ -469,7 +469,7 @@ class WindowView:
                 begin_ms = 0  # it may have begun at any time
             case CountedKind():
                 begin_ms, end_ms = 0, 1
-        return place_of(key, begin_ms), place_of(key, end_ms)
+        return encode_window_key(key, begin_ms), encode_window_key(key, end_ms)
 
     def shown(self, entries: Sequence[tuple[Any, Any]], begin_ms: int, end_ms: int) -> Sequence[WindowResult]:
         if isinstance(self._kind, Sliding):
@@ -497,10 +497,10 @@ class WindowView:
         self, entries: Sequence[tuple[Any, Any]], size_ms: int, begin_ms: int, end_ms: int
     ) -> list[WindowResult]:
         """Return the windows that end with a record, or if there is none, the window as of the last moment."""
-        ends = [moment for (moment, _), _ in entries if begin_ms <= moment < end_ms] or [end_ms - 1]
+        ends = [timestamp for (timestamp, _), _ in entries if begin_ms <= timestamp < end_ms] or [end_ms - 1]
         found = []
         for end in ends:
-            inside = [(key, state) for (moment, key), state in entries if end - size_ms < moment <= end]
+            inside = [(key, state) for (timestamp, key), state in entries if end - size_ms < timestamp <= end]
             if inside:
                 state = merged(self._fold, [state for _, state in inside])
                 found.append(WindowResult(inside[0][0], self._fold.result(state), end + 1 - size_ms, end + 1))

@@ -54,7 +54,7 @@ def test_references_in_a_bundle_are_relative_to_their_part() -> None:
         )
 
     stored(bundle("string"))
-    assert [each.place for each in breaks(bundle("string"), bundle("integer"), READS_OLD)] == ["zip"]
+    assert [each.location for each in breaks(bundle("string"), bundle("integer"), READS_OLD)] == ["zip"]
 
 
 def test_patterns_have_unicode_categories() -> None:

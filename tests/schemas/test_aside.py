@@ -15,7 +15,7 @@ COUNT = 1_000
 
 @pytest.fixture(autouse=True)
 def this_process_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(subprocess_runner, "do", lambda job: pytest.fail("this process does the job"))
+    monkeypatch.setattr(subprocess_runner, "run_job", lambda job: pytest.fail("this process does the job"))
 
 
 def of_size(kind: str) -> RegisteredSchema:

@@ -29,7 +29,7 @@ def closed(*required: str, **properties: object) -> dict[str, Any]:
 
 def found(new: object, old: object, direction: Direction = READS_OLD) -> list[str]:
     """Return the places where a new schema could not read all values of an old one."""
-    return [each.place for each in breaks(text(new), text(old), direction)]
+    return [each.location for each in breaks(text(new), text(old), direction)]
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_references_are_followed_within_and_to_others() -> None:
     for name in ("customer.json", "http://shop/customer.json"):
         old_text, new_text = (text(user, **{name: each}) for each in (old, new))
         assert stored(old_text).schema == json.dumps(user, separators=(",", ":"))
-        assert [each.place for each in breaks(new_text, old_text, READS_OLD)] == ["a"]
+        assert [each.location for each in breaks(new_text, old_text, READS_OLD)] == ["a"]
 
 
 @pytest.mark.parametrize(
@@ -223,5 +223,5 @@ def test_old_schemas_that_are_not_valid_are_compared() -> None:
         '{"type": "object", "minProperties": "x", "properties": {"a": {"type": "text"}, "b": {"$ref": "http://gone/"}}}'
     )
     assert stored(old, strict=False).schema.startswith('{"type":"object","minProperties":"x"')
-    assert [each.place for each in breaks(text(open_object(a=TEXT)), old, READS_OLD)] == ["a"]
+    assert [each.location for each in breaks(text(open_object(a=TEXT)), old, READS_OLD)] == ["a"]
     assert breaks(text(open_object(b={})), old, READS_OLD) == []

@@ -127,7 +127,7 @@ BOTH = "oneof x { int32 a = 1; int32 b = 2; }"
     ],
 )
 def test_what_fits_together(new: SchemaText, old: SchemaText, places: list[str]) -> None:
-    assert [each.place for each in breaks(new, old, READS_OLD)] == places
+    assert [each.location for each in breaks(new, old, READS_OLD)] == places
 
 
 def test_a_break_names_its_cause_and_its_remedy() -> None:
@@ -141,7 +141,7 @@ def test_another_version_of_an_import_counts_as_a_change() -> None:
     user = 'syntax = "proto3"; import "shop/money.proto"; message Order { shop.Money price = 1; }'
     money = 'syntax = "proto3"; package shop; message Money { %s cents = 1; }'
     old, new = (SchemaText(user, (ReferencedSchema("shop/money.proto", money % kind),)) for kind in ("int64", "string"))
-    assert [each.place for each in breaks(new, old, READS_OLD)] == ["shop.Money.cents"]
+    assert [each.location for each in breaks(new, old, READS_OLD)] == ["shop.Money.cents"]
 
 
 def test_the_files_of_confluents_clients_are_known() -> None:

@@ -58,7 +58,7 @@ def simulated_world(loop: SimulatedLoop, seed: int, skew_s: Callable[[str], floa
         stack.enter_context(mock.patch.object(messages, "_loaded", set()))  # a thread loads each at its first use
         stack.enter_context(mock.patch.object(connection, "PROGRAM", "simulated"))  # otherwise its name is in the trace
         # This thread of a streams worker would read the virtual clock at real times, and connect from outside the loop.
-        stack.enter_context(mock.patch.object(worker._Pulse, "start", return_value=None))
+        stack.enter_context(mock.patch.object(worker._HeartbeatThread, "start", return_value=None))
         stack.enter_context(
             mock.patch.object(LockRenewalThread, "start", return_value=None)
         )  # so would that of a queue

@@ -10,10 +10,10 @@ import pytest
 
 from ottla.log.model import TopicPartition
 from ottla.protocol.subscriptions import MemberSubscription
-from ottla.streams.registry.entries import UnitProgram
+from ottla.streams.registry.entries import SubtopologyEntry
 from ottla.streams.runtime.assignor import TaskAssignor, WorkerSubscription
 
-PROGRAM = (UnitProgram(("a", "b")), UnitProgram(("c",)))
+PROGRAM = (SubtopologyEntry(("a", "b")), SubtopologyEntry(("c",)))
 UNITS = ("a", "c")
 PARTITIONS = {"a": 7, "b": 7, "c": 5}
 TASKS = 12
@@ -24,7 +24,7 @@ def tasks_of(places: frozenset[TopicPartition]) -> set[tuple[str, int]]:
 
 
 def assignor_of(
-    program: tuple[UnitProgram, ...], files: Mapping[tuple[str, int], float] = MappingProxyType({})
+    program: tuple[SubtopologyEntry, ...], files: Mapping[tuple[str, int], float] = MappingProxyType({})
 ) -> TaskAssignor:
     return TaskAssignor(lambda: WorkerSubscription(program, tuple((*task, time_s) for task, time_s in files.items())))
 
@@ -94,11 +94,11 @@ def test_a_new_worker_takes_only_its_share() -> None:
 @pytest.mark.parametrize("seed", range(30))
 def test_during_an_upgrade_a_task_goes_only_to_workers_that_know_it(seed: int) -> None:
     """The new release reads one more topic, and keeps a store of the first ones."""
-    new = (UnitProgram(("a", "b"), ("counts",)), *PROGRAM[1:], UnitProgram(("d",)))
+    new = (SubtopologyEntry(("a", "b"), ("counts",)), *PROGRAM[1:], SubtopologyEntry(("d",)))
     partitions = {**PARTITIONS, "d": 3}
     rng, members = random.Random(seed), dict[str, MemberSubscription]()
 
-    def join(name: str, program: tuple[UnitProgram, ...]) -> None:
+    def join(name: str, program: tuple[SubtopologyEntry, ...]) -> None:
         topics = tuple(topic for unit in program for topic in unit.topics)
         members[name] = MemberSubscription(topics, user_data=assignor_of(program).user_data())
 
@@ -116,7 +116,7 @@ def test_during_an_upgrade_a_task_goes_only_to_workers_that_know_it(seed: int) -
     def upgraded() -> set[tuple[str, int]]:
         return {task for name, member in members.items() if "new" in name for task in tasks_of(member.owned)}
 
-    def replace_one(old: str, name: str, program: tuple[UnitProgram, ...]) -> None:
+    def replace_one(old: str, name: str, program: tuple[SubtopologyEntry, ...]) -> None:
         before = {task for task in upgraded() if task[0] == "a"}
         del members[old]
         settle()

@@ -121,7 +121,7 @@ def test_a_copy_goes_on_behind_what_the_file_has(tmp_path: Path, monkeypatch: py
     async def follow() -> None:
         copy = standbys.StandbyTask([spec], 0, TaskFile(tmp_path / "copy.sqlite", StoreCache(1 << 30), lambda: 0))
         for end in (now, now + 50):
-            await copy.go_on(Changes(), {spec.changelog: {0: ChangelogBounds("id", 0, end)}}, end, fetch)  # type: ignore[arg-type]
+            await copy.catch_up(Changes(), {spec.changelog: {0: ChangelogBounds("id", 0, end)}}, end, fetch)  # type: ignore[arg-type]
         assert copy.complete_ms == now + 50
         assert [key for key, _ in copy.read("s", [(b"", None)], 9)] == [b"a", b"tail"]
         copy.stop()
@@ -218,7 +218,7 @@ async def test_a_new_worker_copies_stores_before_it_gets_their_tasks(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other worker continues meanwhile, each query is answered, and all counts are right afterwards."""
-    monkeypatch.setattr(standbys, "LOOK_S", 0.1)
+    monkeypatch.setattr(standbys, "POLL_S", 0.1)
     for module in (stateful_task, standbys):
         monkeypatch.setattr(module, "FEW_RECORDS", COUNT // 10)
     read, reads = ClusterChangelogs.read, list[int]()

@@ -59,7 +59,7 @@ def test_a_worker_that_joins_while_another_restores_neither_restarts_that_nor_lo
 
     async def join_and_leave(world: Any) -> None:
         """Another worker gets a partition, and gives it back."""
-        await world._engine.give_up([("in", 2)])
+        await world._engine.revoke([("in", 2)])
         world._inputs._positions["in", 2] = world._topics.committed["in", 2]
         world._engine.assign([("in", 2)])
 
@@ -288,7 +288,7 @@ def test_inserting_a_map_or_renaming_a_function_changes_no_topic_store_or_result
 
     old, new = release(length), release(size_of, abs)
     assert program_of(old.graph) == program_of(new.graph)
-    assert (old.graph.passages, old.graph.changelogs) == (new.graph.passages, new.graph.changelogs)
+    assert (old.graph.repartition_topics, old.graph.changelogs) == (new.graph.repartition_topics, new.graph.changelogs)
     with old.test() as world:
         world.send("in", "four", key="a")
         assert world.read("out") == [(0, 4)]
@@ -325,7 +325,7 @@ def test_records_without_a_result_move_the_commit_on_and_a_crash_in_a_handler_do
 
 def test_a_slow_output_stops_reading_but_no_restoring(monkeypatch: pytest.MonkeyPatch) -> None:
     room = asyncio.Event()
-    monkeypatch.setattr(MemoryTransactionalIO, "room", lambda self: room.wait())
+    monkeypatch.setattr(MemoryTransactionalIO, "wait_for_capacity", lambda self: room.wait())
     with counting().test(partitions=2) as world:
         place = "in", partition_for_key(b"a", 2)
         for _ in range(COUNT):
@@ -345,7 +345,7 @@ def test_memory_does_not_grow_with_the_records() -> None:
         engine: Any = world._engine
         inboxes = sum(sum(inbox.counts.values()) for inbox in engine._inboxes.values())
         stores = sum(
-            len(store._now) + len(store._lent) for task in engine.tasks.values() for store in task.stores.values()
+            len(store._dirty) + len(store._tracked) for task in engine.tasks.values() for store in task.stores.values()
         )
         return inboxes + stores + len(engine._read) + len(engine._current.waiting)
 

@@ -249,4 +249,4 @@ def test_a_worker_without_a_port_for_other_machines_is_named() -> None:
         others = OtherWorkers(registry, None)  # type: ignore[arg-type]
         question = StoreQuery(frozenset({0}), ((b"", None),), 1)
         with pytest.raises(ottla.OttlaError, match="belongs to a worker on host-7, which has no port for other"):
-            asyncio.run(others.ask("counts", "in", question))
+            asyncio.run(others.query("counts", "in", question))

@@ -39,7 +39,7 @@ def test_values_are_reduced_and_aggregated_where_their_key_is() -> None:
     numbers = app.stream("numbers", key=str, value=int)
     numbers.reduce("highest", max, value=int).to("highest")
     app.stream("items", key=str, value=str).aggregate("baskets", Basket, Basket.add).to("baskets")
-    assert not app.graph.passages, "the keys are those of the topic"
+    assert not app.graph.repartition_topics, "the keys are those of the topic"
     with app.test(partitions=2) as world:
         for number in (3, 7, 5):
             world.send("numbers", number, key="a")
@@ -192,7 +192,7 @@ async def give_away_and_back(world: Any, rng: random.Random) -> None:
     for _ in range(rng.randrange(20)):
         await asyncio.sleep(0)
     engine, transactional_io, place = world._engine, world._inputs, ("entries", rng.randrange(3))
-    await engine.give_up([place])
+    await engine.revoke([place])
     transactional_io._positions[place] = world._topics.committed.get(place, 0)
     engine.assign([place])
 

@@ -23,7 +23,7 @@ import pytest
 from ottla.client import OttlaError, partition_for_key
 from ottla.client.serializers import codec_for
 from ottla.streams import App, Collect, Distinct, First, Last, Max, Mean, Min, Record, StepFailed, Store, Sum, tumbling
-from ottla.streams.dsl.aggregates import calculating
+from ottla.streams.dsl.aggregates import aggregates_fold
 from ottla.streams.errors import StateRefused
 from ottla.streams.queries.texts import to_json
 from ottla.streams.state.codecs import store_codec
@@ -296,7 +296,7 @@ def test_a_refused_value_is_an_error_of_its_record() -> None:
 
 def test_figures_that_were_stored_as_text_go_on() -> None:
     figures = {"sum": Sum("x"), "mean": Mean("x"), "min": Min("x"), "max": Max("at"), "n": Distinct("pair")}
-    fold = calculating(figures)
+    fold = aggregates_fold(figures)
     state = fold.codec.decode(b'["1.10",["1.10",1],"1.10","2025-01-02T09:00:00Z",[[1,2]]]')
     state = fold.add(state, {"x": Decimal("2.10"), "at": datetime(2024, 1, 1, tzinfo=UTC), "pair": (1, 2)})
     assert fold.result(state) == {

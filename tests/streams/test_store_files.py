@@ -294,7 +294,7 @@ def test_files_are_deleted_if_the_machine_stopped_while_they_were_in_use(
     assert starts(1) == []
     assert starts(1) == ["0.sqlite"]
     assert starts(2) == ["0.sqlite"], "the files were synced"
-    (tmp_path / "stores" / directory.SEAL).write_text("2")  # as after kill -9
+    (tmp_path / "stores" / directory.IN_USE_MARKER).write_text("2")  # as after kill -9
     assert starts(2) == ["0.sqlite"]
-    (tmp_path / "stores" / directory.SEAL).write_text("2")
+    (tmp_path / "stores" / directory.IN_USE_MARKER).write_text("2")
     assert starts(3) == []

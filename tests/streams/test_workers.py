@@ -187,7 +187,7 @@ async def test_a_worker_that_starts_again_has_its_stores(
 async def test_a_standby_goes_on_without_reading_everything(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(standbys, "LOOK_S", 0.1)
+    monkeypatch.setattr(standbys, "POLL_S", 0.1)
     app = App("safe", standbys=1)
     app.stream("safe-in", key=int, value=int).count("counts").to("safe-out")
     read, reads = ClusterChangelogs.read, list[tuple[int, int]]()

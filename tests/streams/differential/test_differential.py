@@ -53,9 +53,9 @@ def time_advances_after_a_batch(patch: pytest.MonkeyPatch) -> None:
 
 
 def failed_records_keep_their_changes(patch: pytest.MonkeyPatch) -> None:
-    settle = Store._settle
+    settle = Store._write_back
     patch.setattr(Store, "_restore", lambda *_: None)
-    patch.setattr(Store, "_settle", lambda self, has_succeeded: settle(self, True))
+    patch.setattr(Store, "_write_back", lambda self, has_succeeded: settle(self, True))
 
 
 def no_task_waits_for_another(patch: pytest.MonkeyPatch) -> None:
