@@ -18,7 +18,7 @@ from ottla.log.environment.file_piece import Content
 from ottla.log.environment.scheduling import RunBlocking
 from ottla.log.errors import CorruptLog, LogError
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition
-from ottla.log.partition.partition_log import AppendResult, LogView, PartitionLog
+from ottla.log.partition.partition_log import AppendResult, PartitionLog
 from ottla.log.segment.txn_index import AbortedTransaction
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
@@ -566,7 +566,7 @@ def check_epoch(replica: Replica, epoch: LeaderEpoch | None) -> PartitionLeader:
     raise ApiError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"this broker does not know leader epoch {epoch} yet")
 
 
-def is_in_newest_epoch(log: LogView, asked: FetchPartition) -> bool:
+def is_in_newest_epoch(log: PartitionLog, asked: FetchPartition) -> bool:
     """Return whether the reader is in the newest epoch and within this log.
 
     This is usual, and needs no search in the epochs.
@@ -671,7 +671,7 @@ def read_data(
 ) -> Content:
     """Return the records below ``limit`` for a checked reader. Raises LogError and OSError.
 
-    ``skips_empty`` is explained at ``LogView.read_without_empty``. The caller counts the bytes if it sends them.
+    ``skips_empty`` is explained at ``PartitionLog.read_without_empty``. The caller counts the bytes if it sends them.
     """
     offset, size = Offset(asked.fetch_offset), asked.max_bytes if asked.max_bytes < max_bytes else max_bytes
     # An offset between high watermark and log end is valid for a consumer, but there is nothing to read yet (KIP-392).

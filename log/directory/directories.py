@@ -141,7 +141,8 @@ class LogDirectories:
     ) -> None:
         """``remember`` stores the list of directories. It is called only once the quorum knows which logs are lost.
 
-        ``on_probation`` returns whether a directory has recently replaced another. ``free_ballast`` deletes the ballast.
+        ``on_probation`` returns whether a directory has recently replaced another. ``free_ballast`` deletes the
+        ballast.
         """
         assert managers
         self.on_probation = on_probation

@@ -1,4 +1,26 @@
-"""One data directory: its partition logs, their checkpoints, and background flushing."""
+"""One data directory: its partition logs, checkpoints and flusher (Kafka's LogManager, for one entry of ``log.dirs``).
+
+directories.py combines several of them. Each partition has a subdirectory, whose name shows its state::
+
+    topic-0                      a log; ``get_or_create`` opens and recovers it
+    topic-0.<id>-stray           the topic was deleted or the replica reassigned; ``delete_stray`` deletes it later
+    topic-0.<hex>-quarantined    a corrupt log, kept for inspection; an empty log replaces it
+
+A quarantined or missing log counts as lost until ``damage_reported`` confirms that the quorum knows of the loss.
+
+Appends go to the page cache. The flusher syncs all logs with unsynced bytes about once a second, and then checkpoints
+their recovery points. If the directory has too many unsynced bytes, ``wait_for_capacity`` applies backpressure.
+
+The directory is healthy or *failed*. An I/O error other than a full disk fails it, and it then accepts no appends. A
+failed fsync is never retried, because the kernel has dropped the pages that it could not write.
+
+Invariants:
+
+- A checkpointed recovery point may be too low, which only prolongs recovery. It is rewritten before a log is truncated
+  below it.
+- The clean-shutdown file is written last, after all logs are synced and closed, and is removed at the next start.
+- Removing a partition only renames its directory, because missing or late metadata must not destroy records.
+"""
 
 import asyncio
 import hashlib

@@ -1,10 +1,29 @@
-"""The log of one partition: segments, leader epochs and producer state, written by a leader or a follower.
+"""The log of one partition replica: segments, leader epochs and producer state (Kafka's UnifiedLog).
 
-It does not know about replication: callers of ``read`` pass the upper bound (high watermark or log end offset).
+A leader appends with ``append_as_leader``, which validates a batch, detects duplicates and assigns offsets. A follower
+appends with ``append_as_follower``, which stores the leader's bytes unchanged, and truncates where its log diverges.
+Unlike UnifiedLog, this class does not know the high watermark: each read is given its upper bound.
 
-All methods that are not said to block belong to the event loop's thread and wait only for the page cache, with one
-exception. Truncating synced records waits for two small syncs, and a roll soon after for one, because a power failure
-must not bring those records back among later ones.
+Three offsets describe the log::
+
+    log_start_offset   the first readable offset; retention and DeleteRecords raise it
+    recovery_point     all records below it are durable; ``sync`` raises it, truncation lowers it
+    log_end_offset     the next offset to be assigned; appends raise it, truncation lowers it
+
+Life cycle: ``open`` runs recovery (recovery.py), and ``close`` ends it. If ``settle`` has run before, the stop is
+clean, and the next ``open`` need not scan the records. Compaction replaces segments in two steps, ``prepare_swap`` and
+``swap`` (swap.py). ``continue_in`` switches to a copy of the log in another data directory.
+
+Invariants:
+
+- log_start_offset <= log_end_offset, and recovery_point <= log_end_offset.
+- Each segment starts where the previous one ends. The last one is the active segment, and only it is appended to.
+- An append writes a new leader epoch to its file first, then the batch, and then updates the state in memory.
+- Truncation lowers the recovery point before it removes data, and then rebuilds the producer state if necessary.
+
+Methods run on the event loop's thread and wait only for the page cache, unless they are documented as blocking. There
+is one exception: truncating synced records waits for two small syncs, and a roll soon after for one, because a power
+failure must not bring those records back among later ones.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -36,22 +55,26 @@ from .producer_state import OpenTransaction, ProducerStateManager
 from .recovery import OFFSET_MAX, RecoveredLog, recover
 from .swap import PendingSwap, finish_swaps, is_compacted, mark_compacted
 
-# --- log view ---------------------------------------------------------------------------------------------------------
-# Read access to a partition's log. partition_log.py and partition_log.py add the methods that change it.
-
 EMPTY_BATCHES_MAX = 20_000
 """A read passes over at most so many batches without records, which takes about 30 ms."""
 
 
-class LogView:
-    """The state of a log, and reads from it.
+class AppendResult(NamedTuple):
+    """The place where a leader stored a batch. For a duplicate, this is the place of its first copy."""
+
+    base_offset: Offset
+    last_offset: Offset
+    log_append_time_ms: int | None  # None: the producer's timestamps are kept
+    log_start_offset: Offset
+    is_duplicate: bool
+
+
+class PartitionLog:
+    """The log of one partition replica.
 
     ``log_start_offset`` is the first offset still readable. Retention removes the segments below it later.
-    ``log_end_offset`` is the next offset to be assigned. Only subclasses change them: they are no properties because
-    each record needs them often.
-
-    Invariants: log_start_offset and recovery_point <= log_end_offset. Each segment starts where the one before ends,
-    the log starts in the first segment, and the last segment is the active one.
+    ``log_end_offset`` is the next offset to be assigned. Only this class changes them. They are attributes and not
+    properties, because the hot path reads them often.
     """
 
     def __init__(
@@ -60,10 +83,14 @@ class LogView:
         directory: Path,
         topic_partition: TopicPartition,
         topic_id: TopicId,
+        config: LogConfig,
+        clock: Clock,
+        data_directory: DataDirectory,
         recovered: RecoveredLog,
-        segments: SegmentList,
         recovery_point: Offset,
     ) -> None:
+        """Create the log from what recovery found. Use ``open`` instead."""
+        segments = SegmentList(storage, directory, config, recovered.segments)
         self.topic_partition = topic_partition
         self.topic_id = topic_id
         self.directory = directory
@@ -78,6 +105,79 @@ class LogView:
         self.has_aborted = any(segment.aborted.may_have_entries for segment in recovered.segments)  # at any time
         unsynced = sum(s.size_bytes for s in recovered.segments if s.next_offset > recovery_point)
         self._sync_point = SyncPoint(max(recovery_point, self.log_start_offset), unsynced)
+        self._clock = clock
+        self._shared = data_directory
+        self.first_dirty_offset = self.log_start_offset  # below it, each key was unique after the last cleaning
+        self.written_log_start = Offset(0)  # the log start offset in the checkpoint on disk
+        self.cuts = 0  # number of truncations; background work compares it to notice one
+        self.moves = 0  # number of moves to another directory, for the same purpose
+        self._producers.expiration_ms = data_directory.producer_expiration_ms
+        self._snapshots = recovered.snapshots
+        self._is_settled = recovered.is_settled  # nothing has changed since the last clean stop
+        self._swap = PendingSwap(storage, directory, data_directory, segments)
+        self._durability = Durability(
+            storage, directory, data_directory, segments, self._epochs, self._snapshots, self._sync_point
+        )
+        # False as long as the log has had neither a flush setting nor a promise since it was opened.
+        self.may_need_syncs = self._durability.promise.given
+        self._derive_from(config)
+
+    @classmethod
+    def open(
+        cls,
+        storage: Storage,
+        directory: Path,
+        *,
+        topic_partition: TopicPartition,
+        topic_id: TopicId,
+        config: LogConfig = LogConfig(),  # noqa: B008 - frozen
+        clock: Clock,
+        recovery_point: Offset = Offset(0),  # noqa: B008
+        clean: bool = False,
+        log_start_offset: Offset = Offset(0),  # noqa: B008
+        first_dirty_offset: Offset = Offset(0),  # noqa: B008
+        data_directory: DataDirectory | None = None,
+        power_was_lost: bool = False,
+    ) -> "PartitionLog":
+        """Open the log in ``directory``, or create it. Blocks for as long as recovery takes.
+
+        ``recovery_point`` is the offset below which the log was synced. ``clean`` means that the last run synced
+        everything and closed the log. ``log_start_offset`` and ``first_dirty_offset`` come from the checkpoints.
+        ``power_was_lost`` means that the power may have failed since the log was written.
+
+        Raises InconsistentTopicId if the directory belongs to another topic, and CorruptLog if more than its tail is
+        damaged. In both cases no record has changed.
+        """
+        bind_to_topic(storage, directory, topic_id)
+        refuse_condemned(storage, directory)
+        finish_swaps(storage, directory, index_interval_bytes=config.index_interval_bytes)
+        has_gaps = is_compacted(storage, directory)
+        recovered = recover(
+            storage,
+            directory,
+            index_interval_bytes=config.index_interval_bytes,
+            recovery_point=recovery_point,
+            clean=clean,
+            now_ms=clock.now_ms(),
+            cleaned_to=OFFSET_MAX if has_gaps else Offset(0),
+            power_was_lost=power_was_lost,
+        )
+        end = recovered.segments[-1].next_offset
+        shared = data_directory or DataDirectory(storage, directory, clock)
+        durable = end if clean else recovery_point
+        log = cls(storage, directory, topic_partition, topic_id, config, clock, shared, recovered, durable)
+        if has_gaps or config.compacts or config.restore_backup:
+            log.empty_batches_end = end
+        if log_start_offset > end:
+            # A power failure lost the last appends. Records below the log start offset were deleted anyway, and none of
+            # their offsets may be used again.
+            log.truncate_fully_and_start_at(log_start_offset)
+        log.advance_log_start(log_start_offset)
+        log.written_log_start = log_start_offset
+        log.first_dirty_offset = min(max(first_dirty_offset, log.log_start_offset), log.log_end_offset)
+        return log
+
+    # --- state and reads ----------------------------------------------------------------------------------------------
 
     @property
     def recovery_point(self) -> Offset:
@@ -304,59 +404,7 @@ class LogView:
         """Return the last offset of each idempotent producer's last batch."""
         return self._producers.last_offsets()
 
-
-def _first_offset(transaction: AbortedTransaction) -> Offset:
-    return transaction.first_offset
-
-
-# --- log writer -------------------------------------------------------------------------------------------------------
-# Changes that replication makes to a partition's log: appends by a leader or follower, epochs, and truncation.
-
-
-class AppendResult(NamedTuple):
-    """The place where a leader stored a batch. For a duplicate, this is the place of its first copy."""
-
-    base_offset: Offset
-    last_offset: Offset
-    log_append_time_ms: int | None  # None: the producer's timestamps are kept
-    log_start_offset: Offset
-    is_duplicate: bool
-
-
-class LogWriter(LogView):
-    """The only writer of a log. It runs on the event loop."""
-
-    def __init__(
-        self,
-        storage: Storage,
-        directory: Path,
-        topic_partition: TopicPartition,
-        topic_id: TopicId,
-        config: LogConfig,
-        clock: Clock,
-        data_directory: DataDirectory,
-        recovered: RecoveredLog,
-        recovery_point: Offset,
-    ) -> None:
-        """Create the log from what recovery found. Use ``open`` instead."""
-        segments = SegmentList(storage, directory, config, recovered.segments)
-        super().__init__(storage, directory, topic_partition, topic_id, recovered, segments, recovery_point)
-        self._clock = clock
-        self._shared = data_directory
-        self.first_dirty_offset = self.log_start_offset  # below it, each key was unique after the last cleaning
-        self.written_log_start = Offset(0)  # the log start offset in the checkpoint on disk
-        self.cuts = 0  # number of truncations; background work compares it to notice one
-        self.moves = 0  # number of moves to another directory, for the same purpose
-        self._producers.expiration_ms = data_directory.producer_expiration_ms
-        self._snapshots = recovered.snapshots
-        self._is_settled = recovered.is_settled  # nothing has changed since the last clean stop
-        self._swap = PendingSwap(storage, directory, data_directory, segments)
-        self._durability = Durability(
-            storage, directory, data_directory, segments, self._epochs, self._snapshots, self._sync_point
-        )
-        # False as long as the log has had neither a flush setting nor a promise since it was opened.
-        self.may_need_syncs = self._durability.promise.given
-        self._derive_from(config)
+    # --- appends, leader epochs and truncation ------------------------------------------------------------------------
 
     @property
     def config(self) -> LogConfig:
@@ -614,67 +662,7 @@ class LogWriter(LogView):
                 for _, batch in segment.scan(segment.position_of(max(start, segment.base_offset))):
                     self._producers.update(batch, now_ms)
 
-
-# --- partition log ----------------------------------------------------------------------------------------------------
-
-
-class PartitionLog(LogWriter):
-    """A partition's log with its life cycle: opening, retention, swaps of cleaned segments, syncs and closing."""
-
-    @classmethod
-    def open(
-        cls,
-        storage: Storage,
-        directory: Path,
-        *,
-        topic_partition: TopicPartition,
-        topic_id: TopicId,
-        config: LogConfig = LogConfig(),  # noqa: B008 - frozen
-        clock: Clock,
-        recovery_point: Offset = Offset(0),  # noqa: B008
-        clean: bool = False,
-        log_start_offset: Offset = Offset(0),  # noqa: B008
-        first_dirty_offset: Offset = Offset(0),  # noqa: B008
-        data_directory: DataDirectory | None = None,
-        power_was_lost: bool = False,
-    ) -> "PartitionLog":
-        """Open the log in ``directory``, or create it. Blocks for as long as recovery takes.
-
-        ``recovery_point`` is the offset below which the log was synced. ``clean`` means that the last run synced
-        everything and closed the log. ``log_start_offset`` and ``first_dirty_offset`` come from the checkpoints.
-        ``power_was_lost`` means that the power may have failed since the log was written.
-
-        Raises InconsistentTopicId if the directory belongs to another topic, and CorruptLog if more than its tail is
-        damaged. In both cases no record has changed.
-        """
-        bind_to_topic(storage, directory, topic_id)
-        refuse_condemned(storage, directory)
-        finish_swaps(storage, directory, index_interval_bytes=config.index_interval_bytes)
-        has_gaps = is_compacted(storage, directory)
-        recovered = recover(
-            storage,
-            directory,
-            index_interval_bytes=config.index_interval_bytes,
-            recovery_point=recovery_point,
-            clean=clean,
-            now_ms=clock.now_ms(),
-            cleaned_to=OFFSET_MAX if has_gaps else Offset(0),
-            power_was_lost=power_was_lost,
-        )
-        end = recovered.segments[-1].next_offset
-        shared = data_directory or DataDirectory(storage, directory, clock)
-        durable = end if clean else recovery_point
-        log = cls(storage, directory, topic_partition, topic_id, config, clock, shared, recovered, durable)
-        if has_gaps or config.compacts or config.restore_backup:
-            log.empty_batches_end = end
-        if log_start_offset > end:
-            # A power failure lost the last appends. Records below the log start offset were deleted anyway, and none of
-            # their offsets may be used again.
-            log.truncate_fully_and_start_at(log_start_offset)
-        log.advance_log_start(log_start_offset)
-        log.written_log_start = log_start_offset
-        log.first_dirty_offset = min(max(first_dirty_offset, log.log_start_offset), log.log_end_offset)
-        return log
+    # --- retention, compaction, moves and syncs -----------------------------------------------------------------------
 
     @property
     def counts_once_durable(self) -> bool:
@@ -847,6 +835,10 @@ class PartitionLog(LogWriter):
         for segment in self._segments:
             segment.try_to_seal()
             segment.close()
+
+
+def _first_offset(transaction: AbortedTransaction) -> Offset:
+    return transaction.first_offset
 
 
 __all__ = ["AppendResult", "LogConfig", "PartitionLog"]

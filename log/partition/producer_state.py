@@ -1,11 +1,26 @@
-"""Idempotent and transactional producers of a partition, remembered so that a retried batch is stored once (KIP-98).
+"""The idempotent and transactional producers of one partition (Kafka's ProducerStateManager; KIP-98, KIP-890).
 
-Each batch of a producer has a producer id, a producer epoch and a base sequence. Sequences continue from batch to batch
-within an epoch, and wrap from 2^31-1 to 0. The last five batches are remembered, because a producer may have as many in
-flight.
+This state lets the leader store a retried batch only once, fence old producer sessions, and compute the last stable
+offset. Every replica derives it from its log with ``update``; only the leader calls ``check`` and ``check_marker``.
+After a restart or a truncation it is rebuilt from a producer snapshot and the batches after it.
 
-A marker ends a producer's transaction. If it raises the epoch, the producer's batches are forgotten, but the epoch
-stays, so that late batches of the transaction are refused.
+Each batch has a producer id, a producer epoch and a base sequence. Sequences continue from batch to batch within an
+epoch, and wrap from 2^31-1 to 0. The last five batches are cached, because a producer may have as many in flight::
+
+    unknown producer      the sequence must be 0 (unless ``may_be_forgotten``), or else UnknownProducerId
+    lower epoch           InvalidProducerEpoch
+    higher epoch          the sequence must be 0, or else OutOfOrderSequence; likewise if no batch is cached
+    same epoch, cached    a duplicate: the offsets of the first copy are returned
+    same epoch, new       the sequence must be the next one, or else OutOfOrderSequence
+
+A transaction is *open* from its first batch in this partition, *ended* by a commit or abort marker, and *stable* once
+the marker is below the high watermark. Until then another leader may have a log without the marker. ``read_committed``
+consumers stop at the last stable offset, which is the first offset of the oldest transaction that is not stable.
+
+Invariants:
+
+- A producer has at most one open transaction, and does not expire while it has one.
+- A marker that raises the epoch drops the cached batches but keeps the epoch, so late batches are rejected.
 """
 
 from collections import deque

@@ -18,9 +18,6 @@ from .producer_snapshot import SNAPSHOT_SUFFIX
 from .segment_names import DELETED, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, segment_name
 from .txn_index import TxnIndex
 
-# --- segment reader ---------------------------------------------------------------------------------------------------
-# Reading a segment: batches in one ``.log`` file, found with a sparse offset index.
-
 SCAN_BYTES = 4096
 """Bytes that a scan of headers reads at once: small batches share a read, and large ones waste little of it."""
 VERIFY_BYTES = 1 << 20
@@ -44,8 +41,40 @@ class ScannedBatch(NamedTuple):
     batch: RecordBatch
 
 
-class SegmentReader:
-    """The batches of a segment from ``base_offset`` on, read from its file.
+def offset_after(data: bytes) -> Offset:
+    """Return the offset after the last of the whole batches in ``data``, which must not be empty."""
+    position, next_offset = 0, 0
+    while position < len(data):
+        base_offset, length, last_delta = EXTENT.unpack_from(data, position)
+        position += length + PREFIX_SIZE
+        next_offset = base_offset + last_delta + 1
+    return Offset(next_offset)
+
+
+def without_empty_batches(data: bytes) -> bytes:
+    """Return those of the whole batches in ``data`` that have records."""
+    parts = []
+    start = position = 0
+    while position < len(data):
+        length, record_count = LENGTH_AND_COUNT.unpack_from(data, position)
+        end = position + length + PREFIX_SIZE
+        if not record_count:
+            parts.append(data[start:position])
+            start = end
+        position = end
+    return b"".join((*parts, data[start:])) if parts else data
+
+
+def follows(expected: Offset, base_offset: Offset, cleaned_to: Offset) -> bool:
+    """Return whether a batch or segment may start at ``base_offset`` if ``expected`` is the next offset.
+
+    Below ``cleaned_to`` compaction may have left a gap.
+    """
+    return base_offset == expected or expected < base_offset <= cleaned_to
+
+
+class Segment:
+    """A log file with its indexes, which holds the batches from ``base_offset`` on (Kafka's LogSegment).
 
     Invariant: the file has ``size_bytes`` bytes of whole batches, in the order of their offsets, up to ``next_offset``;
     compaction leaves gaps. Index entries are checked against the batches. If one is wrong, the search begins at the
@@ -61,10 +90,12 @@ class SegmentReader:
         index_interval_bytes: int,
         create: bool,
         state: str = "",
+        has_aborted: bool = False,
     ) -> None:
         """Open the file, or create it if ``create`` is true. For an existing file the caller must set ``next_offset``.
 
-        ``state`` is the suffix of the files' names while they are not part of the log.
+        ``state`` is the suffix of the files' names while they are not part of the log. ``has_aborted`` is true if
+        there is an index of aborted transactions.
         """
         self.base_offset = base_offset
         self.next_offset = base_offset
@@ -76,6 +107,27 @@ class SegmentReader:
         self._index_interval_bytes = index_interval_bytes
         self._starts: dict[Offset, int] = {}  # offsets known to start a batch, where readers at the tail continue
         self.tail: tuple[Offset, bytes] | None = None  # first offset and bytes of the last batch, if it is small
+        self.time_index = TimeIndex(storage, self._named(TIME_INDEX_SUFFIX), base_offset)
+        self.aborted = TxnIndex(storage, self._named(TXN_INDEX_SUFFIX), base_offset, exists=has_aborted)
+        self.first_append_ms: int | None = None  # when this process first appended
+        self._first_timestamp: int | None = None  # of the first batch; -1: it has none; None: not read yet
+        self.closed = False
+        self.cuts = 0  # number of truncations; between two of them, the files only grow
+        self._storage = storage
+        self._unindexed_bytes = 0
+        self._largest: TimedOffset | None = None
+        self._largest_is_known = True
+        # header of the last batch, set by ``ends_soundly``; None in an empty file
+        self.last_batch: RecordBatch | None = None
+        self.index_bytes = 0  # size that the larger index would have with one more entry
+        self.indexes_unsynced = False  # the segment is sealed, but its index files may not be durable
+        self.cut_unsynced = False  # bytes that were cut off may come back after a power failure
+        self.is_sealed = False  # the index files are complete
+        if create:
+            self.reset_indexes()  # index files left by an earlier segment of this name are invalid
+            storage.remove(self.aborted.path)
+
+    # --- reads --------------------------------------------------------------------------------------------------------
 
     def read(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> bytes:
         """Return whole batches from the one that contains ``offset``, all below ``upper_bound``.
@@ -269,82 +321,7 @@ class SegmentReader:
         if len(starts) > KNOWN_STARTS_MAX:
             del starts[next(iter(starts))]
 
-
-def offset_after(data: bytes) -> Offset:
-    """Return the offset after the last of the whole batches in ``data``, which must not be empty."""
-    position, next_offset = 0, 0
-    while position < len(data):
-        base_offset, length, last_delta = EXTENT.unpack_from(data, position)
-        position += length + PREFIX_SIZE
-        next_offset = base_offset + last_delta + 1
-    return Offset(next_offset)
-
-
-def without_empty_batches(data: bytes) -> bytes:
-    """Return those of the whole batches in ``data`` that have records."""
-    parts = []
-    start = position = 0
-    while position < len(data):
-        length, record_count = LENGTH_AND_COUNT.unpack_from(data, position)
-        end = position + length + PREFIX_SIZE
-        if not record_count:
-            parts.append(data[start:position])
-            start = end
-        position = end
-    return b"".join((*parts, data[start:])) if parts else data
-
-
-# --- segment ----------------------------------------------------------------------------------------------------------
-
-
-def follows(expected: Offset, base_offset: Offset, cleaned_to: Offset) -> bool:
-    """Return whether a batch or segment may start at ``base_offset`` if ``expected`` is the next offset.
-
-    Below ``cleaned_to`` compaction may have left a gap.
-    """
-    return base_offset == expected or expected < base_offset <= cleaned_to
-
-
-class Segment(SegmentReader):
-    """A writable segment: append, truncate, sync, seal, rename and delete, and the timestamps of its records."""
-
-    def __init__(
-        self,
-        storage: Storage,
-        directory: Path,
-        base_offset: Offset,
-        *,
-        index_interval_bytes: int,
-        create: bool,
-        state: str = "",
-        has_aborted: bool = False,
-    ) -> None:
-        """Open or create the segment's files. See ``SegmentReader``.
-
-        ``has_aborted`` says whether there is an index of aborted transactions.
-        """
-        super().__init__(
-            storage, directory, base_offset, index_interval_bytes=index_interval_bytes, create=create, state=state
-        )
-        self.time_index = TimeIndex(storage, self._named(TIME_INDEX_SUFFIX), base_offset)
-        self.aborted = TxnIndex(storage, self._named(TXN_INDEX_SUFFIX), base_offset, exists=has_aborted)
-        self.first_append_ms: int | None = None  # when this process first appended
-        self._first_timestamp: int | None = None  # of the first batch; -1: it has none; None: not read yet
-        self.closed = False
-        self.cuts = 0  # number of truncations; between two of them, the files only grow
-        self._storage = storage
-        self._unindexed_bytes = 0
-        self._largest: TimedOffset | None = None
-        self._largest_is_known = True
-        # header of the last batch, set by ``ends_soundly``; None in an empty file
-        self.last_batch: RecordBatch | None = None
-        self.index_bytes = 0  # size that the larger index would have with one more entry
-        self.indexes_unsynced = False  # the segment is sealed, but its index files may not be durable
-        self.cut_unsynced = False  # bytes that were cut off may come back after a power failure
-        self.is_sealed = False  # the index files are complete
-        if create:
-            self.reset_indexes()  # index files left by an earlier segment of this name are invalid
-            storage.remove(self.aborted.path)
+    # --- timestamps and writes ----------------------------------------------------------------------------------------
 
     @property
     def largest_timestamp_ms(self) -> int | None:

@@ -8,7 +8,7 @@ from ottla.broker.replication.scrubber import Scrubber
 from ottla.log.batch.records import RecordBatch
 from ottla.log.cleaning.compaction import KeyMap, digest_of
 from ottla.log.model import Offset
-from ottla.log.partition.partition_log import LogWriter, PartitionLog
+from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
 from ottla.log.segment.segment_names import SWAP
 
@@ -58,7 +58,7 @@ def _since_the_start(segment: Segment, timestamp_ms: int, now_ms: int) -> int:
 
 CLEANING = {
     "deletion_told_before_written": Bug(
-        put(LogWriter, "durable_log_start", property(lambda log: log.log_start_offset)),
+        put(PartitionLog, "durable_log_start", property(lambda log: log.log_start_offset)),
         "A follower reports deleted records once their deletion is on disk",
         "Kafka DeleteRecords",
     ),

@@ -6,7 +6,7 @@ from ottla.broker.replication import log_cleaner
 from ottla.log.batch.markers import read_marker
 from ottla.log.cleaning import cleaner, compaction
 from ottla.log.cleaning.compaction import CleanedTransactions
-from ottla.log.partition.partition_log import LogView
+from ottla.log.partition.partition_log import PartitionLog
 
 from ..base import Bug, put
 
@@ -23,7 +23,7 @@ def _counts_aborted_keys(batch: Any, keys: Any, transactions: Any, *, note: Any 
 
 
 def _cleans_open_ones(housekeeper: Any, log: Any, *, plan: Any = log_cleaner.LogCleaner._plan) -> Any:
-    with put(LogView, "last_stable_offset", lambda view, high_watermark: high_watermark)():
+    with put(PartitionLog, "last_stable_offset", lambda view, high_watermark: high_watermark)():
         return plan(housekeeper, log)
 
 

@@ -3,14 +3,16 @@
 from typing import Any
 
 from ottla.log.model import Offset
-from ottla.log.partition.partition_log import LogView
+from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.partition.producer_state import OpenTransactions, ProducerStateManager
 from ottla.log.segment.txn_index import TxnIndex
 
 from ..base import Bug, put
 
 
-def _reads_one_more(view: LogView, high_watermark: Offset, *, stable: Any = LogView.last_stable_offset) -> Offset:
+def _reads_one_more(
+    view: PartitionLog, high_watermark: Offset, *, stable: Any = PartitionLog.last_stable_offset
+) -> Offset:
     return min(high_watermark, Offset(stable(view, high_watermark) + 1))
 
 
@@ -19,13 +21,13 @@ def _only_open_ones(transactions: OpenTransactions, high_watermark: Offset) -> O
 
 
 def _only_what_begins_here(
-    view: LogView, start: Offset, end: Offset, *, found: Any = LogView.aborted_transactions
+    view: PartitionLog, start: Offset, end: Offset, *, found: Any = PartitionLog.aborted_transactions
 ) -> Any:
     return [each for each in found(view, start, end) if each.first_offset >= start]
 
 
 def _only_what_ends_in_the_segment(
-    view: LogView, start: Offset, end: Offset, *, found: Any = LogView.aborted_transactions
+    view: PartitionLog, start: Offset, end: Offset, *, found: Any = PartitionLog.aborted_transactions
 ) -> Any:
     segment = next(iter(view._segments.from_offset(start)))
     return [each for each in found(view, start, end) if each.last_offset < segment.next_offset]
@@ -64,7 +66,7 @@ def _without_open_ones(producers: ProducerStateManager, *, capture: Any = Produc
 
 TXN_LOG: dict[str, Bug] = {
     "lso_off_by_one": Bug(
-        put(LogView, "last_stable_offset", _reads_one_more),
+        put(PartitionLog, "last_stable_offset", _reads_one_more),
         "Readers stop before the first record of the oldest open transaction",
         "Redpanda issue 3036",
     ),
@@ -74,12 +76,12 @@ TXN_LOG: dict[str, Bug] = {
         "KIP-98",
     ),
     "aborted_list_from_offset": Bug(
-        put(LogView, "aborted_transactions", _only_what_begins_here),
+        put(PartitionLog, "aborted_transactions", _only_what_begins_here),
         "A fetch that starts within an aborted transaction names that transaction",
         "KIP-98",
     ),
     "aborted_list_one_segment": Bug(
-        put(LogView, "aborted_transactions", _only_what_ends_in_the_segment),
+        put(PartitionLog, "aborted_transactions", _only_what_ends_in_the_segment),
         "A fetch names the aborted transactions that end in later segments, too",
         "KIP-98",
     ),

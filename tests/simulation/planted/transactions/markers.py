@@ -7,7 +7,7 @@ from ottla.broker.coordinator.transaction.markers import MarkerSender
 from ottla.broker.coordinator.transaction.records import TransactionMetadata
 from ottla.log.errors import InvalidProducerEpoch
 from ottla.log.model import Offset, TopicPartition
-from ottla.log.partition.partition_log import LogView, LogWriter
+from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.partition.producer_state import ProducerStateManager
 from ottla.protocol.error_codes import ErrorCode
 
@@ -38,7 +38,7 @@ async def _believes_its_image(sender: MarkerSender, partitions: Iterable[TopicPa
 
 
 def _known_is_committed(
-    log: LogWriter, marker: Any, leader_epoch: Any, *, append: Any = LogWriter.append_marker, **named: Any
+    log: PartitionLog, marker: Any, leader_epoch: Any, *, append: Any = PartitionLog.append_marker, **named: Any
 ) -> Offset:
     before = log.log_end_offset
     end = append(log, marker, leader_epoch, **named)
@@ -64,7 +64,7 @@ def _equal_epoch_is_enough(
 
 
 def _only_after_records(
-    log: LogWriter, marker: Any, leader_epoch: Any, *, append: Any = LogWriter.append_marker, **named: Any
+    log: PartitionLog, marker: Any, leader_epoch: Any, *, append: Any = PartitionLog.append_marker, **named: Any
 ) -> Offset:
     if marker.producer_id not in log._producers.transactions:
         return log.log_end_offset
@@ -88,7 +88,7 @@ TXN_MARKERS: dict[str, Bug] = {
         "KIP-1228",
     ),
     "marker_repeat_answered_early": Bug(
-        put(LogWriter, "append_marker", _known_is_committed),
+        put(PartitionLog, "append_marker", _known_is_committed),
         "A marker that is sent again is confirmed once it is committed",
         "KIP-98",
     ),
@@ -98,12 +98,12 @@ TXN_MARKERS: dict[str, Bug] = {
         "KIP-1228",
     ),
     "marker_skipped_if_empty": Bug(
-        put(LogWriter, "append_marker", _only_after_records),
+        put(PartitionLog, "append_marker", _only_after_records),
         "A partition without records of a transaction gets its marker too, which keeps late ones out",
         "KIP-890",
     ),
     "ticket_survives_marker": Bug(
-        put(LogView, "markers_of", lambda log, producer_id: 0),
+        put(PartitionLog, "markers_of", lambda log, producer_id: 0),
         "A batch that was admitted before the end of its transaction is not stored after it",
         "KIP-890",
     ),
