@@ -1,9 +1,24 @@
-"""The next change that the quorum's voters need (pure functions).
+"""Plans the next change of the quorum's voters (pure functions).
 
-The controller asks at each pass and takes one step. A new controller continues where the old one ended, because each
-answer depends on the present state only. The number of voters rises by itself, and never falls: of three voters that
-die one after another, without a node that could replace them, all remain. If voters share a rack while another
-rack has none, a node there gets a vote, and then one of them loses its own.
+In Kafka an operator adds and removes voters (KIP-853). Here the controller calls ``next_step`` periodically and applies
+the result (voter_manager.py). A node goes from observer to *learner*, which replicates the Raft log without a vote, and
+becomes a *voter* when it has caught up. The target is 1, 3 or 5 voters, by the number of machines, or what
+``quorum.voters`` sets. The first rule that applies gives the step:
+
+1. Remove a voter whose node was decommissioned.
+2. Update the address of a voter that has moved.
+3. Remove a dead voter, if a learner is ready to replace it.
+4. Promote a ready learner, if there are fewer voters than the target.
+5. Promote a ready learner from a rack without a voter, if other voters share a rack. Rule 6 then removes one of those.
+6. Remove a voter, if there are more than the target and none is dead.
+
+Invariants:
+
+- A step changes at most one voter (Raft thesis, section 4.1).
+- The leader is never removed: it transfers the leadership first.
+- Failures never lower the target. If voters die and no node can replace them, they all remain voters.
+- A machine with a voter that stays gets no second one.
+- A step depends on the arguments only, so a new controller resumes where the previous one stopped.
 """
 
 from collections import Counter
@@ -68,7 +83,8 @@ class SlowLearners:
 class VoterStep(NamedTuple):
     """The next step. ``voters`` is the next set, if it is time for one; ``reason`` is for the log.
 
-    ``learners`` get the quorum's log from now on. With ``transfers_leadership`` the leader must first let another voter lead.
+    ``learners`` get the quorum's log from now on. With ``transfers_leadership`` the leader must first let another voter
+    lead.
     """
 
     learners: Mapping[int, VoterEndpoint]
@@ -106,45 +122,90 @@ def next_step(
     ``gone`` are the voters whose nodes were decommissioned. A learner that lacks at most ``ready_behind`` entries can
     become a voter.
     """
-    removed = [node_id for node_id in voters if node_id in gone]
-    silent = [node_id for node_id in voters if _is_dead(members.get(node_id), members, policy) and node_id not in gone]
-    count = len(voters) - len(removed)
-    places = {member.failure_domain for member in members.values() if member.eligible or member.node_id in voters}
-    wanted = policy.voters or wanted_voters(len(places))
-    crowded = _crowded(voters, members, leader)
-    is_exchanging = count == wanted + 1 > 2 and crowded is not None
-    if policy.voters is None and not policy.may_shrink and not is_exchanging:
-        wanted = max(wanted, count + (count + 1) % 2)
-    lacking = max(0, wanted - count) + len(silent)
-    spare = _best([node_id for node_id in voters if node_id not in (*removed, *silent)], voters, members, lacking)
-    if count == wanted and not lacking and crowded is not None:
-        spare = _of_another_rack(voters, members)
-    learners = {member.node_id: member.endpoint for member in spare[:LEARNERS_MAX]}
-    ready = [m for m in spare[:LEARNERS_MAX] if m.is_ready(ready_behind)]
-    if removed and len(voters) > 1:
-        return _without(voters, removed[0], leader, learners, "it was decommissioned")
-    moved = next((m for m in members.values() if _has_moved(voters, m)), None)
-    if moved is not None:
-        return VoterStep(
-            learners, voters.with_voter(moved.node_id, moved.endpoint), f"n{moved.node_id} has a new address"
-        )
-    # A ready learner first takes a vote that is free. Otherwise two silent voters would leave for one newcomer.
-    if silent and ready and count > 2 and (count % 2 or count >= wanted):
-        return _without(voters, silent[0], leader, learners, f"it is silent, and n{ready[0].node_id} replaces it")
-    # An odd number of voters tolerates as many failures as the next even one. So two of them come together.
-    needed = 1 if len(voters) % 2 == 0 else 2
-    if count < wanted and len(ready) >= needed:
-        best = ready[0]
-        return VoterStep(learners, voters.with_voter(best.node_id, best.endpoint), f"n{best.node_id} becomes a voter")
-    if count == wanted and ready and not silent:
-        best = ready[0]
-        reason = f"n{best.node_id} becomes a voter, because rack {best.rack} has none"
-        return VoterStep(learners, voters.with_voter(best.node_id, best.endpoint), reason)
-    if count > wanted and not silent:
-        unheard = (node_id for node_id in voters if node_id in members and not members[node_id].is_responsive)
-        last = max(unheard, default=None) or crowded or max(node_id for node_id in voters if node_id != leader)
-        return _without(voters, last, leader, learners, f"{wanted} suit the cluster")
+    census = _take_census(voters, leader, members, gone, policy)
+    candidates = _candidates(voters, members, census)[:LEARNERS_MAX]
+    learners = {member.node_id: member.endpoint for member in candidates}
+    ready = [member for member in candidates if member.is_ready(ready_behind)]
+    if census.removed and len(voters) > 1:
+        return _without(voters, census.removed[0], leader, learners, "it was decommissioned")
+    if (moved := next((m for m in members.values() if _has_moved(voters, m)), None)) is not None:
+        return _with(voters, moved, learners, "has a new address")
+    if ready and _must_free_a_vote(census):
+        reason = f"it is silent, and n{ready[0].node_id} replaces it"
+        return _without(voters, census.dead[0], leader, learners, reason)
+    if census.size < census.target and len(ready) >= _learners_needed(voters):
+        return _with(voters, ready[0], learners, "becomes a voter")
+    if census.size == census.target and ready and not census.dead:
+        return _with(voters, ready[0], learners, f"becomes a voter, because rack {ready[0].rack} has none")
+    if census.size > census.target and not census.dead:
+        surplus = _surplus_voter(voters, leader, members, census)
+        return _without(voters, surplus, leader, learners, f"{census.target} suit the cluster")
     return VoterStep(learners)
+
+
+class _Census(NamedTuple):
+    """The current voters, compared with the target."""
+
+    removed: list[int]  # voters whose nodes were decommissioned
+    dead: list[int]  # other voters that have been silent long enough to be replaced
+    size: int  # number of voters that are not decommissioned
+    target: int  # number of voters that the quorum should have
+    crowded: int | None  # a voter whose rack has several
+
+
+def _take_census(
+    voters: VoterSet, leader: int, members: Mapping[int, QuorumMember], gone: Collection[int], policy: VoterPolicy
+) -> _Census:
+    removed = [node_id for node_id in voters if node_id in gone]
+    dead = [node_id for node_id in voters if _is_dead(members.get(node_id), members, policy) and node_id not in gone]
+    size = len(voters) - len(removed)
+    crowded = _crowded(voters, members, leader)
+    machines = {member.failure_domain for member in members.values() if member.eligible or member.node_id in voters}
+    return _Census(removed, dead, size, _target_size(size, len(machines), policy, crowded is not None), crowded)
+
+
+def _target_size(size: int, machines: int, policy: VoterPolicy, is_crowded: bool) -> int:
+    """Return how many voters the quorum should have. Only an operator's action or a rack change lowers the number."""
+    target = policy.voters or wanted_voters(machines)
+    is_changing_racks = size == target + 1 > 2 and is_crowded
+    if policy.voters is None and not policy.may_shrink and not is_changing_racks:
+        return max(target, size + (size + 1) % 2)
+    return target
+
+
+def _candidates(voters: VoterSet, members: Mapping[int, QuorumMember], census: _Census) -> list[QuorumMember]:
+    """Return the members that should be learners, best first."""
+    vacancies = max(0, census.target - census.size) + len(census.dead)
+    if census.size == census.target and not vacancies and census.crowded is not None:
+        return _of_another_rack(voters, members)
+    staying = [node_id for node_id in voters if node_id not in (*census.removed, *census.dead)]
+    return _best(staying, voters, members, vacancies)
+
+
+def _must_free_a_vote(census: _Census) -> bool:
+    """Return whether a dead voter must be removed before a ready learner is promoted.
+
+    The learner first fills a vacancy, if there is one. Otherwise two dead voters would be removed for one new voter.
+    """
+    return bool(census.dead) and census.size > 2 and (census.size % 2 == 1 or census.size >= census.target)
+
+
+def _learners_needed(voters: VoterSet) -> int:
+    """Return how many learners must be ready before one is promoted.
+
+    An odd number of voters tolerates as many failures as the next even number, so it grows only by two.
+    """
+    return 1 if len(voters) % 2 == 0 else 2
+
+
+def _surplus_voter(voters: VoterSet, leader: int, members: Mapping[int, QuorumMember], census: _Census) -> int:
+    """Return the voter to remove: an unresponsive one, else one of a crowded rack, else the highest follower id."""
+    unresponsive = (node_id for node_id in voters if node_id in members and not members[node_id].is_responsive)
+    return max(unresponsive, default=None) or census.crowded or max(node_id for node_id in voters if node_id != leader)
+
+
+def _with(voters: VoterSet, member: QuorumMember, learners: Mapping[int, VoterEndpoint], reason: str) -> VoterStep:
+    return VoterStep(learners, voters.with_voter(member.node_id, member.endpoint), f"n{member.node_id} {reason}")
 
 
 def _without(
@@ -159,8 +220,8 @@ def _is_dead(member: QuorumMember | None, members: Mapping[int, QuorumMember], p
     """Return whether a voter was silent for long. If another node runs at its address, its disk is lost."""
     if member is None or member.silent_s == 0:
         return False
-    place = member.endpoint[:2]
-    is_succeeded = any(m.endpoint[:2] == place and m.silent_s == 0 for m in members.values())
+    address = member.endpoint[:2]
+    is_succeeded = any(m.endpoint[:2] == address and m.silent_s == 0 for m in members.values())
     return member.silent_s >= (min(SUCCEEDED_S, policy.replace_s) if is_succeeded else policy.replace_s)
 
 

@@ -1,4 +1,28 @@
-"""Rules for ISR, ELR and leaders of a partition (KIP-966, KIP-841). Pure functions from one state to the next."""
+"""Leader election and the ISR and ELR of a partition (Kafka's PartitionChangeBuilder; KIP-966, KIP-841, KIP-455).
+
+The functions are pure. Most compute the ISR and ELR after one event and call ``settle``, which completes a
+reassignment, elects a leader and raises the epochs. A replica is in one of three groups::
+
+    ISR       in sync with the leader
+    ELR       eligible leader replicas: they left the ISR when it fell below min.insync.replicas. The high watermark
+              does not advance in that state, so they still have all committed records.
+    neither   it may lack committed records, as after an unclean shutdown or a disk failure
+
+The leader is the first of:
+
+1. A member of the ISR: the current leader, else in assignment order. Draining and drained brokers come last.
+2. An active member of the ELR.
+3. The last known leader, if ISR and ELR are empty and the topic allows it. This may lose committed records.
+
+Otherwise the partition has no leader until a replica returns or an operator requests an ``unclean`` election.
+
+Invariants of the result of ``settle``:
+
+- The leader is in the ISR. A leader elected from outside the ISR is its only member.
+- ISR and ELR are disjoint and in assignment order. The ELR is empty if the ISR has its minimum size.
+- Every change raises the partition epoch. A change of the leader or the removal of a replica raises the leader epoch.
+- ``last_known_leader`` is set only while there is no leader.
+"""
 
 from collections.abc import Collection, Iterable, Mapping
 from typing import Literal, NamedTuple
