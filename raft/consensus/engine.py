@@ -1,12 +1,32 @@
-"""One voter of the metadata quorum: PySyncObj made safe, with log replication (Raft paper, section 5.3).
+"""One Raft node of the metadata quorum: log replication and the event dispatch (Raft paper, section 5.3).
 
-This extends voting.py, compaction.py, voter_changes.py and read_index.py. It does no I/O: ``receive``, ``connected``,
-``propose`` and ``doTick`` are the inputs, and the transport is the output. Callbacks must not call these methods.
+Its counterpart in Kafka is KafkaRaftClient, but here the leader pushes entries, as in the paper. ``SafeSyncObj`` is the
+last of a chain of classes on top of PySyncObj: pysyncobj_core.py, voting.py, compaction.py, voter_changes.py and
+read_index.py. The inputs are ``receive``, ``connected``, ``propose`` and ``doTick``; the outputs are the write-ahead
+log and the transport. Callbacks must not call the inputs. docs/internals/raft.md lists the defects of PySyncObj
+(D1, D2, ...) that the comments cite.
+
+Roles::
+
+    follower  -> candidate   after an election timeout and a successful pre-vote, or on TimeoutNow
+    candidate -> leader      with the votes of a majority; it first appends a no-op entry of its term
+    any role  -> follower    on a higher term; a leader also steps down if no majority responds (check quorum)
+
+The leader tracks each follower in a ``Progress``. While the logs may differ, it sends one probe at a time. Once they
+match, it pipelines up to WINDOW_BYTES. A follower whose next entry has been compacted is offered a snapshot.
+
+Invariants:
+
+- A follower acknowledges entries only when they are durable, and the leader counts only its own synced entries.
+- The leader commits by majority only an entry of its own term; earlier entries are committed with it.
+- A follower commits only entries that it has just matched against the leader's log.
+- Responses from earlier terms are ignored.
+- Truncating a committed entry, or a second leader in this node's term, raises RaftInvariantBroken.
 """
 
-import logging
 from typing import Any
 
+import structlog
 from pysyncobj.node import Node
 
 from ottla.log.environment.failpoints import failpoint
@@ -29,7 +49,7 @@ from .read_index import ReadIndexRounds
 from .replication import Entry, Progress, RejectEntries, decide_append, majority_index
 from .wal import WalFull
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 BATCH_BYTES = 256 << 10  # limit of one AppendEntries, unless a single entry is larger
 WINDOW_BYTES = 2 << 20  # limit of bytes sent to one follower but not acknowledged
@@ -85,7 +105,7 @@ class SafeSyncObj(ReadIndexRounds):
             self._campaign_when_due(now)
             self._become_leader_when_elected(now)
         except WalFull as full:
-            log.warning("no election: %s", full)
+            log.warning(f"no election: {full}")
         if self.is_leader:
             self._advance_commit()
             self._check_quorum(now)

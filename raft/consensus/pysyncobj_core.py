@@ -10,11 +10,11 @@ This does no I/O: ``receive`` and ``doTick`` are the inputs, and the transport i
 them.
 """
 
-import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+import structlog
 from pysyncobj.config import FAIL_REASON, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.syncobj import _COMMAND_TYPE, _RAFT_STATE, SyncObj
@@ -29,7 +29,7 @@ from .voter_set import BadVoters, VoterHistory, VoterRecord, VoterSet
 from .wal import WalFull, WriteAheadLog
 from .wal_format import MAX_COMMAND_BYTES
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 Role = _RAFT_STATE
 NO_OP_COMMAND = bytes([_COMMAND_TYPE.NO_OP])
@@ -185,10 +185,8 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         if message.term - self.term > TERM_STEP_MAX:
             if node_id not in self._absurd:
                 log.error(
-                    "node %s claims term %d, but this node is at term %d; its messages are ignored",
-                    node_id,
-                    message.term,
-                    self.term,
+                    f"node {node_id} claims term {message.term}, but this node is at term {self.term}; "
+                    "its messages are ignored"
                 )
             self._absurd.add(node_id)
             return
@@ -197,7 +195,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         try:
             self._SyncObj__onMessageReceived(Node(node_id), message)
         except WalFull as full:
-            log.warning("dropped %s from node %s: %s", type(message).__name__, node_id, full)
+            log.warning(f"dropped {type(message).__name__} from node {node_id}: {full}")
 
     def connected(self, node_id: int, up: bool) -> None:
         """Note that the connection to ``node_id`` is up or lost. Messages in transit on a lost one are gone."""
@@ -406,7 +404,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         try:
             return Applied(index, self._apply(index, term, regular), FAIL_REASON.SUCCESS)
         except Exception as error:
-            log.exception("apply raised at index %d; the command has no effect on any node", index)
+            log.exception(f"apply raised at index {index}; the command has no effect on any node")
             return Applied(index, None, FAIL_REASON.REQUEST_DENIED, raised=repr(error))
 
     def _jump_to(self, index: int) -> None:

@@ -15,13 +15,13 @@ So a file with its final name that fails the check was damaged later. The last t
 """
 
 import contextlib
-import logging
 import struct
 from collections.abc import Generator
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
 import msgspec
+import structlog
 
 from ottla.log.batch.checksum import crc32c
 from ottla.log.environment.failpoints import failpoint
@@ -30,7 +30,7 @@ from ottla.log.environment.storage import Storage
 from .voter_set import BadVoters, VoterRecord, VoterSet
 from .wal import EntryId
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 MAX_SNAPSHOT_BYTES = 1 << 30
 """Limit of a file that is written, or fetched from a leader. It is in memory as a whole during that time."""
@@ -248,4 +248,4 @@ class SnapshotStore:
 def judge_damage(found: RecoveredSnapshot) -> None:
     """Log the damage of newer snapshots. It does no harm, because the log reaches back to ``found.snapshot``."""
     for damage in found.damaged:
-        log.error("%s. This node continues, because its log has all entries after the snapshot before it.", damage)
+        log.error(f"{damage}. This node continues, because its log has all entries after the snapshot before it.")

@@ -6,10 +6,11 @@ the state are single steps on the event loop.
 
 import asyncio
 import errno
-import logging
 from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
+
+import structlog
 
 from ottla.log.environment.clock import Clock
 from ottla.log.environment.randomness import RandomSource
@@ -35,7 +36,7 @@ from .voter_set import VoterEndpoint, VoterHistory, VoterRecord, VoterSet
 from .wal import EntryId, WriteAheadLog
 from .wal_segments import WalFull
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 
@@ -213,7 +214,7 @@ class SnapshotManager:
             return
         finally:
             self._is_snapshotting = False
-        log.info("snapshot at entry %d: %d bytes", entry_id.index, taken.id.size)
+        log.info(f"snapshot at entry {entry_id.index}: {taken.id.size} bytes")
         core.snapshot_taken(taken.id)
 
     async def _save(self, data: bytes) -> Snapshot:
@@ -231,7 +232,7 @@ class SnapshotManager:
         if error.errno not in _NO_SPACE:
             raise error  # the disk can no longer be trusted
         self._not_before = self._clock.monotonic() + RETRY_S
-        log.warning("the disk has no room for a snapshot, so the log keeps growing; free some space: %s", error)
+        log.warning(f"the disk has no room for a snapshot, so the log keeps growing; free some space: {error}")
 
     async def _fetch(self, core: SafeSyncObj, hooks: StateHooks, offer: SnapshotOffer) -> None:
         try:
@@ -243,10 +244,8 @@ class SnapshotManager:
             self._install(core, snapshot, put)
         except (TransferFailed, SnapshotDamaged, ValueError, WalFull) as problem:
             log.warning(
-                "could not install the snapshot of node %d at entry %d; trying again: %s",
-                offer.node_id,
-                offer.snapshot.index,
-                problem,
+                f"could not install the snapshot of node {offer.node_id} at entry {offer.snapshot.index}; "
+                f"trying again: {problem}"
             )
             self._decline(core, offer)
         except OSError as error:
@@ -284,7 +283,7 @@ class SnapshotManager:
         core.install(snapshot.id, snapshot.meta.voter_record)
         put()
         self.installed += 1
-        log.info("installed the snapshot of the leader at entry %d", snapshot.id.index)
+        log.info(f"installed the snapshot of the leader at entry {snapshot.id.index}")
 
 
 def _encode(meta: SnapshotMeta, captured: Captured) -> Generator[None, None, bytes]:

@@ -11,7 +11,6 @@ This module never calls the engine. It puts events into an inbox, which the driv
 
 import asyncio
 import contextlib
-import logging
 import struct
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -19,6 +18,7 @@ from functools import partial
 from typing import NamedTuple, TypeAlias
 
 import aiohttp
+import structlog
 from aiohttp import web
 from pysyncobj.node import Node
 
@@ -43,7 +43,7 @@ from .barrier import BarrierTransport
 from .codec import MAX_MESSAGE_BYTES, AppendEntries, MalformedMessage, RaftMessage, decode, encode
 from .voter_set import VoterEndpoint as VoterEndpoint
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 
 # --- outbound ---------------------------------------------------------------------------------------------------------
@@ -318,7 +318,7 @@ class RaftTransport(BarrierTransport):
                     backoff.reset()
             except HandshakeRefused as refused:
                 if self.refusals.get(node_id) is None or self.refusals[node_id].code != refused.code:
-                    log.warning("node %s at %s:%s: %s", node_id, at.host, at.port, refused)
+                    log.warning(f"node {node_id} at {at.host}:{at.port}: {refused}")
                 self.refusals[node_id] = refused
                 self._note(refused)
                 self._try_elsewhere(node_id, peer)  # another node may have this one's former address
@@ -326,7 +326,7 @@ class RaftTransport(BarrierTransport):
             except (aiohttp.ClientError, OSError, TimeoutError):
                 self._try_elsewhere(node_id, peer)
             except Exception:  # a bug; without this, the peer would never be dialed again
-                log.exception("node %s at %s:%s: the connection failed", node_id, at.host, at.port)
+                log.exception(f"node {node_id} at {at.host}:{at.port}: the connection failed")
             await self._pause(link, backoff.next_s() * (0.5 + self._rng.random() / 2))
 
     def _note(self, refused: Exception) -> None:
@@ -396,7 +396,7 @@ class RaftTransport(BarrierTransport):
                 admit=partial(self._admit, asyncio.get_running_loop().time()),
             )
         except (HandshakeRefused, ConnectionError) as refused:
-            log.warning("refused a Raft stream from %s: %s", request.remote, refused)
+            log.warning(f"refused a Raft stream from {request.remote}: {refused}")
             self._note(refused)
             return response
         if self._session is None or not self._welcome(peer):
@@ -459,7 +459,7 @@ class RaftTransport(BarrierTransport):
             try:
                 message = _decode_frame(data, expected)
             except MalformedMessage as error:
-                log.warning("ended the Raft stream of node %s: %s", node_id, error)
+                log.warning(f"ended the Raft stream of node {node_id}: {error}")
                 malformed = True
                 over.set()
                 return

@@ -10,9 +10,10 @@ Positions count through all files, from the first byte of the oldest one at the 
 
 import contextlib
 import errno
-import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path
+
+import structlog
 
 from ottla.log.directory.manager import release_ballast
 from ottla.log.environment.storage import File, Storage
@@ -31,7 +32,7 @@ from .wal_format import (
     encode_record,
 )
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _SUFFIX = ".wal"
@@ -120,7 +121,7 @@ class Segments:
             if error.errno not in _NO_SPACE:
                 raise
             self._storage.remove(temporary)
-            log.warning("the disk has no room for a copy of %s, so the file is used as it is", segment.path)
+            log.warning(f"the disk has no room for a copy of {segment.path}, so the file is used as it is")
             return
         self._storage.replace(temporary, segment.path)
         segment.file.close()
@@ -210,7 +211,7 @@ class Segments:
                 raise
             segment.file.truncate(before)  # the next record must not follow a partial one
             if release_ballast(self._storage, self._directory.parent.parent):  # the node's data directory
-                log.warning("the disk is full, so the ballast file was deleted to write %s", segment.path)
+                log.warning(f"the disk is full, so the ballast file was deleted to write {segment.path}")
                 return self.append(record, synced)
             raise WalFull(f"the disk has no room for {len(data)} bytes in {segment.path}; free some space") from error
         segment.note(record)

@@ -1,16 +1,32 @@
-"""The controller on the quorum's leader. It watches the brokers' sessions, fences and unfences brokers.
+"""The cluster's controller: broker sessions, fencing and metadata commands (Kafka's QuorumController).
 
-Heartbeats are only stored in memory. Commands are proposed only for their consequences (FenceBroker, UnfenceBroker).
-Every pass compares the present state with the wanted one and proposes the difference, so a later pass repeats a
-proposal that FAILED or whose outcome is UNKNOWN.
+Every node has a ``Controller``. It is *active* on the quorum's leader; elsewhere it only reports the leader's id.
+Unlike Kafka's controller, it does not compute metadata changes. It proposes commands to the Raft log, and the state
+machine of every node decides them when it applies them (raft/metadata).
+
+Heartbeats are kept in memory only. Just their consequences are proposed::
+
+    unfenced -> fenced     the session has expired, or the broker has no control stream and its port refuses a probe
+    fenced -> unfenced     the broker sends heartbeats and has applied its own fencing
+
+``run`` is a reconciliation loop. Each pass compares the current state with the desired one and proposes the difference:
+fencing, enabling a feature level, preferred leader elections, more replicas for internal topics, elections after an
+unsafe recovery, and changes of the voters. So a later pass retries a proposal whose outcome is FAILED or UNKNOWN.
+
+Invariants:
+
+- A pass has no await, so it sees one metadata image. Proposals and probes run as tasks.
+- At most one proposal of the loop is in flight for each broker, and one for each of the other duties.
+- All sessions restart when this node becomes active and after its process was paused, so that no broker is fenced
+  for heartbeats that this node could not receive.
 """
 
 import asyncio
-import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
+import structlog
 from msgspec.structs import replace
 
 from ottla.log.environment.clock import Clock
@@ -48,7 +64,7 @@ __all__ = [
     "Submitted",
 ]
 
-_log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 _CLUSTER, _TOPICS, _RECOVERED = BrokerId(0), BrokerId(-1), BrokerId(-2)
 """Keys of proposals that concern no single broker."""
@@ -240,10 +256,10 @@ class Controller:
         try:
             submitted = await self.submit(_unrequested(body))
         except Exception:
-            _log.exception("electing leaders failed; a later pass tries again")
+            log.exception("electing leaders failed; a later pass tries again")
             return
         kind = "preferred leaders" if body.leader is None else f"broker {body.leader}, whose logs are the newest,"
-        _log.info("%s elected for %d partitions: %s", kind, len(body.elections), submitted.outcome.name)
+        log.info(f"{kind} elected for {len(body.elections)} partitions: {submitted.outcome.name}")
 
     def _notice_activation(self) -> None:
         """Start anew when this node becomes or stops being the controller, because it knows no heartbeats then.
@@ -279,8 +295,8 @@ class Controller:
 
     async def _propose(self, body: Body) -> None:
         submitted = await self.submit(_unrequested(body))
-        level = logging.WARNING if isinstance(body, FenceBroker) else logging.INFO
-        _log.log(level, "%s: %s %s", body, submitted.outcome.name, _describe(submitted))
+        write = log.warning if isinstance(body, FenceBroker) else log.info
+        write(f"{body}: {submitted.outcome.name} {_describe(submitted)}")
 
     def _needs_probe(self, broker: Broker, now: float) -> bool:
         if broker.fenced or (broker.broker_id, broker.broker_epoch) in self._streams:
@@ -303,7 +319,7 @@ class Controller:
             try:
                 await work()
             except Exception:
-                _log.exception("broker %s: the check failed; the next pass repeats it", broker_id)
+                log.exception(f"broker {broker_id}: the check failed; the next pass repeats it")
 
         task = asyncio.create_task(guarded(), name=f"controller-broker-{broker_id}")
         tasks[broker_id] = task

@@ -1,9 +1,10 @@
 """The controller's care for the quorum's voters: it gathers what it knows, and takes the steps of voter_planner.py."""
 
 import asyncio
-import logging
 from collections.abc import Mapping
 from typing import Protocol
+
+import structlog
 
 from ..consensus.voter_changes import BEHIND_MAX
 from ..consensus.voter_set import VoterEndpoint, VoterSet
@@ -13,7 +14,7 @@ from .member_levels import MemberLevels
 from .sessions import BrokerSessions
 from .voter_planner import AUTO, QuorumMember, SlowLearners, VoterPolicy, VoterStep, next_step
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 
 QUORUM_VOTERS = "quorum.voters"
@@ -141,4 +142,4 @@ class VoterManager:
         message = f"{reason}: {proposal.outcome.name} {proposal.reason}".strip()
         if message != self._last_message:
             self._last_message = message
-            log.info("the quorum's voters are %s; %s", ", ".join(f"n{node}" for node in self._quorum.voters), message)
+            log.info(f"the quorum's voters are {', '.join(f'n{node}' for node in self._quorum.voters)}; {message}")

@@ -6,7 +6,6 @@ bootstrap_rules.py has the decision. A node that is no voter of a formed cluster
 import asyncio
 import hashlib
 import hmac
-import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -50,9 +49,6 @@ from .identity import (
     save_known_voters,
 )
 from .joining import JoinRefused, join_cluster
-
-log = logging.getLogger(__name__)
-
 
 # --- forming desk -----------------------------------------------------------------------------------------------------
 # Questions between nodes about themselves: ``POST /internal/forming``, before and after a cluster is formed.

@@ -6,10 +6,10 @@ partitions, and starts again. To the new quorum it is a broker that stopped uncl
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Iterable
 from typing import NamedTuple, Protocol
 
+import structlog
 from msgspec.structs import replace
 
 from ..consensus.barrier import RunSync
@@ -17,7 +17,7 @@ from ..consensus.voter_set import BadVoters, VoterRecord, VoterSet
 from ..peers.identity import Generation
 from .identity import LockedDirectory, save_known_voters
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 POLL_S = 5.0
 """Seconds between the questions of a node without a leader, and of a leader about silent members."""
@@ -120,8 +120,8 @@ def follow(directory: LockedDirectory, recovered: RecoveredQuorum) -> None:
 class GenerationWatch:
     """Follows a newer generation as soon as this node hears of it, and asks around if that seems likely.
 
-    ``query_all`` asks all nodes that this one knows, and ``on_done`` some addresses. ``silent`` returns the addresses of
-    members that a recovered quorum's leader does not hear: they may follow the old one. ``has_leader`` says whether
+    ``query_all`` asks all nodes that this one knows, and ``on_done`` some addresses. ``silent`` returns the addresses
+    of members that a recovered quorum's leader does not hear: they may follow the old one. ``has_leader`` says whether
     this node knows a leader. ``followed`` is called once, when the node must start again.
     """
 
@@ -167,7 +167,7 @@ class GenerationWatch:
                     task.cancel()
         recovered = self._known.recovered
         assert recovered is not None
-        log.warning("the quorum was recovered: this node leaves generation %s", self._directory.identity.generation)
+        log.warning(f"the quorum was recovered: this node leaves generation {self._directory.identity.generation}")
         await self._run_blocking(lambda: follow(self._directory, recovered))
         self._followed(recovered.generation)
 

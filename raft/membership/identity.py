@@ -9,13 +9,13 @@ import base64
 import contextlib
 import errno
 import hashlib
-import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
 import msgspec
+import structlog
 from msgspec.structs import replace
 
 from ottla.log.environment.randomness import RandomSource, new_id
@@ -26,7 +26,7 @@ from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..peers.feature_levels import KNOWN
 from ..peers.identity import FIRST_GENERATION, Generation
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 DIRECTORY_LOCKED = "OTTLA-DIRECTORY-LOCKED"
 IDENTITY_LOST = "OTTLA-IDENTITY-LOST"
@@ -213,7 +213,7 @@ def read_known_voters(
     try:
         stored = msgspec.json.decode(storage.read_bytes(path), type=_Stored)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        log.warning("%s cannot be read, so this node asks the founders: %s", path, error)
+        log.warning(f"{path} cannot be read, so this node asks the founders: {error}")
         return None
     voters = {number: VoterEndpoint(host, port, directory_id) for number, host, port, directory_id in stored.voters}
     return VoterRecord(stored.index, VoterSet(voters))
@@ -291,7 +291,7 @@ class DowngradeGuard:
                 self._risen.set()
                 await self._sleep(RETRY_S)
             else:
-                log.info("the data directory is sealed for level %d: older releases do not start on it", self.level)
+                log.info(f"the data directory is sealed for level {self.level}: older releases do not start on it")
 
     def _write(self, level: int) -> None:
         # Read the identity only now: another write may have changed it while this one waited for the executor.

@@ -5,10 +5,10 @@ same interface as MetadataQuorum, so the rest of a node works with both.
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 
 import msgspec
+import structlog
 from aiohttp import web
 
 from ottla.log.environment.backoff import exponential_s
@@ -30,7 +30,7 @@ from .observer_fetch import LeaderAndTerm, TailResponse
 from .observer_transport import TailClient, TailFailed
 from .place import LogPosition
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 BEHIND_S = 1.0
 """Seconds after which an observer changes to another voter.
@@ -46,8 +46,8 @@ FIRST_ENTRY = EntryId(1, 0)
 class MetadataObserver:
     """An observer of the quorum. ``apply`` and ``state`` are those of MetadataQuorum.
 
-    It begins after ``position``, or with the whole log. ``contacts`` are voters that it knows from an earlier run. If none
-    of them answers, it calls ``find_voters``.
+    It begins after ``position``, or with the whole log. ``contacts`` are voters that it knows from an earlier run. If
+    none of them answers, it calls ``find_voters``.
 
     ``committed`` returns the highest commit index that this node knows from elsewhere (answers to its heartbeats), or
     0. ``on_fatal`` is called once if the node must stop.
@@ -126,7 +126,7 @@ class MetadataObserver:
             try:
                 await self._follow(self._contacts.voters[number].url)
             except (TailFailed, TransferFailed, SnapshotDamaged) as problem:
-                log.info("changing from voter %d to another one: %s", number, problem)
+                log.info(f"changing from voter {number} to another one: {problem}")
             self._note_silence()
             if self._silent >= len(self._order):
                 await self._discover_voters()
@@ -141,7 +141,7 @@ class MetadataObserver:
             return
         error = task.exception()
         assert error is not None, "it runs until it is cancelled"
-        log.critical("OTTLA-METADATA-STOPPED: %s", error, exc_info=error)
+        log.critical(f"OTTLA-METADATA-STOPPED: {error}", exc_info=error)
         self._applied.stop()
         self._on_fatal(error)
 
@@ -197,7 +197,7 @@ class MetadataObserver:
         self._contact_newest()
         self._last = EntryId(snapshot.index, snapshot.term)
         self.snapshots_installed += 1
-        log.info("installed the snapshot at entry %d", snapshot.index)
+        log.info(f"installed the snapshot at entry {snapshot.index}")
 
     def _read(self, data: bytes) -> tuple[Callable[[], None], VoterRecord | None]:
         found = decode_snapshot(data, self._cluster_id)
@@ -242,7 +242,7 @@ class MetadataObserver:
             certificate = stream.server_certificate
             await accept(stream, self._local, self._secret, self._rng, purpose="raft", certificate=certificate)
         except (HandshakeRefused, ConnectionError) as refused:
-            log.warning("refused a Raft stream from %s: %s", request.remote, refused)
+            log.warning(f"refused a Raft stream from {request.remote}: {refused}")
             return response
         await stream.close()
         if self.on_contacted_as_voter is not None:

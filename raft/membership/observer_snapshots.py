@@ -4,9 +4,10 @@
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+
+import structlog
 
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
@@ -24,7 +25,7 @@ from ..consensus.snapshot_manager import Captured
 from ..consensus.wal import EntryId
 from .place import LogPosition
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 INTERVAL_S = 60.0
 """Seconds between two copies. Without changes there is no new one."""
@@ -43,7 +44,8 @@ def read_copy(directory: Path, storage: Storage, cluster_id: str) -> Snapshot | 
 class ObserverSnapshots:
     """Writes copies while the node is an observer.
 
-    ``get_position`` returns the node's place in the log, or None if it is no observer now. ``capture`` returns the state there.
+    ``get_position`` returns the node's place in the log, or None if it is no observer now. ``capture`` returns the
+    state there.
     """
 
     def __init__(
@@ -72,7 +74,7 @@ class ObserverSnapshots:
             try:
                 await self.save()
             except OSError as problem:  # the node itself does not need the copy
-                log.warning("the disk has no new copy of the metadata: %s", problem)
+                log.warning(f"the disk has no new copy of the metadata: {problem}")
             await self._sleep(INTERVAL_S)
 
     async def newest(self) -> EntryId:
@@ -99,7 +101,7 @@ class ObserverSnapshots:
         try:
             found = read_copy(self._directory, self._storage, self._cluster_id)
         except SnapshotDamaged as damage:
-            log.warning("the copy of the metadata is damaged, and will be replaced: %s", damage)
+            log.warning(f"the copy of the metadata is damaged, and will be replaced: {damage}")
             found = None
         return NOTHING if found is None else EntryId(found.id.index, found.id.term)
 

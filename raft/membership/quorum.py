@@ -7,12 +7,12 @@ something has happened or is due, never one inside the other.
 import asyncio
 import contextlib
 import contextvars
-import logging
 from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import Any
 
 import aiohttp
+import structlog
 from aiohttp import web
 
 from ottla.log.environment.clock import Clock
@@ -45,7 +45,7 @@ from .observer_fetch import TAIL_PATH, LeaderAndTerm, TailResponse, handle_tail
 from .observer_transport import TailHandler
 from .place import LogPosition
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 
 class MetadataQuorum:
@@ -268,7 +268,7 @@ class MetadataQuorum:
         self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
-        log.critical("OTTLA-RAFT-STOPPED: %s", error, exc_info=error)
+        log.critical(f"OTTLA-RAFT-STOPPED: {error}", exc_info=error)
         for other in (*self._tasks, *self._snapshot_manager.jobs):
             other.cancel()
         self._end()

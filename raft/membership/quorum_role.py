@@ -1,20 +1,30 @@
-"""A node's seat in the quorum: observer, or learner and voter, behind one interface.
+"""A node's role in the metadata quorum, behind one interface: observer, learner or voter.
 
-The controller says with each heartbeat whether the node takes part in Raft. The seat is then exchanged while the node
-runs. The new one continues with the state after the last applied entry, and nothing is applied twice.
+The roles correspond to KRaft's observers and voters, and to the learners of the Raft thesis (section 4.2.1). An
+observer (``MetadataObserver``) fetches committed entries and has no Raft log. A learner or voter (``MetadataQuorum``)
+takes part in Raft. ``QuorumRole`` delegates to one of the two and replaces it while the node runs::
 
-- An observer that takes part is a learner at first. It becomes a voter with a record in the log.
-- A voter that was removed never gets the record of its removal. It learns of it from the controller, or, if it finds no
-  controller any more, from the committed entries of the voters that it knows.
-- A voter that lacks entries which it has acknowledged may have forgotten votes, too. It observes until the other voters
-  have committed a new entry without it. Then it has all that it promised, and no older election can still be won.
+    observer -> learner   a heartbeat response of the controller requests it, an applied voter record names this node,
+                          or a voter contacts this node as a voter while there is no leader
+    learner -> voter      a voter record in the Raft log names this node
+    either -> observer    the controller has not wanted this node for UNWANTED_S, ``watch`` finds that it was removed
+                          or is a learner without a leader, or its log turns out to lack acknowledged entries
+
+A removed voter never receives the record of its removal. It learns of it from the controller or, if it finds no
+controller, from the committed entries of the voters that it knows (``find_removal``).
+
+Invariants:
+
+- At most one role change runs at a time. The new role resumes after the last applied entry, so none is applied twice.
+- A voter that lacks entries which it has acknowledged may have lost votes, too. It stays an observer until the other
+  voters have committed a new entry without it. Then it has all that it acknowledged, and no older election can be won.
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
+import structlog
 from aiohttp import web
 
 from ottla.log.environment.clock import Clock
@@ -32,7 +42,7 @@ from .quorum import MetadataQuorum
 if TYPE_CHECKING:
     from .observer import MetadataObserver
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 UNWANTED_S = 2.0
 """A node gives its seat up when the controller has not wanted it for so long. A new controller has to learn first."""
@@ -188,7 +198,7 @@ class QuorumRole:
 
     def _exchanged(self, exchange: "asyncio.Task[None]") -> None:
         if not exchange.cancelled() and (error := exchange.exception()) is not None:
-            log.critical("this node has no seat in the quorum any more: %s", error, exc_info=error)
+            log.critical(f"this node has no seat in the quorum any more: {error}", exc_info=error)
             self._on_fatal(error)
 
     @property
@@ -210,7 +220,7 @@ class QuorumRole:
                 await voter.seed(*position)
                 await voter.start()
             except (WalDamaged, SnapshotDamaged, WalFull, OSError) as problem:
-                log.warning("this node cannot take part in the quorum now: %s", problem)
+                log.warning(f"this node cannot take part in the quorum now: {problem}")
                 self._not_before = self._clock.monotonic() + RETRY_S
                 await voter.stop()
                 await self._continue_as_observer(position)
@@ -227,7 +237,7 @@ class QuorumRole:
             try:
                 await voter.leave(went_back=self._lacks_entries)
             except OSError as problem:  # after a restart, this node would leave again
-                log.warning("the disk does not note that this node left the quorum: %s", problem)
+                log.warning(f"the disk does not note that this node left the quorum: {problem}")
             newest = voter.newest_voters
             if contacts is None and newest is not None and newest.voters:  # a learner may have no record yet
                 contacts = newest

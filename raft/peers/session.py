@@ -9,7 +9,6 @@ text with the other. So a request with a nonce also has a proof that it was sent
 import asyncio
 import hashlib
 import hmac
-import logging
 import ssl
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
@@ -17,12 +16,13 @@ from types import TracebackType
 from typing import Any, Protocol
 
 import aiohttp
+import structlog
 
 from ottla.protocol.addresses import Address
 
 from .identity import accepted
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 
 # --- http proof -------------------------------------------------------------------------------------------------------
@@ -123,7 +123,7 @@ class PeerSession:
                 if not self._tls.may_fall_back:
                     raise
                 self._plain_until_s[authority] = now_s + PLAIN_S
-                log.warning("node %s does not answer TLS, so requests to it are not encrypted: %s", authority, error)
+                log.warning(f"node {authority} does not answer TLS, so requests to it are not encrypted: {error}")
         response = await self._session.get(url, **options)
         if not _demands_tls(response) or not await self._tls.demanded():
             return response

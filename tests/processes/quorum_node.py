@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import structlog
 from aiohttp import web
 
 from ottla.log.batch.checksum import crc32c
@@ -225,6 +226,9 @@ def say(line: str) -> None:
 
 
 async def main() -> None:
+    structlog.configure(  # standard output belongs to the parent; warnings go to standard error
+        processors=[structlog.stdlib.render_to_log_kwargs], logger_factory=structlog.stdlib.LoggerFactory()
+    )
     node_id, directory, addresses, *topics = sys.argv[1:]
     await QuorumNode(int(node_id), Path(directory), addresses.split(","), int(topics[0]) if topics else 0).run()
 

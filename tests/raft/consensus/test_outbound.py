@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-import pytest
+from structlog.testing import capture_logs
 
 from ottla.raft.consensus.codec import AppendEntries, RaftMessage, ResponseVote, decode
 from ottla.raft.consensus.transport import SEQUENCE, Outbound
@@ -121,7 +121,7 @@ async def test_a_lost_connection_is_known_at_once() -> None:
     assert over.is_set()
 
 
-async def test_a_connection_whose_sending_fails_unexpectedly_ends(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_connection_whose_sending_fails_unexpectedly_ends() -> None:
     """Otherwise the messages to this voter would pile up, and none would leave."""
     stream = FakeStream()
     link, over = opened(stream)
@@ -130,5 +130,8 @@ async def test_a_connection_whose_sending_fails_unexpectedly_ends(caplog: pytest
     link.put(ResponseVote(1))
     stream.send = lambda *_: 1 / 0  # type: ignore[assignment, return-value]
     stream.room.set()
-    await asyncio.wait_for(over.wait(), 10)
-    assert "ZeroDivisionError" in caplog.text
+    with capture_logs() as logs:
+        await asyncio.wait_for(over.wait(), 10)
+    assert [(line["event"], line["exc_info"]) for line in logs] == [
+        ("sending to a voter failed, so the connection ends", True)
+    ]

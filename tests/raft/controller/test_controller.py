@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 import pytest
+from structlog.testing import capture_logs
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId
 from ottla.raft.consensus.proposals import QuorumUnavailable
@@ -395,15 +396,16 @@ async def test_a_registered_broker_is_unfenced_by_its_first_full_heartbeat() -> 
     await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_a_probe_that_breaks_condemns_nobody(world: World, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_probe_that_breaks_condemns_nobody(world: World) -> None:
     async def broken(host: str, port: int) -> bool:
         raise OSError("no route")
 
     world.controller._probe = broken
     world.controller.stream_closed(BrokerId(3), world.epoch(3))
-    await world.pass_time(1.0, 1, 2, 3)
+    with capture_logs() as logs:
+        await world.pass_time(1.0, 1, 2, 3)
     assert world.fenced() == set()
-    assert "broker 3" in caplog.text
+    assert "broker 3: the check failed; the next pass repeats it" in [line["event"] for line in logs]
 
 
 async def test_a_broker_whose_metadata_differs_from_the_majority_is_told(world: World) -> None:
