@@ -330,7 +330,7 @@ class Node:
             handler.known,
             self._workers.run_for_raft,
             query_all=look_around,
-            on_done=lambda addresses: handler.query_nodes(session, addresses),
+            notify=lambda addresses: handler.query_nodes(session, addresses),
             silent=silent_members,
             has_leader=lambda: components.quorum.leader_id is not None,
             followed=follow,

@@ -12,7 +12,7 @@ class LogError(Exception):
 
 
 class CorruptBatch(LogError):
-    """Bytes that are not a valid record batch: cut short, damaged, or never a batch."""
+    """Bytes that are not a valid record batch: truncated, damaged, or never a batch."""
 
     code = "CORRUPT_MESSAGE"
 
@@ -100,7 +100,9 @@ class StorageFull(LogError):
     """
 
     ADVICE = "free some space"
-    """The end of the message. By it, producers tell a full disk from a failed one, which has the same error code."""
+    """The end of the message. Producers use it to distinguish a full disk from a failed one, which has the same error
+    code.
+    """
     FILES_ADVICE = "Raise the hard limit (ulimit -Hn, or LimitNOFILE of systemd), and restart the node"
     """The same at the limit of open files."""
 

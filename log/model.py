@@ -51,8 +51,7 @@ class TopicPartition(NamedTuple):
 
 
 TopicPartitionKey = tuple[str, int]
-"""A TopicPartitionKey, or a plain tuple that equals one. Users may pass either, and hot paths create the cheaper one.
-"""
+"""A TopicPartition, or a plain tuple that equals one. Users may pass either, and hot paths create the cheaper one."""
 
 
 class TopicIdPartition(NamedTuple):

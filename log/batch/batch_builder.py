@@ -1,6 +1,6 @@
 """Building record batches from records. This is the hot loop of every producer.
 
-Records are stored as they were given; ``build`` encodes all of them at once (record_encoder).
+Records are stored as they were given; ``build`` encodes all of them at once.
 """
 
 import struct
@@ -52,7 +52,7 @@ def encode_varint(number: int) -> bytes:
 def decode_varint(data: bytes, position: int) -> tuple[int, int]:
     """Return the number at ``position`` and the position after it.
 
-    Raises CorruptBatch if it has more than 10 bytes, and IndexError if ``data`` ends inside of it.
+    Raises CorruptBatch if it has more than 10 bytes, and IndexError if ``data`` ends inside it.
     """
     result = shift = 0
     for cursor in range(position, position + MAX_BYTES):

@@ -75,7 +75,7 @@ def _too_large(codec: Compression, max_bytes: int) -> CorruptBatch:
 def decompressed_size_bound(codec: Compression, data: memoryview) -> int:
     """Return a size that ``data`` does not exceed when it is decompressed, from its framing alone.
 
-    Raises CorruptBatch if the framing is cut short, is not that of the codec, or cannot be read by Kafka's Java client.
+    Raises CorruptBatch if the framing is truncated, is not that of the codec, or cannot be read by Kafka's Java client.
     """
     try:
         return _SIZE_BOUND[codec](data)
@@ -252,7 +252,7 @@ def _decompress_zstd(data: Buffer, max_bytes: int) -> bytes:
 
 
 def _check_whole_zstd(data: Buffer, size: int) -> None:
-    """Raise CorruptBatch if the frame header gives a larger size: a reader stops silently inside of a cut frame."""
+    """Raise CorruptBatch if the frame header gives a larger size: a reader stops silently inside a cut frame."""
     import zstandard
 
     claimed = zstandard.get_frame_parameters(data).content_size

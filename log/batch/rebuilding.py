@@ -1,4 +1,4 @@
-"""Batches with only some of their records, as compaction leaves them: valid for every client of Kafka.
+"""Rewriting batches for compaction, recompression and restores. The results are valid forevery Kafka client.
 
 Offsets never change: a batch keeps its base and last offset, and its records keep their deltas, so that records are
 copied and not encoded again.
@@ -244,11 +244,11 @@ def _with_records(batch: RecordBatch, codec: Compression, records: bytes) -> byt
     return bytes(header) + records
 
 
-# --- restored ---------------------------------------------------------------------------------------------------------
+# --- restored batches -------------------------------------------------------------------------------------------------
 # Batches of a backup, as another cluster can store them.
 #
-# Their producers are unknown there, and another one may get the same number. So the batches lose the numbers of
-# producers and the bounds of transactions. Where no committed record was, an empty batch keeps the place.
+# Their producers are unknown there, and another one may get the same id. So the batches lose their producer ids and the
+# bounds of transactions. Where no committed record was, an empty batch keeps the offsets.
 
 _ATTRIBUTES_FIELD = struct.Struct(">h")
 _CRC_FIELD = struct.Struct(">I")

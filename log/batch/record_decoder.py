@@ -75,8 +75,8 @@ class DecodedColumns:
     def rows(self, kind: type[RowT], *before: object, offsets: Iterator[int] | None = None) -> Iterator[RowT]:
         """Return named tuples of type ``kind``: the values ``before``, which all share, then the record's fields.
 
-        They are made when they are asked for, without a Python call for each. ``offsets`` may be an iterator over the
-        offsets with which the caller sees how far the iteration is.
+        They are created lazily, without a Python call for each. ``offsets`` may be an iterator over the offsets with
+        which the caller sees how far the iteration is.
         """
         fields = (offsets or self.offsets, self.timestamps, self.keys, self.values, self.headers)
         rows = zip(*map(repeat, before), *fields)  # noqa: B905
@@ -211,8 +211,8 @@ def _run(
 def _alike(data: bytes, layout: _Layout, count: int, first: int) -> int:
     """Return how many of ``count`` records share the first one's layout.
 
-    They must have equal bytes in the shared places, consecutive offsets, and timestamp deltas of one byte. Returns 0 if
-    some that have equal bytes break one of the other two rules.
+    They must have equal bytes at the shared positions, consecutive offsets, and timestamp deltas of one byte. Returns 0
+    if some that have equal bytes break one of the other two rules.
     """
     position, stride = layout.position, layout.end - layout.position
     for index in layout.shared:

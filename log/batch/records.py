@@ -254,7 +254,7 @@ def stamp(buffer: bytearray, base_offset: Offset, leader_epoch: LeaderEpoch) -> 
 
 
 def batches_in(buffer: Buffer) -> Iterator[RecordBatch]:
-    """Yield the batches in ``buffer``. Raises CorruptBatch if it ends inside of a batch."""
+    """Yield the batches in ``buffer``. Raises CorruptBatch if it ends inside a batch."""
     position = 0
     while position < len(buffer):
         batch = RecordBatch.parse(buffer, position)

@@ -1,7 +1,4 @@
-"""Checks of the headers of record batches: what a leader requires of producers, and a follower of its leader.
-
-validation.py checks the records inside a produced batch.
-"""
+"""Validation of record batches: what a leader requires of producers, and a follower of its leader."""
 
 from typing import NamedTuple
 
@@ -24,7 +21,7 @@ from .markers import read_marker
 from .records import RecordBatch, batches_in
 
 # --- record validation ------------------------------------------------------------------------------------------------
-# Validation of the records inside a produced batch, as in Kafka's LogValidator. validation.py checks the header.
+# Validation of the records inside a produced batch, as in Kafka's LogValidator.
 #
 # ``validate_records`` decompresses a batch and walks over its records without copying them. It refuses everything that
 # record_decoder.py cannot read, names the records that break a rule of the topic (KIP-467), and corrects the header's
@@ -76,7 +73,7 @@ class TimestampRange(NamedTuple):
 def needs_validation(batch: RecordBatch, config: LogConfig, now_ms: int) -> bool:
     """Return whether the header or the framing of the compressed data gives a reason to validate the records.
 
-    This neither decompresses nor looks at a record.
+    This neither decompresses nor reads a record.
     """
     if not batch.base_timestamp <= batch.max_timestamp <= now_ms + config.message_timestamp_after_max_ms:
         return True
@@ -222,7 +219,7 @@ def _skip_headers(data: bytes, position: int) -> int:
     return position
 
 
-# --- validation -------------------------------------------------------------------------------------------------------
+# --- header validation ------------------------------------------------------------------------------------------------
 
 RECORD_BYTES_MIN = 7
 """Smallest record: length, attributes, two deltas, key length, value length and header count, a byte each."""

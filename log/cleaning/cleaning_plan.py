@@ -1,4 +1,4 @@
-"""Planning compaction: whether a log is due, how many segments to clean, and which to merge.
+"""Planning compaction and retention: whether a log is due, and which segments to clean, merge or delete.
 
 Pure functions, after Kafka's LogCleanerManager.
 """

@@ -89,7 +89,7 @@ class CleanedTransactions:
             for producer, transactions in groupby(sorted(aborted, key=by_producer), by_producer)
         }
         self._epochs = epochs or {}
-        self._with_records: set[ProducerId] = set()  # producers whose present transaction has records that stay
+        self._with_records: set[ProducerId] = set()  # producers whose current transaction has records that stay
 
     def is_aborted(self, batch: RecordBatch) -> bool:
         """Return whether a batch belongs to an aborted transaction."""
@@ -144,7 +144,7 @@ class CompactionRules:
 
 
 def note_keys(batch: RecordBatch, keys: KeyMap, transactions: CleanedTransactions) -> bool:
-    """Add a dirty batch's keys to the map. Returns False and adds none if the map has no room. Raises CorruptBatch."""
+    """Add a dirty batch's keys to the map. Returns False and adds none if the map has no space. Raises CorruptBatch."""
     if not batch.is_control and not transactions.is_aborted(batch):
         if not keys.has_capacity_for(batch.record_count):
             return False

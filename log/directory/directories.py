@@ -311,7 +311,7 @@ class LogDirectories:
         return home
 
     def _for_new_partitions(self) -> list[LogManager]:
-        """Return the healthy directories, without those on probation if another one has room."""
+        """Return the healthy directories, without those on probation if another one has space."""
         healthy = self.healthy
         proven = [manager for manager in healthy if not self.on_probation(manager)]
         if len(proven) == len(healthy):
@@ -328,7 +328,7 @@ class LogDirectories:
         return self._homes.get(topic_partition)
 
     def move_log(self, log: PartitionLog, target: LogManager, files: Sequence[File]) -> None:
-        """Let a log continue in its copy in ``target``. See ``PartitionLog.continue_in``."""
+        """Switch a log to its copy in ``target``. See ``PartitionLog.continue_in``."""
         self._homes[log.topic_partition].move_log(log, target, files)
         with self._lock:
             self._held[self._homes[log.topic_partition]] -= 1
@@ -336,7 +336,7 @@ class LogDirectories:
             self._homes[log.topic_partition] = target
 
     def quarantine_log(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
-        """Set a damaged log aside, so that an empty one can replace it. Blocks."""
+        """Quarantine a damaged log, so that an empty one can replace it. Blocks."""
         self._homes[topic_partition].quarantine_log(topic_partition, topic_id, error)
 
     def high_watermark(self, topic_partition: TopicPartition) -> Offset:
@@ -359,7 +359,7 @@ class LogDirectories:
         self._each(lambda manager: manager.forget_removed(current))
 
     def remove(self, *names: TopicPartition) -> Removals:
-        """Close logs and rename their directories. See ``LogManager.remove``."""
+        """Close logs and rename their directories, after their topics were deleted or their replicas moved away."""
         with self._lock:
             homes = {name: self._homes.pop(name) for name in names if name in self._homes}
             self._held.subtract(homes.values())
@@ -378,7 +378,7 @@ class LogDirectories:
             if manager.path == stray.path.parent:
                 manager.delete_stray(stray)
 
-    # Checkpoints, and the end
+    # Checkpoints and shutdown
 
     def checkpoint_high_watermarks(self, high_watermarks: Mapping[TopicPartition, Offset]) -> None:
         """Store these high watermarks and write all checkpoint files. Call it from an executor."""
@@ -473,7 +473,7 @@ class LogDirectories:
                     raise
 
     def wake_flusher(self) -> None:
-        """Wake the flushers, because an fsync outside of them has failed."""
+        """Wake the flushers, because an fsync outside them has failed."""
         for manager in self.managers:
             manager.wake_flusher()
 

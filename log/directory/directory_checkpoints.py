@@ -32,7 +32,7 @@ class LogOffsets(NamedTuple):
 
     @classmethod
     def of(cls, log: PartitionLog, high_watermark: Offset) -> "LogOffsets":
-        """Return the log's present offsets."""
+        """Return the log's current offsets."""
         return cls(log.recovery_point, high_watermark, log.log_start_offset, _first_dirty(log))
 
 

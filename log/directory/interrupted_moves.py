@@ -1,4 +1,4 @@
-"""Finishes or undoes, at a start, the moves between log directories that the last run had begun (interrupted_moves.py).
+"""Finishes or undoes, at a start, the moves between log directories that the last run had begun.
 
 | a copy with a note | what happens |
 |---|---|
@@ -67,7 +67,7 @@ class MoveNote(msgspec.Struct, frozen=True):
 
 
 def move_name(topic_partition: TopicPartition, move_id: str, kind: str) -> str:
-    """Return the name of one of a move's directories. A long name of a topic is cut short."""
+    """Return the name of one of a move's directories. A long name of a topic is truncated."""
     suffix = f".{move_id}-{kind}"
     return str(topic_partition)[: NAME_BYTES_MAX - len(suffix)] + suffix
 
@@ -148,7 +148,7 @@ class InterruptedMoves:
     def losses_reported(self) -> None:
         """Let the ``doubtful`` copies count by themselves. Blocks. Raises OSError."""
         while self.doubtful:
-            with suppress(FileNotFoundError):  # the log was set aside
+            with suppress(FileNotFoundError):  # the log was removed
                 remove_note(self._storage, self.doubtful[-1])
             self.doubtful.pop()
 
@@ -200,7 +200,7 @@ class InterruptedMoves:
         if self._any_broken:
             return  # a copy there may need this name to count
         names = [name for name in self._homes if move_name(name, move_id, MOVED) == path.name]
-        for name in names:  # more than one only if long names were cut short
+        for name in names:  # more than one only if long names were truncated
             # A killed process may have removed the note without a sync.
             self._storage.sync_directory(self._homes[name].path / str(name))
             self._forget(manager, name)

@@ -28,7 +28,7 @@ from .interrupted_moves import FUTURE, ID_BYTES, MOVED, UNDECIDED, MoveNote, rem
 from .manager import LogManager
 
 NEAR_BYTES = 16 << 20
-"""The switch is tried after a pass that had at most so many bytes to copy."""
+"""The switch is tried after a pass that had at most this many bytes to copy."""
 LAST_BYTES = 1 << 20
 """Most bytes that the event loop copies at the switch, as many as one append may write."""
 LAST_PASSES = 8
@@ -44,7 +44,7 @@ class LogMove:
     """One move. Call ``begin``, then ``catch_up`` and ``switch`` until ``has_switched``, and then ``confirm``.
 
     They raise MoveUnwanted, LogError and OSError. Call ``clear_away`` at the end, also after an error. The log must not
-    be set aside from the beginning of ``switch`` to the end of ``confirm``.
+    be removed or quarantined from the beginning of ``switch`` to the end of ``confirm``.
     """
 
     def __init__(
@@ -158,7 +158,7 @@ class LogMove:
         return CorruptLog(f"{self._log.directory / gone.name} is missing, or shorter than it was written")
 
     async def _close_in(self) -> FileList | None:
-        """Sync the copy, then copy new bytes until few are left. Returns the log's present files if it only grew."""
+        """Sync the copy, then copy new bytes until few are left. Returns the log's current files if it only grew."""
         files = FileList.of(self._log)
         for number in range(LAST_PASSES):
             if not await self._follow(files, durable=number == 0):
@@ -224,7 +224,7 @@ class LogMove:
 
 
 def check_free_space(directory: LogManager, size_bytes: int) -> None:
-    """Raise StorageFull unless so many bytes fit into the directory above its reserve. Blocks. Raises OSError."""
+    """Raise StorageFull unless this many bytes fit into the directory above its reserve. Blocks. Raises OSError."""
     usable_bytes = directory.usable_bytes()
     if usable_bytes < size_bytes:
         raise StorageFull(

@@ -157,7 +157,7 @@ Removals = dict[TopicPartition, Path | LogError | OSError]
 class Stray(NamedTuple):
     """The directory of a replica that was removed from this node.
 
-    ``partition`` is None if a long name was cut short. ``delete_delay_ms`` is the topic's ``file.delete.delay.ms``, or
+    ``partition`` is None if a long name was truncated. ``delete_delay_ms`` is the topic's ``file.delete.delay.ms``, or
     None if an earlier run removed the replica.
     """
 
@@ -228,7 +228,7 @@ class LogManager:
 
     @property
     def failed(self) -> LogError | None:
-        """The error because of which the directory accepts no appends; None while it is healthy."""
+        """The error that failed the directory; None while it is healthy."""
         return self._shared.failed
 
     @property
@@ -254,8 +254,8 @@ class LogManager:
     ) -> PartitionLog:
         """Return the partition's log; open or create it if needed.
 
-        A damaged log is set aside (see ``quarantined``) and replaced by an empty one. Raises InconsistentTopicId if the
-        directory belongs to another topic of this name.
+        A damaged log is quarantined (see ``quarantined``) and replaced by an empty one. Raises InconsistentTopicId if
+        the directory belongs to another topic of this name.
         """
         log = self._logs.get(topic_partition)
         if log is None:
@@ -398,7 +398,7 @@ class LogManager:
         return self.path
 
     def quarantine_log(self, topic_partition: TopicPartition, topic_id: TopicId, error: LogError) -> None:
-        """Set a damaged log aside while the node runs. Its next ``get_or_create`` makes an empty one. Blocks."""
+        """Quarantine a damaged log while the node runs. Its next ``get_or_create`` creates an empty one. Blocks."""
         log = self._logs.pop(topic_partition, None)
         if log is not None:
             log.close()
@@ -456,7 +456,7 @@ class LogManager:
         self._checkpoints.expect_start(topic_partition, log_start)
 
     def move_log(self, log: PartitionLog, target: "LogManager", files: Sequence[File]) -> None:
-        """Let a log continue in its copy in ``target``. See ``PartitionLog.continue_in``."""
+        """Switch a log to its copy in ``target``. See ``PartitionLog.continue_in``."""
         name = log.topic_partition
         del self._logs[name]
         log.continue_in(target.path / str(name), target._shared, files)
@@ -557,23 +557,23 @@ class LogManager:
         await self._flusher.wait_for_capacity()
 
     def wake_flusher(self) -> None:
-        """Wake the flusher, because an fsync outside of it has failed."""
+        """Wake the flusher, because an fsync outside it has failed."""
         self._flusher.wanted.set()
 
 
 # --- ballast ----------------------------------------------------------------------------------------------------------
-# The ballast: a file without content of value, which a node deletes when its disk has no free byte left.
+# The ballast: a placeholder file, which a node deletes when its disk has no free byte left.
 #
 # ``disk.reserve.bytes`` only limits the node's own appends; another program can fill the reserve. To delete a topic or
 # to start, a node must still write to the metadata log and some small files. The ballast's space is enough for that.
 
 FILE_NAME = "ballast"
 FREE_SPACE_FACTOR = 4
-"""The file is written only if so many times its size are free, so that it never fills the disk itself."""
+"""The file is written only if this multiple of its size is free, so that it never fills the disk itself."""
 
 
 def restore_ballast(storage: Storage, directory: Path, size_bytes: int) -> None:
-    """Write the file if it is missing and the disk has room. Blocks. After an error, the next call tries again."""
+    """Write the file if it is missing and the disk has space. Blocks. After an error, the next call tries again."""
     path = directory / FILE_NAME
     with suppress(OSError):
         if size_bytes and not storage.exists(path) and storage.free_bytes(directory) >= FREE_SPACE_FACTOR * size_bytes:

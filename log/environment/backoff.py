@@ -2,7 +2,7 @@
 
 
 def exponential_s(attempt: int, first_s: float, longest_s: float) -> float:
-    """Return the pause after attempt number ``attempt``, counted from 0. It doubles from ``first_s`` to ``longest_s``."""
+    """Return the pause after ``attempt``, counted from 0. It doubles from ``first_s`` to ``longest_s``."""
     return min(longest_s, first_s * 2.0 ** min(attempt, 30))
 
 

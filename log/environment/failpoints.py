@@ -5,7 +5,7 @@
         def _append_run(self, ...): ...
 
 The decorator only records the name and returns the function unchanged, so it costs a serving node nothing. The fault
-tests (tests/chaos) wrap the recorded methods and kill a node inside of them (after etcd's gofail).
+tests (tests/chaos) wrap the recorded methods and kill a node inside them (after etcd's gofail).
 """
 
 from collections.abc import Callable

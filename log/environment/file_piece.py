@@ -1,4 +1,4 @@
-"""Bytes of a file that are only passed on. The kernel can send them without a copy in this process."""
+"""Zero-copy reads: regions of a file that the kernel sends without a copy in this process (Kafka's FileRecords)."""
 
 import errno
 import os
@@ -6,28 +6,31 @@ from typing import Protocol, TypeAlias
 
 
 class DescriptorOwner(Protocol):
-    """An open file that lends its descriptor."""
+    """An open file that shares its descriptor with FileRegions."""
 
     descriptor: int
     cuts: int
-    """The number of times that bytes of a piece were cut off."""
+    """The number of truncations that removed bytes of a region."""
     has_failed: bool
-    """Whether a piece could not be read. Such an error comes too late for an answer, and ends a whole connection."""
+    """Whether a region could not be read.
+
+    Such an error comes too late for an error response, and ends a whole connection.
+    """
 
     def read(self, position: int, size: int) -> bytes:
         """Return bytes of the file."""
         ...
 
     def give_back(self) -> None:
-        """Note that a piece does not need the descriptor any more."""
+        """Note that a region does not need the descriptor any more."""
         ...
 
 
 class FileRegion:
     """``size`` bytes of a file from ``position``.
 
-    They stay available if the file is closed or removed. If they may have been cut off since, other bytes may be in
-    their place: then ``read`` and ``send`` raise OSError.
+    They stay available if the file is closed or removed. If they may have been cut off since, other bytes may have
+    replaced them: then ``read`` and ``send`` raise OSError.
     """
 
     __slots__ = ("_cuts", "_file", "_left", "_position")
@@ -69,7 +72,7 @@ class FileRegion:
     def send(self, socket: int) -> None:
         """Send all bytes to a socket, given by its descriptor.
 
-        Blocks only while it reads from the disk. Raises BlockingIOError if the socket has no room for the rest, and
+        Blocks only while it reads from the disk. Raises BlockingIOError if the socket has no space for the rest, and
         other OSErrors if the file or the connection fails.
         """
         self._check()

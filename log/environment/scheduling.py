@@ -1,4 +1,4 @@
-"""Interface for running blocking calls outside of the event loop."""
+"""Scheduling on the event loop: blocking calls in executors, aligned timers, and long work in slices."""
 
 import asyncio
 import time
@@ -49,7 +49,7 @@ QUIET_TURNS = 3
 
 
 async def in_turns(items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[Sequence[T]]:
-    """Yield the present items in groups, and let other tasks run between two groups."""
+    """Yield the current items in groups, and let other tasks run between two groups."""
     present = list(items)
     for start in range(0, len(present), at_once):
         if start:
@@ -58,7 +58,7 @@ async def in_turns(items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[
 
 
 async def in_slices(steps: Iterable[T]) -> AsyncIterator[list[T]]:
-    """Take ``steps``, each of which is short, and yield what came in SLICE_S. Other tasks have precedence."""
+    """Take ``steps``, each of which is short, and yield their results every SLICE_S. Other tasks have precedence."""
     taken: list[T] = []
     until_s = time.perf_counter() + SLICE_S
     for step in steps:

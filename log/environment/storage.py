@@ -45,7 +45,7 @@ class File(Protocol):
         ...
 
     def piece(self, position: int, size: int) -> Content:
-        """Return bytes that exist, like ``read``, for a caller that only passes them on."""
+        """Return existing bytes like ``read``, but as a FileRegion for a zero-copy send."""
         ...
 
     def size(self) -> int:
@@ -145,18 +145,18 @@ class Storage(Protocol):
 class SystemFile:
     """A file of the operating system. Reads do not move the append position.
 
-    Only ``sync`` is called outside of the event loop. ``close`` leaves a descriptor open while a sync or a piece needs
-    it; otherwise its number could be reused for another file.
+    Only ``sync`` is called outside the event loop. ``close`` leaves a descriptor open while a sync or a FileRegion
+    needs it; otherwise its number could be reused for another file.
     """
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
         self.on_closing: Callable[[int], None] = lambda descriptor: None
-        self.cuts = 0  # of bytes that a piece may have
+        self.cuts = 0  # truncations of bytes that a region may cover
         self.has_failed = False
-        self._lent_to = 0  # the end of the last piece
-        self._lock = threading.RLock()  # a piece may be collected as garbage while the lock is taken
-        self._users = 0  # syncs and pieces
+        self._lent_to = 0  # the end of the last region
+        self._lock = threading.RLock()  # a region may be collected as garbage while the lock is taken
+        self._users = 0  # syncs and regions
         self._closed = False
         self._size = os.fstat(descriptor).st_size
 
@@ -201,7 +201,7 @@ class SystemFile:
         return data
 
     def piece(self, position: int, size: int) -> Content:
-        """See File.piece. After a piece has failed, the bytes are read at once, so that an error reaches the caller."""
+        """Return a FileRegion. After one has failed, the bytes are read at once, so that an error reaches the caller."""
         self._lend()
         self._lent_to = max(self._lent_to, position + size)
         piece = FileRegion(self, position, size)
@@ -235,7 +235,7 @@ class SystemFile:
             self._users += 1
 
     def give_back(self) -> None:
-        """Note that a sync or a piece does not need the descriptor any more."""
+        """Note that a sync or a region does not need the descriptor any more."""
         with self._lock:
             self._users -= 1
             self._release()

@@ -100,8 +100,8 @@ class DataDirectory:
     def guarded(self, fatal: bool = False) -> Iterator[None]:
         """Translate errors of the storage into LogErrors.
 
-        A full disk or the limit of open files is StorageFull, and the log accepts appends again once there is room. Any
-        other error marks the directory as failed. ``fatal`` does so for these too, because a step is half done.
+        A full disk or the limit of open files is StorageFull, and the log accepts appends again once there is space.
+        Any other error marks the directory as failed. ``fatal`` does so for these too, because a step is half done.
         """
         try:
             yield
@@ -140,8 +140,6 @@ class DataDirectory:
 def _nothing() -> None:
     """Default callback: do nothing."""
 
-
-# --- durability -------------------------------------------------------------------------------------------------------
 
 # --- sync point -------------------------------------------------------------------------------------------------------
 # The recovery point of a log, shared by the event loop, which appends, and the executor, which syncs.
@@ -197,7 +195,7 @@ class SyncPoint:
 
 
 # --- flush promise ----------------------------------------------------------------------------------------------------
-# The flush promise: a file in a partition's directory which says that every acknowledged record was durable.
+# The flush promise: a file in a partition's directory which guarantees that every acknowledged record was durable.
 #
 # A replica with the promise has lost nothing after a power failure, so an unclean stop does not remove it from the ISR.
 # (KIP-966 counts on the page cache instead; see docs/guarantees.md.) The file is written after a sync, and removed
@@ -234,7 +232,7 @@ class FlushPromise:
         self.given = False
 
 
-# --- durability -------------------------------------------------------------------------------------------------------
+# --- syncing a log ----------------------------------------------------------------------------------------------------
 
 
 class Durability:

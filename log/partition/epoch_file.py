@@ -63,7 +63,7 @@ class EpochFile:
             self._write(self.cache)
 
     def continue_in(self, directory: Path) -> None:
-        """Use the file in ``directory`` from now on. It has the present epochs, but may not be synced."""
+        """Use the file in ``directory`` from now on. It has the current epochs, but may not be synced."""
         self._directory = directory
         self.is_saved, self._synced = True, False
 

@@ -44,7 +44,7 @@ class FileList(NamedTuple):
 
     @classmethod
     def of(cls, log: PartitionLog) -> "FileList":
-        """Return the present state. Call it on the event loop. Raises CorruptLog."""
+        """Return the current state. Call it on the event loop. Raises CorruptLog."""
         files = {
             name: SegmentFile(segment, segment.cuts, size_bytes, segment.next_offset)
             for segment in log.segments
@@ -63,7 +63,7 @@ class FileList(NamedTuple):
 
 
 class FileGone(Exception):
-    """A file of the list is missing or too short. That is no damage if the log has changed since the list was made."""
+    """A file of the list is missing or too short. That is no damage if the log has changed since the list was created."""
 
     def __init__(self, name: str, file: SegmentFile) -> None:
         super().__init__(name)

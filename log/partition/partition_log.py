@@ -56,11 +56,11 @@ from .recovery import OFFSET_MAX, RecoveredLog, recover
 from .swap import PendingSwap, finish_swaps, is_compacted, mark_compacted
 
 EMPTY_BATCHES_MAX = 20_000
-"""A read passes over at most so many batches without records, which takes about 30 ms."""
+"""A read skips at most this many batches without records, which takes about 30 ms."""
 
 
 class AppendResult(NamedTuple):
-    """The place where a leader stored a batch. For a duplicate, this is the place of its first copy."""
+    """The offsets at which a leader stored a batch. For a duplicate, they are those of its first copy."""
 
     base_offset: Offset
     last_offset: Offset
@@ -206,12 +206,12 @@ class PartitionLog:
 
     @property
     def has_gaps(self) -> bool:
-        """Whether compaction may have left gaps between offsets. This looks into the directory."""
+        """Whether compaction may have left gaps between offsets. This reads the directory."""
         return is_compacted(self._storage, self.directory)
 
     def facts(self) -> list[SegmentFacts]:
-        """Return the facts of each segment that retention and cleaning need."""
-        compacts = self._segments.config.compacts  # only compaction asks for the first timestamp
+        """Return the metadata of each segment that retention and cleaning need."""
+        compacts = self._segments.config.compacts  # only compaction needs the first timestamp
         return [
             SegmentFacts(
                 segment.base_offset,
@@ -238,7 +238,7 @@ class PartitionLog:
         return segment.read(offset, max_bytes, upper_bound)
 
     def read_zero_copy(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
-        """Return the same as ``read``, for a caller that does not look at the batches."""
+        """Return the same as ``read``, but large results as a FileRegion, for a caller that only forwards the batches."""
         if not self.log_start_offset <= offset < upper_bound <= self.log_end_offset:
             return self.read(offset, max_bytes, upper_bound)
         active = self._segments.active
@@ -246,7 +246,7 @@ class PartitionLog:
         return segment.read_zero_copy(offset, max_bytes, upper_bound)
 
     def read_without_empty(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
-        """Return the same as ``read_zero_copy``, but pass over batches without records, also into later segments.
+        """Return the same as ``read_zero_copy``, but skip batches without records, also into later segments.
 
         Compaction and restores leave such batches, and some clients cannot read them. If no record follows below
         ``upper_bound``, the last empty batch is returned, so that the reader's position advances.
@@ -254,7 +254,7 @@ class PartitionLog:
         if offset >= self.empty_batches_end:
             return self.read_zero_copy(offset, max_bytes, upper_bound)
         data = self.read(offset, max_bytes, upper_bound)
-        if (kept := without_empty_batches(data)) is data:  # a piece of the file needs no memory while it is sent
+        if (kept := without_empty_batches(data)) is data:  # a FileRegion needs no memory while it is sent
             return self.read_zero_copy(offset, max_bytes, upper_bound) if len(data) >= PIECE_BYTES_MIN else data
         if kept:
             return kept
@@ -295,7 +295,7 @@ class PartitionLog:
         return tail[1] if tail is not None and tail[0] == offset and offset >= self.log_start_offset else None
 
     def loading(self, offset: Offset, max_bytes: int) -> Callable[[], None]:
-        """Return a function that gets this part of the log from disk into memory, so that ``read`` is quick.
+        """Return a function that prefetches this part of the log into the page cache, so that ``read`` is quick.
 
         Call it from an executor. Raises CorruptLog.
         """
@@ -419,7 +419,7 @@ class PartitionLog:
         self._derive_from(config)
 
     def _derive_from(self, config: LogConfig) -> None:
-        """Store the conclusions from the settings that each append needs."""
+        """Cache the values derived from the settings that each append needs."""
         self._flushes_before_ack = config.flushes_before_ack
         self.stores_as_sent = config.stores_as_sent
         self.is_restoring = config.is_restoring
@@ -438,7 +438,7 @@ class PartitionLog:
         """Append one batch, given as ``data``, at the log end offset with ``leader_epoch``.
 
         ``may_be_forgotten`` and ``in_transaction`` are explained at ``ProducerStateManager.check``, ``by_coordinator``
-        at ``validated``. Raises CorruptBatch, InvalidBatch, RecordTooLarge, OutOfOrderSequence, InvalidProducerEpoch,
+        at ``validated``. Raises CorruptBatch, InvalidBatch, BatchTooLarge, OutOfOrderSequence, InvalidProducerEpoch,
         UnknownProducerId, InvalidTransactionState, StorageFull or StorageFailed; the log is then unchanged.
         """
         latest_epoch = self._epochs.cache.latest
@@ -522,8 +522,8 @@ class PartitionLog:
             self.truncate_fully_and_start_at(offset)
             return
         if offset >= self.log_end_offset:
-            # Epochs that began at the log end offset without a record are removed too. Otherwise a follower would go on
-            # naming such an epoch, and its leader would answer for ever that the logs diverge.
+            # Epochs that began at the log end offset without a record are removed too. Otherwise a follower would keep
+            # sending such an epoch, and its leader would respond forever that the logs diverge.
             self._forget_from(self.log_end_offset)
             return
         with self._shared.guarded():
@@ -531,7 +531,7 @@ class PartitionLog:
             self._forget_swap()
             self._durability.lower_recovery_point(offset)
         self.first_dirty_offset = min(self.first_dirty_offset, offset)
-        # the new end may be inside of the batch in which the log starts
+        # the new end may be inside the batch in which the log starts
         self.log_start_offset = min(self.log_start_offset, offset)
         with self._shared.guarded(fatal=True):
             try:
@@ -668,7 +668,7 @@ class PartitionLog:
     def counts_once_durable(self) -> bool:
         """Whether records may be acknowledged only below the recovery point.
 
-        This is so while the topic asks for it, and afterwards until the flush promise is durably removed.
+        This is so while the topic requires it, and afterwards until the flush promise is durably removed.
         """
         return self._flushes_before_ack or self._durability.promise.given
 
@@ -745,8 +745,8 @@ class PartitionLog:
     def abandon_swap(self, new: Segment) -> None:
         """End a prepared swap whose directory cannot be synced. The caller then tries to delete the files of ``new``.
 
-        The next start may still find the files and finish the swap. So the next truncation or swap first deletes
-        the files for good, and waits for one sync of the directory.
+        The next start may still find the files and finish the swap. So the next truncation or swap first deletes the
+        files permanently, and waits for one sync of the directory.
         """
         self._swap.abandon(new)
 
@@ -799,8 +799,8 @@ class PartitionLog:
     def sync(self) -> Offset:
         """Make everything durable that was appended before this call; returns the new recovery point.
 
-        Blocks: call it from an executor while the event loop goes on. Raises StorageFailed, and then the data directory
-        has failed.
+        Blocks: call it from an executor while the event loop continues. Raises StorageFailed, and then the data
+        directory has failed.
 
         Concurrent changes by the event loop are safe. The files to sync are collected first, and a file that the loop
         closes has left the log. After a truncation the old recovery point is kept, because the same offsets may now
@@ -821,7 +821,7 @@ class PartitionLog:
 
     @failpoint("log.settle_flush")
     def settle_flush(self) -> None:
-        """Write or remove the flush promise, as the topic's settings now ask.
+        """Write or remove the flush promise, as the topic's settings now require.
 
         It is written only once all records acknowledged without a sync are durable. Blocks: call it from an executor.
         Raises StorageFailed or StorageFull.

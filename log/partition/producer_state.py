@@ -42,11 +42,7 @@ from ..model import Offset, ProducerEpoch, ProducerId, new_tuple
 from ..segment.producer_snapshot import SnapshotEntry
 from ..segment.txn_index import AbortedTransaction
 
-# --- transactions -----------------------------------------------------------------------------------------------------
-# The open transactions of a partition, and those that ended a moment ago. Readers of committed records depend on both.
-#
-# Such readers stop at the last stable offset. A transaction counts as stable once its marker is below the high
-# watermark: until then, another leader may have a log without the marker.
+# --- open transactions ------------------------------------------------------------------------------------------------
 
 
 class _Ended(NamedTuple):
@@ -58,7 +54,7 @@ class OpenTransactions:
     """First offsets of the open transactions by producer, oldest first.
 
     After a restart, ended transactions are not remembered. A leader that has just started may so show committed records
-    whose marker its followers do not have yet; their coordinator has decided for good.
+    whose marker its followers do not have yet; their coordinator has decided permanently.
     """
 
     __slots__ = ("_ended", "_open")
@@ -123,7 +119,7 @@ PRODUCERS_MAX = 10_000
 
 
 class DuplicateBatch(NamedTuple):
-    """The place where a batch that was sent again is already stored."""
+    """The offsets at which a batch that was sent again is already stored."""
 
     base_offset: Offset
     last_offset: Offset

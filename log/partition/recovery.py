@@ -129,7 +129,7 @@ def _remove_leftovers(storage: Storage, directory: Path, names: Iterable[str], b
 
 
 class _Recovery:
-    """One recovery pass over the segments, in order."""
+    """One recovery skip the segments, in order."""
 
     def __init__(
         self,

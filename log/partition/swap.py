@@ -85,8 +85,7 @@ def mark_compacted(storage: Storage, directory: Path) -> None:
     storage.open(directory / COMPACTED_FILE, create=True).close()
 
 
-# --- pending swap -----------------------------------------------------------------------------------------------------
-# Replacing segments of an open log by a cleaned one. swap.py finishes the same steps after a crash.
+# --- swaps in an open log ---------------------------------------------------------------------------------------------
 
 
 class PendingSwap:

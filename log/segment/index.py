@@ -1,4 +1,6 @@
-"""The sparse offset index of a segment, which gives the file position of a batch near an offset.
+"""A segment's sparse indexes of offsets and times.
+
+The offset index gives the file position of a batch near an offset.
 
 The file is Kafka's ``.index`` (without the preallocated tail of the active segment), big endian, with about one entry
 for each ``index_interval_bytes`` of log:
@@ -23,7 +25,7 @@ from ..model import Offset, new_tuple
 # File of sorted entries of equal size, the base of a segment's indexes.
 #
 # New entries stay in memory and are written a few hundred at a time. A search reads a few blocks of the file. So an
-# index needs memory only for its newest entries, and no open file while nobody searches it.
+# index needs memory only for its newest entries, and no open file between searches.
 
 IndexEntry = tuple[int, ...]
 
@@ -155,7 +157,7 @@ class EntryFile:
         return list(self._entry.iter_unpack(data[: len(data) // size * size]))
 
 
-# --- index ------------------------------------------------------------------------------------------------------------
+# --- offset index -----------------------------------------------------------------------------------------------------
 
 OFFSET_ENTRY = struct.Struct(">ii")
 INT32_MAX = (1 << 31) - 1

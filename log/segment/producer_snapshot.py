@@ -139,7 +139,7 @@ class ProducerSnapshots:
         return bool(gone)
 
     def drop_all(self) -> None:
-        """Delete all snapshots, when the log starts anew."""
+        """Delete all snapshots, when the log is truncated fully."""
         with self._lock:
             self._unwritten.clear()
             self._remove(list(self._on_disk))

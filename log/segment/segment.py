@@ -27,7 +27,7 @@ PIECE_BYTES_MIN = 32 << 10
 """Smaller parts of a file are read, because that costs no more than to send them without a copy."""
 KNOWN_STARTS_MAX = 64
 TAIL_BYTES_MAX = 8 << 10
-"""Largest size of a last batch that stays in memory. Followers ask for just that batch."""
+"""Largest size of a last batch that stays in memory. Followers fetch just that batch."""
 
 # The fields needed to read a batch: | base_offset: i64 | length: i32 | 11 bytes | last_offset_delta: i32 |
 EXTENT = struct.Struct(">qi11xi")
@@ -154,7 +154,7 @@ class Segment:
         return data if end == len(data) else data[:end]
 
     def read_zero_copy(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
-        """Return the same as ``read``, but as a piece of the file if that is large. The batches are not looked at."""
+        """Return the same as ``read``, but as a FileRegion if that is large. The batches are not parsed."""
         if self.tail is None or offset != self.tail[0]:
             start, size = self._extent(offset, max_bytes, upper_bound)
             if size >= PIECE_BYTES_MIN:
@@ -178,8 +178,8 @@ class Segment:
     def scan(self, position: int = 0, *, content: bool = False) -> Iterator[ScannedBatch]:
         """Yield the batches from ``position``, where one must start, without their records unless ``content`` is true.
 
-        Control batches always have their records, because these say how a transaction ended. Raises CorruptBatch at the
-        first place without a whole batch. CRCs are not checked.
+        Control batches always have their records, because these show how a transaction ended. Raises CorruptBatch at
+        the first position without a whole batch. CRCs are not checked.
         """
         window, window_start = b"", 0
         while position < self.size_bytes:
@@ -296,7 +296,7 @@ class Segment:
     def _read_one(self, data: bytes, start: int, upper_bound: Offset, may_be_piece: bool) -> Content:
         """Return the batch at ``start``, which is larger than the requested size."""
         base_offset, length, last_delta = EXTENT.unpack_from(data)
-        if base_offset + last_delta >= self.next_offset:  # otherwise a reader would wait here for ever
+        if base_offset + last_delta >= self.next_offset:  # otherwise a reader would wait here forever
             raise CorruptLog(f"{self.path}: impossible offsets at byte {start}; restart the node to check the log")
         if base_offset + last_delta >= upper_bound:
             return b""
@@ -404,7 +404,7 @@ class Segment:
         self._unindexed_bytes += batch.size_bytes
 
     def reset_indexes(self) -> None:
-        """Clear the indexes of offsets and times, before a scan that calls ``note_batch`` for every batch."""
+        """Clear the indexes of offsets and times, before a scan that calls ``note_batch`` forevery batch."""
         self.index.reset()
         self.time_index.reset()
         self._largest, self._largest_is_known = None, True
@@ -429,7 +429,7 @@ class Segment:
         return None
 
     def ends_soundly(self, cleaned_to: Offset) -> bool:
-        """Return whether the segment ends with a whole batch and its index files fit, by a look at its tail only.
+        """Return whether the segment ends with a whole batch and its index files fit, checking only its tail.
 
         It reads from the last index entry on, and sets ``next_offset`` and ``last_batch``. ``cleaned_to`` is explained
         at ``follows``.
@@ -590,7 +590,7 @@ class Segment:
             if start and start == position:
                 expected = max(expected, last.base_offset)  # the index confirms this offset
             if not follows(expected, last.base_offset, cleaned_to) or unindexed > self._index_interval_bytes:
-                return False  # out of place, or without the index entry that it should have
+                return False  # at a wrong offset, or without the index entry that it should have
             expected = last.next_offset
             unindexed += last.size_bytes
             latest = max(latest, last.max_timestamp)
@@ -639,8 +639,7 @@ class Segment:
         return position
 
 
-# --- segment facts ----------------------------------------------------------------------------------------------------
-# The facts about a segment with which retention and compaction decide.
+# --- input of retention and compaction --------------------------------------------------------------------------------
 
 
 class SegmentFacts(NamedTuple):

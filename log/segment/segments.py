@@ -19,7 +19,7 @@ class SegmentList:
     """The segments of one log.
 
     Invariant: there is at least one segment, and each starts where the one before it ends. Only ``sync_above`` is
-    called outside of the event loop.
+    called outside the event loop.
     """
 
     def __init__(self, storage: Storage, directory: Path, config: LogConfig, segments: Sequence[Segment]) -> None:
@@ -108,7 +108,7 @@ class SegmentList:
         return max(1, limit_ms)
 
     def runs(self, batches: Sequence[RecordBatch]) -> Iterator[list[RecordBatch]]:
-        """Yield ``batches`` in runs that fit into one segment each. Append each run before asking for the next."""
+        """Yield ``batches`` in runs that fit into one segment each. Append each run before requesting the next."""
         run: list[RecordBatch] = []
         run_bytes = 0
         for batch in batches:

@@ -2,7 +2,7 @@
 
     | version: i16 = 0 | producer id: i64 | first offset: i64 | last offset: i64 | last stable offset: i64 |
 
-They are sorted by last offset, which is that of the abort marker. Readers of committed records skip these transactions
+They are sorted by last offset, which is that of the abort marker. ``read_committed`` consumers skip these transactions
 (KIP-98). A segment without such a file has none.
 """
 

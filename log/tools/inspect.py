@@ -35,7 +35,7 @@ class NotALog(ValueError):
 def dump(storage: Storage, path: Path, *, records: bool = False) -> Iterator[DumpRow]:
     """Yield the content of a file in its order. ``records`` adds a row for each record of a ``.log`` after its batch.
 
-    The first damaged place is a row with ``problem``, and the last row. Raises OSError, and NotALog for a file of an
+    The first damaged position is a row with ``problem``, and the last row. Raises OSError, and NotALog for a file of an
     unknown kind.
     """
     if path.suffix == ".log":
@@ -51,7 +51,7 @@ def dump(storage: Storage, path: Path, *, records: bool = False) -> Iterator[Dum
 def batches(file: File) -> Iterator[tuple[int, RecordBatch]]:
     """Yield each batch of an open ``.log`` with its position. Only one batch is in memory at a time.
 
-    Raises CorruptBatch at the first place without a valid header. The caller checks CRCs.
+    Raises CorruptBatch at the first position without a valid header. The caller checks CRCs.
     """
     position, size = 0, file.size()
     while position < size:

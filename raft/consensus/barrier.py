@@ -74,7 +74,7 @@ class BarrierTransport(Transport):  # type: ignore[misc]
 # Everything that is written during a sync shares the next one.
 
 RunSync: TypeAlias = Callable[[Callable[[], Any]], Awaitable[Any]]
-"""Runs a blocking function outside of the event loop, one at a time. A simulator may call it directly."""
+"""Runs a blocking function outside the event loop, one at a time. A simulator may call it directly."""
 
 
 class GroupCommit:

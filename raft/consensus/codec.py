@@ -27,10 +27,10 @@ class MalformedMessage(ValueError):
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag="request_vote", forbid_unknown_fields=True):
-    """A candidate asks for a vote in ``term`` (section 5.2).
+    """A candidate requests a vote in ``term`` (section 5.2).
 
-    ``transfer`` means that its leader asked it to stand (TimeoutNow), so voters answer even if they still hear that
-    leader.
+    ``transfer`` means that its leader is transferring the leadership to it (TimeoutNow), so voters respond even if that
+    leader is still alive.
     """
 
     term: Term
@@ -59,7 +59,7 @@ class PreVote(msgspec.Struct, frozen=True, array_like=True, tag="pre_vote", forb
 class ResponsePreVote(
     msgspec.Struct, frozen=True, array_like=True, tag="response_pre_vote", forbid_unknown_fields=True
 ):
-    """Answer to a pre-vote. If granted, ``term`` is the requested one; otherwise it is the sender's own."""
+    """The response to a pre-vote. If granted, ``term`` is the requested one; otherwise it is the sender's own."""
 
     term: Term
     granted: bool
@@ -79,10 +79,10 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag="append_en
 
 
 class NextIndex(msgspec.Struct, frozen=True, array_like=True, tag="next_node_idx", forbid_unknown_fields=True):
-    """A follower's answer to AppendEntries or InstallSnapshot.
+    """A follower's response to AppendEntries or InstallSnapshot.
 
     ``success``: everything before ``next_index`` is durable and equal to the leader's log. ``reset``: the leader must
-    send from ``next_index``. Neither: the follower is alive, or has a higher term. The answer counts only in its
+    send from ``next_index``. Neither: the follower is alive, or has a higher term. The response counts only in its
     ``term`` (D4).
     """
 
@@ -93,7 +93,7 @@ class NextIndex(msgspec.Struct, frozen=True, array_like=True, tag="next_node_idx
 
 
 class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="install_snapshot", forbid_unknown_fields=True):
-    """Tell a follower that the entries it needs next are deleted, and offer a snapshot instead (section 7).
+    """Notify a follower that the entries it needs next are deleted, and offer a snapshot instead (section 7).
 
     The follower fetches the snapshot, a file of ``size`` bytes that ends with entry (index, snapshot_term), over HTTP.
     This message is also a heartbeat, but says nothing about what else is committed (D3b).
@@ -113,7 +113,10 @@ class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag="timeout_now"
 
 
 class ConfirmTerm(msgspec.Struct, frozen=True, array_like=True, tag="confirm_term", forbid_unknown_fields=True):
-    """The leader asks whether a voter is still in ``term``, for a read index (Raft thesis, 6.4). From level 3 on."""
+    """The leader asks whether a voter is still in ``term``, for a read index (Raft thesis, 6.4).
+
+    From feature level 3 on.
+    """
 
     term: Term
     round: Index

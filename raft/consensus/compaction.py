@@ -66,7 +66,7 @@ class Compaction(Elections):
     def _follow(self, leader: Node, term: int, now: float) -> None:
         raise NotImplementedError
 
-    # One's own
+    # Local snapshots
 
     @property
     def newest_snapshot(self) -> SnapshotId | None:
@@ -100,7 +100,7 @@ class Compaction(Elections):
         index, term, size, crc = self._snapshot
         self._barrier.send(node, InstallSnapshot(self.term, index, term, size, crc))
 
-    # The leader's
+    # Snapshots from the leader
 
     def _on_install_snapshot(self, node: Node, message: InstallSnapshot, now: float) -> None:
         alive = NextIndex(self.term, 1, success=False, reset=False)
@@ -126,7 +126,7 @@ class Compaction(Elections):
 
     @failpoint("raft.install")
     def install(self, snapshot: SnapshotId, voters: VoterRecord | None = None) -> None:
-        """Continue from this snapshot, which must be durable. ``voters`` are those in force at its last entry.
+        """Continue from this snapshot, which must be durable. ``voters`` are those in effect at its last entry.
 
         In the same step the caller must replace the state behind ``apply`` by the snapshot's. Call this before changing
         the state: if it raises WalFull, nothing has changed.

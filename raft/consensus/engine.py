@@ -54,10 +54,10 @@ log = structlog.get_logger(__name__)
 BATCH_BYTES = 256 << 10  # limit of one AppendEntries, unless a single entry is larger
 WINDOW_BYTES = 2 << 20  # limit of bytes sent to one follower but not acknowledged
 QUIET_HEARTBEATS = 1.5
-"""For this many heartbeats after an answer, a message without news gets no answer.
+"""For this many heartbeats after a response, a message without new information gets no response.
 
-So every second heartbeat of an idle leader is answered, or each one if they come late. This saves the leader a sixth of
-its work.
+So every second heartbeat of an idle leader gets a response, or each one if they come late. This saves the leader a
+sixth of its work.
 """
 
 
@@ -69,7 +69,7 @@ class SafeSyncObj(ReadIndexRounds):
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         self._next_heartbeat = 0.0
-        self._last_response: tuple[Node, int, int] | None = None  # leader, term and match of the last answer sent
+        self._last_response: tuple[Node, int, int] | None = None  # leader, term and match of the last response sent
         self._last_response_at = 0.0
         super().__init__(*arguments, **keywords)
 
@@ -95,7 +95,7 @@ class SafeSyncObj(ReadIndexRounds):
     def is_due(self) -> bool:
         """Whether a tick would do something.
 
-        Heartbeats and their answers alone, most of an idle node's traffic, need none.
+        Heartbeats and their responses alone, most of an idle node's traffic, need none.
         """
         is_deposed = self._round is not None and not self.is_leader  # its readers must ask the new leader
         return self._needs_tick or is_deposed or self.next_deadline() <= self._clock.monotonic()
@@ -120,7 +120,7 @@ class SafeSyncObj(ReadIndexRounds):
 
     @failpoint("raft.take_office")
     def _become_leader(self, now: float) -> None:
-        # Write the no-op first: if the disk has no room for it, this node does not lead.
+        # Write the no-op first: if the disk has no space for it, this node does not lead.
         last = self._wal.last_index
         self._wal.add(NO_OP_COMMAND, last + 1, self.term)
         self._set_no_op(last + 1)
@@ -154,8 +154,8 @@ class SafeSyncObj(ReadIndexRounds):
 
     def _on_append_entries(self, node: Node, message: AppendEntries, now: float) -> None:
         if message.term < self.term:
-            # Because of pre-votes no other message tells a leader that it was replaced. An empty answer with the higher
-            # term does.
+            # Because of pre-votes no other message shows a leader that it was replaced. An empty response with the
+            # higher term does.
             self._barrier.send(node, NextIndex(self.term, 1, success=False, reset=False))
             return
         self._follow(node, message.term, now)
@@ -175,9 +175,10 @@ class SafeSyncObj(ReadIndexRounds):
             self._accept_up_to(node, decision.matched, now)
 
     def _has_just_responded(self, leader: Node, matched: int, now: float) -> bool:
-        """Return whether the leader already has the answer for ``matched``, so that none is needed.
+        """Return whether the leader already has the response for ``matched``, so that none is needed.
 
-        A missing answer looks like a lost message, which is harmless as long as the leader's patience does not end.
+        A missing response looks like a lost message, which is harmless as long as the leader's check-quorum timeout
+        does not expire.
         """
         known = self._last_response == (leader, self.term, matched)
         return known and now - self._last_response_at < QUIET_HEARTBEATS * self._timing.heartbeat_s
@@ -200,8 +201,8 @@ class SafeSyncObj(ReadIndexRounds):
         self._drop_entries(from_index)
 
     def _accept_up_to(self, node: Node, matched: int, now: float) -> None:
-        # D4: the answer has its term. D2: it is sent once its content is durable. Until then a mere sign of life goes
-        # out, so that a slow disk causes no election.
+        # D4: the response has its term. D2: it is sent once its content is durable. Until then only a keepalive is
+        # sent, so that a slow disk causes no election.
         position = max(self._wal.end_of(matched), self._wal.hard_state_end)
         response = NextIndex(self.term, matched + 1, success=True, reset=False)
         if self._barrier.send_after(position, self._wal.synced_position, node, response):
@@ -216,9 +217,9 @@ class SafeSyncObj(ReadIndexRounds):
             self._needs_tick = True
         progress = self._progress.get(node)
         if message.term != self.term or not self.is_leader or progress is None:
-            return  # D4: an answer to an earlier leadership means nothing for this one
+            return  # D4: a response to an earlier leadership means nothing for this one
         progress.responded_at = now
-        # Not for an answer to a mere heartbeat: only other answers can commit something or allow more to be sent.
+        # Not for a response to a mere heartbeat: only other responses can commit something or allow more to be sent.
         self._needs_tick |= message.reset or progress.probing or message.next_index - 1 > progress.match
         if message.success and message.next_index <= self._wal.last_index + 1:
             progress.accepted(message.next_index - 1, now)
@@ -234,8 +235,8 @@ class SafeSyncObj(ReadIndexRounds):
             self._commit(index)
 
     def _check_quorum(self, now: float) -> None:
-        # D12: a leader steps down if no majority has answered for an election timeout. One heartbeat is added, because
-        # not every heartbeat is answered.
+        # D12: a leader steps down if no majority has responded for an election timeout. One heartbeat is added, because
+        # not every heartbeat gets a response.
         timeout = self._timing.election_max_s + self._timing.heartbeat_s
         if not self._is_majority([n for n, each in self._progress.items() if now - each.responded_at <= timeout]):
             self._step_down(self.term, now)
@@ -267,8 +268,8 @@ class SafeSyncObj(ReadIndexRounds):
         commit = min(self.commit_index, progress.match)
         if not sent and (heartbeat or commit > progress.commit_sent):
             # Start from the last entry known to match, not from the last one sent, because this message may overtake
-            # bulk data. If that entry is deleted, use entry 1, which every log accepts: the message is then only a sign
-            # of life.
+            # bulk data. If that entry is deleted, use entry 1, which every log accepts: the message is then only a
+            # keepalive.
             known = progress.match if progress.match >= self._wal.base_index else 1
             self._send_entries(node, max(known, 1), ())
             progress.commit_sent = max(commit, progress.commit_sent)

@@ -20,7 +20,7 @@ class ProposalStatus(enum.Enum):
 
     OK = "ok"  # committed, and applied on this node
     FAILED = "failed"  # it will never be applied on any node
-    UNKNOWN = "unknown"  # it may be applied, now or later; ask the state machine
+    UNKNOWN = "unknown"  # it may be applied, now or later; query the state machine
 
 
 class Proposal(NamedTuple):
@@ -36,7 +36,7 @@ class Proposal(NamedTuple):
 
 
 class QuorumUnavailable(Exception):
-    """This node cannot give current metadata: it is not the leader, or no majority answered in time."""
+    """This node cannot provide current metadata: it is not the leader, or no majority responded in time."""
 
 
 class QuorumSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,7 +91,7 @@ class OpenProposals:
         self._timeout_s = timeout_s
         self._open: dict[asyncio.Future[Applied], None] = {}  # in order
         self._barrier: asyncio.Future[Applied] | None = None  # a no-op that is not in the log yet
-        self._read: asyncio.Future[Applied] | None = None  # the newest read index that the engine was asked for
+        self._read: asyncio.Future[Applied] | None = None  # the newest read index requested from the engine
 
     async def propose(self, core: SafeSyncObj, command: bytes, timeout_s: float | None) -> Proposal:
         if len(self._open) >= PROPOSALS_MAX:
@@ -135,7 +135,7 @@ class OpenProposals:
         self._barrier = None
 
     def end(self) -> None:
-        """Tell all who wait that Raft has stopped."""
+        """Notify all waiters that Raft has stopped."""
         for future in list(self._open):
             if not future.done():
                 future.set_exception(QuorumUnavailable("Raft has stopped on this node"))
@@ -190,7 +190,9 @@ class AppliedIndex:
 
     @contextlib.contextmanager
     def exchanged(self) -> Iterator[None]:
-        """Let callers wait while one source of entries stops and another one starts: ``stop`` has no effect."""
+        """Keep waiters waiting during a role change, when one source of entries replaces another: ``stop`` has no
+        effect.
+        """
         self._is_exchanged = True
         try:
             yield

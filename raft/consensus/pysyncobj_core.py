@@ -35,10 +35,10 @@ Role = _RAFT_STATE
 NO_OP_COMMAND = bytes([_COMMAND_TYPE.NO_OP])
 APPLIED_PER_TICK = 512
 APPLYING_S = 0.005
-"""A tick applies committed commands for this long, or so many of them. Then other tasks get a turn.
+"""A tick applies committed commands for this long, or up to this number. Then other tasks get a turn.
 
-A command may take a hundred times as long as another one. Without the limit of time, a full tick could last longer than
-an election timeout. The limit of number also holds where time stands still during a tick, as in simulations.
+A command may take a hundred times as long as another one. Without the time limit, a full tick could last longer than an
+election timeout. The count limit also holds where time stands still during a tick, as in simulations.
 """
 PROPOSALS_PER_TICK = 1024
 TERM_STEP_MAX = 1 << 32
@@ -62,7 +62,7 @@ class RaftInvariantBroken(AssertionError):
 class ElectionTiming:
     """Timing of elections in seconds.
 
-    A voter that hears no leader starts an election after a random time between ``election_min_s`` and
+    A voter without messages from a leader starts an election after a random time between ``election_min_s`` and
     ``election_max_s``.
     """
 
@@ -164,23 +164,23 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
 
     @property
     def voters(self) -> VoterSet:
-        """The voters in force: those of the newest record in this node's log, committed or not."""
+        """The voters in effect: those of the newest record in this node's log, committed or not."""
         return self._history.newest.voters
 
     @property
     def newest_voters(self) -> VoterRecord:
-        """The record of the voters in force."""
+        """The voter record in effect."""
         return self._history.newest
 
     def voters_at(self, index: int) -> VoterRecord:
-        """Return the voters in force at an applied entry which no snapshot has replaced."""
+        """Return the voters in effect at an applied entry which no snapshot has replaced."""
         return self._history.at(index)
 
     def receive(self, node_id: int, message: RaftMessage) -> None:
         """Process a message from the authenticated node ``node_id``.
 
-        If the disk has no room for the reaction, the voter stays silent. A message whose term no elections can lead to
-        is dropped.
+        If the disk has no space for the resulting writes, the voter does not respond. A message whose term no elections
+        can lead to is dropped.
         """
         if message.term - self.term > TERM_STEP_MAX:
             if node_id not in self._absurd:
@@ -220,13 +220,13 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
     # The voters
 
     def _count_voters(self, node_id: int) -> None:
-        """Use the newest record of the voters for everything that counts them."""
+        """Use the newest voter record foreverything that counts them."""
         voters = self._history.newest.voters
         self._others = tuple(Node(other) for other in voters if other != node_id)
         self._votes_itself = node_id in voters
 
     def _voters_changed(self) -> None:
-        """Note that another record of the voters is the newest one now."""
+        """Note that another voter record is the newest one now."""
         self._count_voters(self.selfNode.id)
 
     def _is_majority(self, others: Iterable[Node]) -> bool:
@@ -238,7 +238,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         return count * 2 > self._votes_itself + len(self._others)
 
     def _add_entry(self, command: bytes, index: int, term: int) -> None:
-        """Append an entry. A record of the voters counts from now on (D6). Raises WalFull."""
+        """Append an entry. A voter record counts from now on (D6). Raises WalFull."""
         self._wal.add(command, index, term)
         try:
             changed = self._history.appended(index, command)
@@ -332,7 +332,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         self._peer_connected(node, self._clock.monotonic())
 
     def _SyncObj__onNodeDisconnected(self, node: Node) -> None:
-        # D2: an answer that still waits for a sync must not go out on a new connection.
+        # D2: a response that still waits for a sync must not go out on a new connection.
         super()._SyncObj__onNodeDisconnected(node)
         self._barrier.forget(node)
         self._peer_lost(node, self._clock.monotonic())
@@ -347,8 +347,8 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         raise RaftInvariantBroken("PySyncObj's own answers, which have no term, must never be sent")  # D4
 
     def _append_proposals(self) -> None:
-        # D9: this never forwards commands, because the original's request ids start at 0 in each process and so answer
-        # the wrong caller. A full disk fails only the proposal, which was not written.
+        # D9: this never forwards commands, because the original's request ids start at 0 in each process and so would
+        # complete the wrong caller. A full disk fails only the proposal, which was not written.
         for _ in range(PROPOSALS_PER_TICK):
             if not self._pending():
                 return
@@ -372,7 +372,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
         return False
 
     def _SyncObj__callErrCallback(self, err: int, callback: Any) -> None:
-        # D8, D9: a callback that raises does no harm, and no forwarding node needs an answer.
+        # D8, D9: a callback that raises does no harm, and no forwarding node needs a response.
         _notify(callback, Applied(0, None, err))
 
     def _expect(self, index: int, done: Callable[[Applied], None]) -> None:
@@ -408,7 +408,7 @@ class PySyncObjCore(SyncObj):  # type: ignore[misc]
             return Applied(index, None, FAIL_REASON.REQUEST_DENIED, raised=repr(error))
 
     def _jump_to(self, index: int) -> None:
-        # E18: callers that wait for an entry which is now in the snapshot never learn whether it was theirs.
+        # Callers that wait for an entry which is now in the snapshot never learn whether it was theirs.
         self._SyncObj__raftLastApplied = index
         self._commit(max(self.commit_index, index))
         waiting = self._SyncObj__commandsWaitingCommit

@@ -3,12 +3,12 @@
 This extends voter_changes.py. It does no I/O, and its safety depends on no clock.
 
 A leader that has committed an entry of its own term knows every entry that earlier leaders have committed. Only a later
-leader could have committed more. So it notes its commit index, and then asks the voters whether they are still in its
-term. A later leader needs the votes of a majority, and a voter's term is durable before its vote leaves. If a majority
-confirms the term, no later leader existed when the round began, and the noted index covers all commits until then.
+leader could have committed more. So it notes its commit index, and then has the voters confirm its term. A later leader
+needs the votes of a majority, and a voter's term is durable before its vote leaves. If a majority confirms the term, no
+later leader existed when the round began, and the noted index covers all commits until then.
 
 At most one round is in progress. Reads that arrive meanwhile share the next one, because the confirmations of the
-present round may be older than they are. A round has a number, so that a late confirmation counts for no other round.
+current round may be older than they are. A round has a number, so that a late confirmation counts for no other round.
 """
 
 from collections.abc import Callable
@@ -53,7 +53,7 @@ class ReadIndexRounds(VoterChanges):
         self._needs_tick = True
 
     def _advance_reads(self, *, heartbeat: bool) -> None:
-        """End the present round if it is decided, and begin the next. Requests are repeated with each heartbeat."""
+        """End the current round if it is decided, and begin the next. Requests are repeated with each heartbeat."""
         self._end_round()
         if self._round is not None:
             if heartbeat:

@@ -16,9 +16,9 @@ _WENT_BACK = "went-back"
 
 
 def takes_part(directory: Path, storage: Storage, *, is_founder: bool) -> bool:
-    """Return whether a node had a seat in the quorum when it ended. Blocks.
+    """Return whether a node was a voter or learner when it stopped. Blocks.
 
-    A learner counts, too: the record with its vote may be in its log, and a candidate may need its answer.
+    A learner counts, too: the record with its vote may be in its log, and a candidate may need its response.
     """
     has_log = storage.exists(directory / "wal") or is_founder
     return has_log and not storage.exists(directory / _LEFT) and not has_gone_back(directory, storage)
@@ -30,7 +30,7 @@ def has_gone_back(directory: Path, storage: Storage) -> bool:
 
 
 def record_role(directory: Path, storage: Storage, *, takes_part: bool, went_back: bool = False) -> None:
-    """Note durably whether the node has a seat. Blocks. Raises OSError."""
+    """Record durably whether the node is a voter or learner, or an observer. Blocks. Raises OSError."""
     if takes_part:
         storage.remove(directory / _LEFT)
         storage.remove(directory / _WENT_BACK)

@@ -1,7 +1,7 @@
 """Decisions of leader and follower about AppendEntries (Raft paper, sections 5.3 and 5.5). Pure functions.
 
 They replace PySyncObj's own, which truncate matching entries (D1), revoke late acknowledgements (D4) and can step back
-for ever (D13).
+forever (D13).
 """
 
 from collections.abc import Sequence
@@ -98,7 +98,7 @@ class Progress:
     probing: bool = True  # one message at a time, until the follower accepts one
     probe_sent: bool = False
     commit_sent: int = 0  # commit index in the last message sent
-    responded_at: float = 0.0  # time of the last answer of this term
+    responded_at: float = 0.0  # time of the last response of this term
     moved_at: float = 0.0  # last time that match rose or sending started over
     leaves: bool = False  # its removal is not committed yet: it gets heartbeats only
 
@@ -125,7 +125,7 @@ class Progress:
         """Note that the follower has everything up to ``matched`` durably. This never lowers ``match`` (D4)."""
         if matched > self.match:
             self.match, self.moved_at = matched, now
-        if matched >= self.next - 1:  # not just the answer to a heartbeat
+        if matched >= self.next - 1:  # not just the response to a heartbeat
             self.probing = self.probe_sent = False
         self.window_start = max(self.window_start, matched)
         self.next = max(self.next, self.match + 1)

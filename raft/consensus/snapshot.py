@@ -4,8 +4,8 @@
 
     file    | magic "OTTLSNAP": 8s | version: u32 | length of meta: u32 | meta | state ... | crc: u32 |
               meta   msgpack [index, term, cluster id, feature level]; the cluster id is the hash of the founders,
-                     and after a recovery also has the quorum's generation (peers/generation.py).
-                     Version 2 adds [0, index of the voters' record, its content], the voters in force at the index.
+                     and after a recovery also has the quorum's generation (peers/identity.py).
+                     Version 2 adds [0, index of the voters' record, its content], the voters in effect at the index.
                      It is written only if the founders were replaced
               state  the state machine's own bytes
               crc    crc32c of everything before it
@@ -78,12 +78,12 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
     @property
     def voter_record(self) -> VoterRecord | None:
-        """The voters in force at the snapshot's last entry, or None for the founders. Raises BadVoters."""
+        """The voters in effect at the snapshot's last entry, or None for the founders. Raises BadVoters."""
         return VoterRecord(self.voters_index, VoterSet.decoded(self.voters)) if self.voters_index else None
 
 
 def snapshot_meta(entry_id: EntryId, cluster_id: str, feature_level: int, voters: VoterRecord) -> SnapshotMeta:
-    """Return the meta of a snapshot after the entry at ``entry_id``, where ``voters`` were in force."""
+    """Return the meta of a snapshot after the entry at ``entry_id``, where ``voters`` were in effect."""
     record = voters.voters.encoded() if voters.index else b""
     return SnapshotMeta(entry_id.index, entry_id.term, cluster_id, feature_level, 0, voters.index, record)
 

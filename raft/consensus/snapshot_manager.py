@@ -63,7 +63,7 @@ class StateHooks(NamedTuple):
 
     ``snapshot`` is called on the event loop and captures the state after the last applied command. ``restore`` is
     called in an executor with the bytes of a state, and raises ValueError if they are invalid. The function it returns
-    is called on the event loop; it replaces the present state and never raises.
+    is called on the event loop; it replaces the current state and never raises.
     """
 
     snapshot: Callable[[], Captured]
@@ -110,7 +110,7 @@ class SnapshotManager:
         self.installed = 0  # number of snapshots installed from a leader since the start
         self._saving = asyncio.Lock()  # only one file is written at a time
         self._is_snapshotting = self._fetching = False
-        self._pending_request: tuple[int, asyncio.Timeout] | None = None  # the leader whose answer a fetch waits for
+        self._pending_request: tuple[int, asyncio.Timeout] | None = None  # the leader whose response a fetch waits for
         self._not_before = self._fetch_not_before = 0.0
 
     async def recover(self) -> tuple[WriteAheadLog, SnapshotId | None, VoterHistory]:
@@ -131,7 +131,7 @@ class SnapshotManager:
         return opened.wal, None if snapshot is None else snapshot.id, voters
 
     async def seed(self, entry_id: EntryId, voters: VoterRecord) -> None:
-        """Begin, or continue after a gap, with the present state, which is that after the entry at ``entry_id``.
+        """Begin, or continue after a gap, with the current state, which is that after the entry at ``entry_id``.
 
         Call this before ``recover``. A log that this directory has already keeps its term and vote. Raises WalDamaged,
         SnapshotDamaged and OSError.
@@ -144,7 +144,7 @@ class SnapshotManager:
         await self._run_blocking(lambda: record_role(self._directory, self._storage, takes_part=True))
 
     async def leave(self, *, went_back: bool) -> None:
-        """Note durably that this node takes no part any more. Its log stays, because its term and vote still count."""
+        """Record durably that this node has become an observer. Its log stays, because its term and vote still count."""
         await self._run_blocking(
             lambda: record_role(self._directory, self._storage, takes_part=False, went_back=went_back)
         )
@@ -189,7 +189,7 @@ class SnapshotManager:
         if offer is not None and self._pending_request is not None and self._pending_request[0] != offer.node_id:
             self._pending_request[1].reschedule(
                 0
-            )  # another node leads now, and the previous one may be gone without an answer
+            )  # another node leads now, and the previous one may be gone without a response
             self._pending_request = None
         if offer is not None and not self._fetching and now >= self._fetch_not_before:
             self._fetching = True

@@ -2,7 +2,7 @@
 
     request   ?index=...   Range: bytes=<offset>-   X-Ottla-Nonce   X-Ottla-Proof: HMAC-SHA256(secret,
               "snapshot-request" | cluster id | nonce | index | offset), as hex
-    answer    206 and at most PIECE_BYTES, Content-Range, X-Ottla-Proof: HMAC-SHA256(secret,
+    response  206 and at most PIECE_BYTES, Content-Range, X-Ottla-Proof: HMAC-SHA256(secret,
               "snapshot-piece" | nonce | index | offset | length of the whole | piece); 404 once it was replaced
 
 Each piece has its own proof, bound to the nonce of its request. Before the whole becomes a file, it is compared with

@@ -46,8 +46,8 @@ from .voter_set import VoterEndpoint as VoterEndpoint
 log = structlog.get_logger(__name__)
 
 
-# --- outbound ---------------------------------------------------------------------------------------------------------
-# Raft messages to one peer: sent at once while the connection accepts them, otherwise from a bounded queue.
+# --- outbound queue ---------------------------------------------------------------------------------------------------
+# Messages to one peer are sent at once while the connection accepts them, and otherwise from a bounded queue.
 
 QUEUE_MESSAGES_MAX = 10_000
 QUEUE_BYTES_MAX = 16 << 20
@@ -218,7 +218,7 @@ class RaftTransport(BarrierTransport):
         self._links: dict[int, Outbound] = {}
         self._inbound: dict[int, WebSocketStream] = {}
         self._inbox: deque[TransportEvent] = deque()
-        self._held_back: list[WebSocketStream] = []  # not read until the inbox has room
+        self._held_back: list[WebSocketStream] = []  # not read until the inbox has space
         self._session: PeerSession | None = None
         self._dialers: dict[int, asyncio.Task[None]] = {}
         self._ending: set[asyncio.Task[None]] = set()
@@ -334,7 +334,7 @@ class RaftTransport(BarrierTransport):
             self._refused()
 
     async def _pause(self, link: Outbound, seconds: float) -> None:
-        # The pause ends early when the peer connects to this node, because no answer, not even a vote, can reach the
+        # The pause ends early when the peer connects to this node, because no response, not even a vote, can reach the
         # peer before this node has connected to it.
         await asyncio.sleep(min(seconds, BACKOFF_FIRST_S))
         with contextlib.suppress(TimeoutError):
@@ -440,7 +440,7 @@ class RaftTransport(BarrierTransport):
             closing.add_done_callback(lambda task: task.cancelled() or task.exception())
 
     def _welcome(self, peer: PeerIdentity) -> bool:
-        """Return whether messages of this node can be answered. The log of a voter that was away may not name it."""
+        """Return whether messages of this node can get a response. The log of a voter that was away may not name it."""
         if peer.host:
             self.seen(peer.node_id, peer.host, peer.port)
             # Even if the log names this node now: a snapshot may replace the voters by others.

@@ -21,7 +21,7 @@ from .wal import EntryId, WalFull
 
 LEARNERS_MAX = 2
 BEHIND_MAX = 100
-"""A learner may lack so many entries when it gets its vote. On a busy quorum some are always on the way."""
+"""A learner may lack this many entries when it is promoted. On a busy quorum some are always in flight."""
 
 
 class VoterChanges(Compaction):
@@ -34,7 +34,7 @@ class VoterChanges(Compaction):
         self._has_new_partners = False
         super().__init__(*arguments, **keywords)
 
-    # --- what the driver uses ----------------------------------------------------------------------------------------
+    # --- interface for the driver -------------------------------------------------------------------------------------
 
     def new_partners(self) -> Mapping[int, VoterEndpoint] | None:
         """Return the nodes that this one must reach, if they have changed since the last call.
@@ -82,9 +82,10 @@ class VoterChanges(Compaction):
         return index > self._wal.base_index and not self._wal.holds(EntryId(index, entry_term))
 
     def responsive_nodes(self) -> set[int]:
-        """Return the voters and learners that have answered this leader lately, and itself.
+        """Return the voters and learners that have responded this leader recently, and itself.
 
-        A new leader waits for each voter as if it had just answered. Here only those count that have accepted an entry.
+        A new leader waits for each voter as if it had just responded. Here only those count that have accepted an
+        entry.
         """
         timeout = self._timing.election_max_s + self._timing.heartbeat_s
         now = self._clock.monotonic()
@@ -94,7 +95,7 @@ class VoterChanges(Compaction):
         return {self.selfNode.id, *responsive} if self.is_leader else set()
 
     def change_voters(self, wanted: VoterSet, done: Callable[[Applied], None]) -> str | None:
-        """Append a record of the voters. Returns why that is impossible, or None.
+        """Append a voter record. Returns why that is impossible, or None.
 
         ``done`` is that of ``propose``. It is never called for a refused change.
         """
@@ -132,7 +133,7 @@ class VoterChanges(Compaction):
             return f"OTTLA-QUORUM-UNSAFE: too few of the new voters answer; {silent} are silent"
         return None
 
-    # --- what follows from a record ----------------------------------------------------------------------------------
+    # --- effects of a voter record ------------------------------------------------------------------------------------
 
     def _begin_progress(self, next_index: int, now: float) -> None:
         self._learners, self._learners_term = {}, 0
@@ -175,7 +176,7 @@ class VoterChanges(Compaction):
     # --- terms of nodes without a vote -------------------------------------------------------------------------------
 
     def _observe_term(self, node: Node, term: int, now: float) -> None:
-        """Step down if a voter has a higher term. A node without a vote deposes nobody."""
+        """Step down if a voter has a higher term. A non-voter's term does not depose the leader."""
         if node in self._others:
             self._step_down(term, now)
         elif self.is_leader and node.id in self._learners:
@@ -184,7 +185,7 @@ class VoterChanges(Compaction):
     def _follow_learners_term(self) -> None:
         """Lead in a term above a learner's, because it obeys no leader of an older one. It voted before it was removed.
 
-        The voters answer this candidate although they hear a leader, since the leader itself is the candidate.
+        The voters respond to this candidate although they have a live leader, since the leader itself is the candidate.
         """
         if self._learners_term > self.term and self.is_active:
             self._transfer = True

@@ -2,7 +2,7 @@
 
 A record has the whole set, never a change to it. It counts on each node from the moment it is in that node's log,
 committed or not, and also for entries before it (Raft thesis, 4.1). If it is truncated, the set before it counts again.
-Two sets in a row differ by one voter or by addresses, so a majority of one always meets a majority of the next.
+Two sets in a row differ by one voter or by addresses, so a majority of one always overlaps a majority of the next.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -41,7 +41,7 @@ class BadVoters(ValueError):
 
 
 class VoterSet(Mapping[int, VoterEndpoint]):
-    """The voters in force, by node id."""
+    """The voters in effect, by node id."""
 
     __slots__ = ("_endpoints",)
 
@@ -107,7 +107,7 @@ class VoterRecord(NamedTuple):
 
 
 class VoterHistory:
-    """The sets that a log has, from that of its snapshot on. ``newest`` is in force."""
+    """The sets that a log has, from that of its snapshot on. ``newest`` is in effect."""
 
     def __init__(self, founders: VoterSet, snapshot: VoterRecord | None = None) -> None:
         self._founders = VoterRecord(0, founders)
@@ -115,12 +115,12 @@ class VoterHistory:
 
     @property
     def newest(self) -> VoterRecord:
-        """The set in force."""
+        """The set in effect."""
         return self._records[-1]
 
     @property
     def before_newest(self) -> VoterRecord:
-        """The set that was in force before the newest one."""
+        """The set that was in effect before the newest one."""
         return self._records[-2]
 
     def at(self, index: int) -> VoterRecord:
@@ -128,7 +128,7 @@ class VoterHistory:
         return next(record for record in reversed(self._records) if record.index <= index)
 
     def recover(self, entries: Iterable[tuple[bytes, int, int]]) -> None:
-        """Read the records among the log's entries. Those before the snapshot are passed over."""
+        """Read the records among the log's entries. Those before the snapshot are skipped."""
         for command, index, _ in entries:
             if index > self.newest.index:
                 self.appended(index, command)

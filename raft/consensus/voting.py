@@ -9,7 +9,7 @@ from .pysyncobj_core import PySyncObjCore, Role
 class Elections(PySyncObjCore):
     """A voter that takes part in elections. Subclasses implement what a leader does."""
 
-    _leader_heard_at: float | None = None  # when this node last heard a leader of this term
+    _leader_heard_at: float | None = None  # when this node last received a message from a leader of this term
     _transfer = False  # the leader asked this node to start the next election
     _pre_votes: set[Node] | None = None  # None: no pre-vote in progress
     _votes: frozenset[Node] = frozenset()  # votes of other nodes in this term
@@ -19,7 +19,7 @@ class Elections(PySyncObjCore):
 
     def _peer_lost(self, node: Node, now: float) -> None:
         # A process that dies closes its connections, so the election need not wait for the full timeout. If only the
-        # connection was lost, the leader's next message undoes this, and voters that still hear the leader refuse the
+        # connection was lost, the leader's next message undoes this, and voters that still reach the leader refuse the
         # pre-vote.
         if node == self._leader:
             timing, self._leader_heard_at = self._timing, None
@@ -58,7 +58,7 @@ class Elections(PySyncObjCore):
         self._to_all(PreVote(self.term + 1, self._wal.last_index, self._wal.term_at(self._wal.last_index)))
 
     def _campaign(self, above: int = 0) -> None:
-        """Stand for the next term, or for the one after ``above``."""
+        """Become a candidate for the next term, or for the one after ``above``."""
         transfer, self._transfer = self._transfer, False
         self._pre_votes, self._votes = None, frozenset()
         self._set_term(max(self.term, above) + 1, self.selfNode.id)
@@ -83,7 +83,7 @@ class Elections(PySyncObjCore):
             self._become_leader(now)
 
     def _become_leader(self, now: float) -> None:
-        """Become leader, after a majority voted for this node. Raises WalFull if the disk has no room."""
+        """Become leader, after a majority voted for this node. Raises WalFull if the disk has no space."""
         raise NotImplementedError
 
     def _leader_is_live(self, now: float) -> bool:
@@ -110,7 +110,7 @@ class Elections(PySyncObjCore):
 
     def _on_response_vote(self, node: Node, message: ResponseVote) -> None:
         if message.term == self.term and self._is_candidate:
-            self._votes |= {node}  # D5: a set, so that a repeated answer counts once
+            self._votes |= {node}  # D5: a set, so that a repeated response counts once
 
     def _on_timeout_now(self, node: Node, message: TimeoutNow, now: float) -> None:
         if message.term == self.term and node == self._leader and node in self._others:
@@ -127,7 +127,7 @@ class Elections(PySyncObjCore):
     def _on_response_pre_vote(self, node: Node, message: ResponsePreVote, now: float) -> None:
         if not message.granted:
             if message.term > self.term and node in self._others:
-                # Otherwise that voter's term would stay higher, and its log behind, for ever.
+                # Otherwise that voter's term would stay higher, and its log behind, forever.
                 self._step_down(message.term, now)
         elif self._pre_votes is not None and message.term == self.term + 1:
             self._pre_votes.add(node)

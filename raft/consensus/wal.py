@@ -75,7 +75,7 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
 
         ``snapshot`` is the last entry of the newest snapshot. If the log does not have that entry, the power failed
         after the snapshot was installed, and the log is reset to it. A torn tail is cut off, and the rest is made
-        durable. Raises WalDamaged, with the place and the remedy, on other damage and if there is a gap between
+        durable. Raises WalDamaged, with the position and the remedy, on other damage and if there is a gap between
         snapshot and log.
         """
         files = Segments.open(directory, storage)

@@ -5,12 +5,12 @@
     record  | length: u32 | crc: u32 | type: u8 | synced: u64 | payload ... |
               length   of type, synced and payload together
               crc      crc32c of the record's own position in the file (u64), then of type, synced and payload: so a
-                       record that was copied to another place, or is quoted inside a command, is not valid there
+                       record that was copied to another position, or is quoted inside a command, is not valid there
               synced   the file was known to be durable below this position when the record was written
 
     APPEND     1  | index: u64 | term: u64 | command ... |
     TRUNCATE   2  | from_index: u64 |                         this entry and all after it are dropped
-    HARDSTATE  3  | term: u64 | voted_for: u32 |              0 is nobody; node ids start at 1
+    HARDSTATE  3  | term: u64 | voted_for: u32 |              0 is no vote; node ids start at 1
     START      4  | index: u64 | term: u64 |                  the entry before this file's first
     RESET      5  | index: u64 | term: u64 |                  as START, and all entries of earlier files are dropped
 

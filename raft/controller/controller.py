@@ -71,9 +71,11 @@ _CLUSTER, _TOPICS, _RECOVERED = BrokerId(0), BrokerId(-1), BrokerId(-2)
 
 
 class Controller:
-    """Broker sessions and metadata commands on the quorum's leader. Without ``voter_manager`` the voters never change.
+    """The controller, which manages broker sessions and proposes metadata commands on the quorum's leader.
 
-    On other nodes it answers which node the leader is.
+    Without ``voter_manager`` the voters never change.
+
+    On other nodes it only reports the leader's id.
     """
 
     def __init__(
@@ -185,7 +187,7 @@ class Controller:
         return await self._current_index(self._quorum.read_barrier)
 
     async def read_index(self) -> int | None:
-        """Return an index as ``barrier`` does, without an entry in the quorum's log. From level 3 on."""
+        """Return an index as ``barrier`` does, without an entry in the quorum's log. From feature level 3 on."""
         return await self._current_index(self._quorum.read_index)
 
     async def _current_index(self, read: Callable[[float], Awaitable[int]]) -> int | None:
@@ -229,7 +231,7 @@ class Controller:
             self._voter_manager.poll(image, self._sessions, self._levels, now)
 
     def _open_level(self, image: MetadataImage) -> None:
-        """Propose that the cluster may use its level once all members are sealed, with one proposal at a time."""
+        """Propose to enable the feature level once all members are sealed against downgrades, one proposal at a time."""
         body = self._levels.opening(image)
         if body is not None and _CLUSTER not in self._proposing:
             self._start(self._proposing, _CLUSTER, partial(self._propose, body))
@@ -262,7 +264,7 @@ class Controller:
         log.info(f"{kind} elected for {len(body.elections)} partitions: {submitted.outcome.name}")
 
     def _notice_activation(self) -> None:
-        """Start anew when this node becomes or stops being the controller, because it knows no heartbeats then.
+        """Reset the state when this node becomes or stops being the controller, because it knows no heartbeats then.
 
         Every broker gets a full session, and is probed if it has no control stream.
         """

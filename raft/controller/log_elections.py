@@ -1,7 +1,7 @@
 """Leaders for partitions after a recovery of the quorum: the replica with the newest log leads.
 
-The recovered metadata may have old in-sync sets, so they elect nobody. Instead the brokers report the ends of their
-logs. A choice that these reports cannot decide waits for an operator (`ottla partition elect --unclean`).
+The recovered metadata may have old ISRs, so no leader is elected from them. Instead the brokers report the ends of
+their logs. A choice that these reports cannot decide waits for an operator (`ottla partition elect --unclean`).
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -94,7 +94,7 @@ class LogElections:
         return ElectLeaders(tuple(leaders[leader][:MAX_PARTITIONS_AT_ONCE]), unclean=True, leader=leader)
 
     def _follow(self, image: MetadataImage) -> None:
-        """Find the partitions that wait. All are looked at only once: no partition begins to wait later."""
+        """Find the partitions that wait for a leader. One scan is enough: no partition begins to wait later."""
         if self._waiting is None:
             self._waiting = dict(_undecided(image.topics.values()))
         elif self._waiting and image.topics is not self._topics:
@@ -103,7 +103,7 @@ class LogElections:
         self._topics = image.topics
 
     def _best(self, image: MetadataImage, key: TopicIdPartition, partition: Partition) -> BrokerId | None:
-        """Return the replica with the newest log, if it can lead now and nobody else is expected to report."""
+        """Return the replica with the newest log, if it can lead now and no other replica is expected to report."""
         ends = {
             replica: self._reports[replica].ends[key]
             for replica in partition.replicas

@@ -1,8 +1,9 @@
-"""Returning leaderships to preferred replicas: when, and which (pure functions).
+"""Periodic maintenance by the controller: preferred leader elections, and more replicas for internal topics (pure
+functions).
 
-Kafka checks every five minutes. Ottla does the same, and also checks every ten seconds while a broker has come back
-within the last five minutes. Ten seconds are long enough that a broker which fails again at once gets no leadership,
-and short enough that the load is soon even again after a rolling restart.
+Kafka checks the leader balance every five minutes. Ottla does the same, and also checks every ten seconds while a
+broker has come back within the last five minutes. Ten seconds are long enough that a broker which fails again at once
+gets no leadership, and short enough that the load is soon even again after a rolling restart.
 """
 
 from collections import Counter
@@ -50,7 +51,7 @@ class Balancer:
         self._next_s: float | None = None
 
     def clear(self) -> None:
-        """Forget when brokers came, because another node was the controller meanwhile. All count as new."""
+        """Forget when brokers became available, because another node was the controller meanwhile. All count as new."""
         self._came.clear()
         self._next_s = None
 
@@ -86,7 +87,7 @@ class Balancer:
 # Gives internal topics more replicas when the cluster has grown (pure functions).
 #
 # They are created when the first group or transaction needs them. If that happens while there is one node, all groups
-# would depend on it for ever.
+# would depend on it forever.
 
 REPLICAS = 3
 AT_ONCE = 10

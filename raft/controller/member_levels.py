@@ -1,4 +1,4 @@
-"""The levels that the members of the cluster report (pure functions). The controller decides by them."""
+"""The feature levels that the cluster's members report, on which the controller bases upgrades (pure functions)."""
 
 from collections.abc import Callable, Collection
 from typing import NamedTuple
@@ -36,7 +36,7 @@ class MemberLevels:
         self._reports.clear()
 
     def note(self, beat: Heartbeat, now: float) -> None:
-        """Store what a heartbeat says."""
+        """Store the feature levels that a heartbeat reports."""
         self._reports[beat.broker_id] = _Report(beat.broker_epoch, now, beat.levels, beat.sealed_level)
 
     def feature_level_error(self, image: MetadataImage, body: Body, now: float) -> str | None:
@@ -57,7 +57,7 @@ class MemberLevels:
         )
 
     def opening(self, image: MetadataImage) -> OpenLevel | None:
-        """Return the command that lets the cluster use its level, once all members are sealed."""
+        """Return the command that enables the feature level, once all members are sealed against downgrades."""
         is_due = image.open_level < image.feature_level and self.all_sealed(image)
         return OpenLevel(image.feature_level) if is_due else None
 
@@ -75,7 +75,8 @@ class MemberLevels:
         return reasons
 
     def all_sealed(self, image: MetadataImage, without: Collection[BrokerId] = ()) -> bool:
-        """Return whether all members, and a majority of the voters, have sealed their directories for this level.
+        """Return whether all members, and a majority of the voters, have sealed their directories for this feature
+        level.
 
         The voters of an older release could otherwise elect one of them.
         """
@@ -86,12 +87,12 @@ class MemberLevels:
     def is_sealed(self, image: MetadataImage, member: BrokerId) -> bool:
         """Return whether older releases cannot start on a member's directory any more, and none runs there.
 
-        A release of level 2 that was started again just as the level rose seals its directory for any level.
+        A release of level 2 that was started again just as the feature level rose seals its directory for any level.
         """
         report = self._current(image, member)
         return report is not None and min(report.sealed_level, report.levels.newest) >= image.feature_level
 
     def _current(self, image: MetadataImage, member: BrokerId) -> _Report | None:
-        """Return the report of the member's present run. Another run may be of another release."""
+        """Return the report of the member's current run. Another run may be of another release."""
         report, broker = self._reports.get(member), image.brokers.get(member)
         return report if report is not None and broker and report.broker_epoch == broker.broker_epoch else None

@@ -22,7 +22,7 @@ class Heartbeat:
     levels: SupportedLevels = (
         FIRST  # of its release; the first one sends neither this field nor the next, and ignores both
     )
-    sealed_level: int = 1  # releases that do not know this level do not start on its data directory
+    sealed_level: int = 1  # releases that do not know this feature level do not start on its data directory
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,20 +30,20 @@ class HeartbeatResult:
     """The controller's response to a heartbeat."""
 
     active: bool  # False: this node is not the controller, and the other fields are only what it has applied
-    leader_id: BrokerId | None  # the node to ask instead
+    leader_id: BrokerId | None  # the node to contact instead
     commit_index: int  # commit index of the quorum, up to which the broker should apply
     fenced: bool
     draining: bool
     diverged: bool = False  # this broker's metadata differs from the majority's, so it must stop
     stale: bool = False  # this broker epoch is not registered (any more), so the broker must register again
-    takes_part: bool | None = None  # whether the node should get the quorum's log; None: its seat stays as it is
+    takes_part: bool | None = None  # whether the node should get the quorum's log; None: its role is unchanged
     wants_logs: bool = False  # the broker should report the ends of its logs
 
 
 @dataclass(slots=True)
 class _Session:
     broker_epoch: BrokerEpoch
-    since: float  # when it was last heard, or when the session began
+    since: float  # time of its last heartbeat, or when the session began
     applied_index: int | None = None  # from the last heartbeat; None before the first
     condemned: bool = False  # its port refused connections, so it is dead before the session ends
 
@@ -65,7 +65,7 @@ class BrokerSessions:
             del self._sessions[broker_id]
 
     def expect(self, broker: Broker, now: float) -> None:
-        """Start a full session for a broker that has none for its present run."""
+        """Start a full session for a broker that has none for its current run."""
         session = self._sessions.get(broker.broker_id)
         if session is None or session.broker_epoch != broker.broker_epoch:
             self._sessions[broker.broker_id] = _Session(broker.broker_epoch, now)

@@ -1,4 +1,4 @@
-"""The controller's care for the quorum's voters: it gathers what it knows, and takes the steps of voter_planner.py."""
+"""Applies changes of the quorum's voters: collects the members' state, and executes the steps of voter_planner.py."""
 
 import asyncio
 from collections.abc import Mapping
@@ -30,7 +30,7 @@ class VotersPort(Protocol):
 
     @property
     def voters(self) -> VoterSet:
-        """The voters in force."""
+        """The voters in effect."""
         ...
 
     @property
@@ -47,11 +47,11 @@ class VotersPort(Protocol):
         ...
 
     def is_responsive(self, node_id: int) -> bool:
-        """Return whether a voter or learner has answered lately."""
+        """Return whether a voter or learner has responded recently."""
         ...
 
     def transfer_leadership(self) -> bool:
-        """Ask another voter to lead."""
+        """Transfer the leadership to another voter."""
         ...
 
     async def change_voters(self, wanted: VoterSet, timeout_s: float | None = None) -> ProposalView:
@@ -60,7 +60,7 @@ class VotersPort(Protocol):
 
 
 class VoterManager:
-    """Takes one step at a time. Only the active controller calls ``poll``."""
+    """The controller's driver of voter changes, one step at a time. Only the active controller calls ``poll``."""
 
     def __init__(self, quorum: VotersPort, defaults: VoterPolicy) -> None:
         self._quorum = quorum
@@ -84,7 +84,7 @@ class VoterManager:
             self._changing.cancel()
 
     def poll(self, image: MetadataImage, sessions: BrokerSessions, levels: MemberLevels, now: float) -> None:
-        """Take the next step if one is due and none is under way."""
+        """Take the next step if one is due and none is in progress."""
         if self._changing is not None and not self._changing.done():
             return
         is_idle = image is self._idle_image and self._polled_at - self._idle_since >= IDLE_AFTER_S

@@ -33,7 +33,7 @@ AUTO = "auto"
 SUCCEEDED_S = 10.0
 """How long a voter must be silent if another node runs at its address."""
 LEARNING_S = 10.0
-"""A learner that is not ready after so long lets other members go first. Its disk may be full."""
+"""A learner that is not ready after this time gets the lowest priority. Its disk may be full."""
 
 
 class QuorumMember(NamedTuple):
@@ -43,20 +43,20 @@ class QuorumMember(NamedTuple):
     endpoint: VoterEndpoint
     rack: str | None = None
     silent_s: float = 0.0  # since its last heartbeat
-    may_vote: bool = True  # it is not being taken out of service, and its release knows the cluster's level
+    may_vote: bool = True  # it is not being taken out of service, and its release knows the cluster's feature level
     behind: int | None = None  # entries that it lacks
-    is_responsive: bool = True  # a voter answers the leader
+    is_responsive: bool = True  # whether it responds to the leader
     machine: str = ""  # only one member of a machine votes; "": it shares none
     eligible: bool = True  # its settings let it vote
     failed_at: float = -inf  # when it was last found to be a learner that does not become ready
 
     @property
     def failure_domain(self) -> str | int:
-        """The name that only the members on one machine share."""
+        """The machine's name, or the node id if it shares no machine."""
         return self.machine or self.node_id
 
     def is_ready(self, behind_max: int) -> bool:
-        """Return whether it answers the leader, and lacks at most so many entries."""
+        """Return whether it responds to the leader and lacks at most ``behind_max`` entries."""
         return self.is_responsive and self.behind is not None and self.behind <= behind_max
 
 
@@ -70,7 +70,7 @@ class SlowLearners:
     def marked(
         self, members: Mapping[int, QuorumMember], learners: Iterable[int], behind_max: int, now: float
     ) -> dict[int, QuorumMember]:
-        """Note the state of the present learners, and return the members with their ``failed_at``."""
+        """Note the state of the current learners, and return the members with their ``failed_at``."""
         waiting = (node_id for node_id in learners if node_id in members and not members[node_id].is_ready(behind_max))
         self._waiting_since = {node_id: self._waiting_since.get(node_id, now) for node_id in waiting}
         for node_id, since in self._waiting_since.items():
@@ -96,7 +96,7 @@ class VoterStep(NamedTuple):
 class VoterPolicy(NamedTuple):
     """The cluster's settings. ``replace_s`` is how long a voter must be silent before another node replaces it.
 
-    ``may_shrink`` says whether nodes were decommissioned. Then the number of voters follows that of the members.
+    ``may_shrink`` is true if nodes were decommissioned. Then the number of voters follows that of the members.
     """
 
     voters: int | None = None  # None: as many as suit the number of members
@@ -105,7 +105,7 @@ class VoterPolicy(NamedTuple):
 
 
 def wanted_voters(members: int) -> int:
-    """Return how many voters suit a cluster. Of two, the loss of either would stop both."""
+    """Return the default number of voters for a cluster. Two would tolerate no failure, so that is never chosen."""
     return 1 if members < 3 else 3 if members < 5 else 5
 
 
@@ -117,7 +117,7 @@ def next_step(
     policy: VoterPolicy,
     ready_behind: int,
 ) -> VoterStep:
-    """Return what the voters need next.
+    """Return the next step, by the rules in the module's docstring.
 
     ``gone`` are the voters whose nodes were decommissioned. A learner that lacks at most ``ready_behind`` entries can
     become a voter.
@@ -226,7 +226,7 @@ def _is_dead(member: QuorumMember | None, members: Mapping[int, QuorumMember], p
 
 
 def _has_moved(voters: VoterSet, member: QuorumMember) -> bool:
-    """Return whether a running voter does not answer the leader because it has another address now."""
+    """Return whether a running voter does not respond the leader because it has another address now."""
     known = voters.get(member.node_id)
     is_elsewhere = known is not None and known[:2] != member.endpoint[:2] and bool(member.endpoint.host)
     return is_elsewhere and member.silent_s == 0 and not member.is_responsive
@@ -263,7 +263,7 @@ def _crowded(voters: VoterSet, members: Mapping[int, QuorumMember], leader: int)
 
 
 def _of_another_rack(voters: VoterSet, members: Mapping[int, QuorumMember]) -> list[QuorumMember]:
-    """Return a member whose rack has no voter, if all voters answer. With its vote, one more rack has one."""
+    """Return a member whose rack has no voter, if all voters are responsive. With its vote, one more rack has one."""
     if not all(node_id in members and members[node_id].is_responsive for node_id in voters):
         return []
     racks = _racks(members[node_id] for node_id in voters)

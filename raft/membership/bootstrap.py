@@ -1,6 +1,7 @@
-"""Forming a cluster over HTTP: nodes ask each other with ``POST /internal/forming`` until they can decide.
+"""Cluster bootstrap over HTTP: nodes query each other with ``POST /internal/forming`` until they can decide.
 
-bootstrap_rules.py has the decision. A node that is no voter of a formed cluster joins it as an observer (joining.py).
+bootstrap_rules.py has the decision. A node that is not a voter of an existing cluster joins it as an observer
+(joining.py).
 """
 
 import asyncio
@@ -50,13 +51,13 @@ from .identity import (
 )
 from .joining import JoinRefused, join_cluster
 
-# --- forming desk -----------------------------------------------------------------------------------------------------
-# Questions between nodes about themselves: ``POST /internal/forming``, before and after a cluster is formed.
+# --- bootstrap protocol -----------------------------------------------------------------------------------------------
+# Nodes query each other's state before and after a cluster is formed.
 #
 #     request   {"nonce": ..., "asker": ...}      X-Ottla-Proof: HMAC-SHA256(secret, "request" | body), as hex
-#     answer    BootstrapResponse as JSON             X-Ottla-Proof: HMAC-SHA256(secret, "answer" | nonce | body)
+#     response  BootstrapResponse as JSON         X-Ottla-Proof: HMAC-SHA256(secret, "answer" | nonce | body)
 #
-# The request changes nothing, so repeating an old one does no harm. The answer is bound to the nonce of its request.
+# The request changes nothing, so repeating an old one does no harm. The response is bound to the nonce of its request.
 # Without a secret there are no proofs; nodes with and without a secret refuse each other.
 
 BOOTSTRAP_PATH = "/internal/forming"
@@ -68,8 +69,8 @@ OTHER_SECRET = "it has another cluster secret, or none; give each node the same 
 
 class _Ask(msgspec.Struct, frozen=True):
     nonce: str  # new for each request
-    asker: str  # the asking node's own nonce
-    # what the asking node follows; the first release neither sends nor reads these fields
+    asker: str  # the sender's own nonce
+    # the sender's cluster and generation; the first release neither sends nor reads these fields
     cluster_id: Annotated[str, msgspec.Meta(max_length=300)] | None = None
     generation: Generation = FIRST_GENERATION
     newest_index: Annotated[int, msgspec.Meta(ge=0)] = 0
@@ -77,7 +78,7 @@ class _Ask(msgspec.Struct, frozen=True):
 
 
 class BootstrapHandler:
-    """Answers other nodes' questions about this node, before and after the cluster is formed.
+    """The handler of other nodes' bootstrap queries, before and after the cluster is formed.
 
     Register its route before calling ``form``.
     """
@@ -93,7 +94,7 @@ class BootstrapHandler:
         self.secret = secret
         self.rng = rng
         self.local = LocalState(rng.token_bytes(16).hex(), directory.identity.directory_id, normalize_join(list(join)))
-        self.asked = asyncio.Event()  # set when a node asks that has not asked before
+        self.asked = asyncio.Event()  # set at the first query from each node
         self.found_itself = False  # an address in the list has led to this node
         self.known = KnownQuorum(
             directory, read_known_voters(directory.path, directory.storage, directory.identity.generation)
@@ -124,7 +125,7 @@ class BootstrapHandler:
         return web.Response(body=response, content_type="application/json", headers={PROOF_HEADER: proof})
 
     def respond(self) -> BootstrapResponse:
-        """Return this node's present state."""
+        """Return this node's current state."""
         identity = self.directory.identity
         return BootstrapResponse(
             node_nonce=self.local.node_nonce,
@@ -141,13 +142,13 @@ class BootstrapHandler:
         )
 
     def ask(self, nonce: str) -> bytes:
-        """Return the body of a question to another node."""
+        """Return the body of a query to another node."""
         identity = self.directory.identity
         known = (identity.cluster_id, identity.generation, self.known.newest_index, self.known.newest_voters)
         return msgspec.json.encode(_Ask(nonce, self.local.node_nonce, *known))
 
     def learn_voters(self, newest: VoterRecord) -> None:
-        """Tell others of these voters from now on."""
+        """Report these voters to other nodes from now on."""
         self.known.newest = newest
 
     def addresses(self, more: Iterable[str]) -> list[str]:
@@ -159,15 +160,15 @@ class BootstrapHandler:
         return list(dict.fromkeys((*self.local.join, *identity.joined_by, *known, *founders, *more)))
 
     async def find_voters(self, session: aiohttp.ClientSession, addresses: Iterable[str]) -> VoterRecord:
-        """Ask these nodes, and those that this one knows, for the newest voters, and where they are now."""
+        """Query these nodes, and those that this one knows, for the newest voters, and where they are now."""
         await self.query_nodes(session, self.addresses(addresses))
         newest = self.known.newest or VoterRecord(0, founders_of(self.directory.identity.voters))
         return VoterRecord(newest.index, VoterSet({number: self._located(at) for number, at in newest.voters.items()}))
 
     async def locate(self, session: aiohttp.ClientSession, voters: VoterSet, addresses: Iterable[str]) -> VoterSet:
-        """Return where ``voters`` are now, and the newest ones, too. This asks the same nodes as ``find_voters``.
+        """Return where ``voters`` are now, and the newest ones, too. This queries the same nodes as ``find_voters``.
 
-        A voter passes those of its log, because this desk knows only committed ones. It may need the vote of a node
+        A voter passes those of its log, because this handler knows only committed ones. It may need the vote of a node
         that its last leader was about to add.
         """
         newest = await self.find_voters(session, addresses)
@@ -190,7 +191,7 @@ class BootstrapHandler:
         self.known.learn(peer.values())
 
     def _note(self, tail_client: str) -> None:
-        # A new node ends the pause between questions, so that the cluster forms as soon as the last node starts.
+        # A new node ends the pause between queries, so that the cluster forms as soon as the last node starts.
         if tail_client not in self._askers and len(self._askers) < 1000:
             self._askers.add(tail_client)
             self.asked.set()
@@ -199,7 +200,7 @@ class BootstrapHandler:
 async def query_node(
     handler: BootstrapHandler, session: aiohttp.ClientSession, address: str
 ) -> BootstrapResponse | str:
-    """Return a node's answer, or why there is none."""
+    """Return a node's response, or why there is none."""
     nonce = handler.rng.token_bytes(16).hex()
     body = handler.ask(nonce)
     headers = {PROOF_HEADER: _prove(handler.secret, b"request", body)}
@@ -239,13 +240,13 @@ def _proved(secret: bytes | None, proof: str, *parts: bytes) -> bool:
     return any(hmac.compare_digest(_prove(each, *parts).encode(), shown) for each in accepted(secret))
 
 
-# --- forming ----------------------------------------------------------------------------------------------------------
+# --- bootstrap --------------------------------------------------------------------------------------------------------
 
 JOIN_REFUSED = "OTTLA-JOIN-REFUSED"
 POLL_FIRST_S = 0.05
 POLL_MAX_S = 1.0
 MOVED_TRIES = 30
-"""So often a node asks whether its cluster has moved to the addresses in ``--join``, until one answers."""
+"""Number of attempts to find out whether this node's cluster has moved to the addresses in ``--join``."""
 
 
 class BootstrapRefused(Exception):
@@ -264,7 +265,7 @@ class BootstrapResult:
     cluster_id: str
     node_id: int
     voters: tuple[Voter, ...]
-    founded_level: int  # the level at which the cluster began
+    founded_level: int  # the feature level at which the cluster began
     generation: Generation = FIRST_GENERATION  # of the quorum that this node follows
 
     @property
@@ -274,16 +275,16 @@ class BootstrapResult:
 
     @property
     def founders(self) -> VoterSet:
-        """The nodes that vote until a record in the log says otherwise. A recovered quorum has none.
+        """The nodes that vote until a record in the log replaces them. A recovered quorum has none.
 
-        Otherwise a node that has nothing of its log yet could take itself for a voter, and lead by the old rules.
+        Otherwise a node that has nothing of its log yet could regard itself as a voter, and lead by the old rules.
         """
         is_first = self.generation == FIRST_GENERATION
         return founders_of(self.voters) if is_first else VoterSet({})
 
     @property
     def is_founder(self) -> bool:
-        """Whether this node votes until a record in its log says otherwise."""
+        """Whether this node votes until a voter record in its log replaces the founders."""
         return self.node_id in self.founders
 
     @property
@@ -342,7 +343,7 @@ def _absence(handler: BootstrapHandler, host: str, port: int) -> str:
 
 
 async def _pause(handler: BootstrapHandler, poll_s: float) -> float:
-    """Wait before asking again, for less time if a new node asks. Returns the length of the next pause."""
+    """Wait before the next query, or until a new node sends one. Returns the length of the next pause."""
     await asyncio.sleep(POLL_FIRST_S)
     handler.asked.clear()
     try:

@@ -1,11 +1,12 @@
 """Rules by which nodes with the same list of addresses become one cluster. Pure functions.
 
-Every node says "forming" until the first one of the sorted list has heard that from all others with the same list. Only
-this node then writes the voter set, and the others copy it from any node that has it. So there is one writer, and two
-halves of a list can never become two clusters. A node whose data directory is not in the set joins as an observer,
-even if its list has other addresses than the set: the cluster may have grown, or the node may have lost its disk.
+Every node reports "forming" until the first one of the sorted list has received that from all others with the same
+list. Only this node then writes the voter set, and the others copy it from any node that has it. So there is one
+writer, and two halves of a list can never become two clusters. A node whose data directory is not in the set joins as
+an observer, even if its list has other addresses than the set: the cluster may have grown, or the node may have lost
+its disk.
 
-A cluster begins at the highest level that all its founders know. Its id depends on that level.
+A cluster begins at the highest feature level that all its founders know. Its id depends on that level.
 """
 
 from collections.abc import Mapping
@@ -28,9 +29,9 @@ _Text: TypeAlias = Annotated[str, msgspec.Meta(max_length=300)]
 class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
     """A node's description of itself.
 
-    ``node_nonce`` is new at each start, so a node that receives its own has asked itself. ``voters`` are the founders.
-    If others have replaced them, ``newest_voters`` is the record of the quorum's log with ``newest_index``. The first
-    release neither sends nor reads the fields from ``levels`` on.
+    ``node_nonce`` is new at each start, so a node that receives its own has queried itself. ``voters`` are the
+    founders. If others have replaced them, ``newest_voters`` is the record of the quorum's log with ``newest_index``.
+    The first release neither sends nor reads the fields from ``levels`` on.
     """
 
     node_nonce: _Text
@@ -132,7 +133,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapResponse | str]) -> BootstrapDecision:
-    """Return what to do after each address of the list gave this answer, or none for the given reason."""
+    """Return the next action, given each address's response or the reason why there is none."""
     peer = {address: response for address, response in responses.items() if isinstance(response, BootstrapResponse)}
     formed = {address: response for address, response in peer.items() if response.state == "formed"}
     if formed:

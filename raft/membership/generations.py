@@ -1,8 +1,8 @@
 """How a node notices that the quorum was recovered without it, and follows the new one.
 
-A node learns of a higher generation from others with the cluster's secret: from their questions and answers about
-forming (bootstrap.py). It then sets its Raft log aside, since each generation has a directory of its own, keeps its
-partitions, and starts again. To the new quorum it is a broker that stopped uncleanly.
+A node learns of a higher generation from others with the cluster's secret: from their bootstrap queries and responses
+(bootstrap.py). It then abandons its Raft log, since each generation has a directory of its own, keeps its partitions,
+and starts again. To the new quorum it is a broker that stopped uncleanly.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from .identity import LockedDirectory, save_known_voters
 log = structlog.get_logger(__name__)
 
 POLL_S = 5.0
-"""Seconds between the questions of a node without a leader, and of a leader about silent members."""
+"""Seconds between the queries of a node without a leader, and of a leader about silent members."""
 
 PAUSE_S = 1.0
 
@@ -33,7 +33,7 @@ class RecoveredQuorum(NamedTuple):
 
 
 class PeerGeneration(Protocol):
-    """The part of a question or an answer that says what another node follows."""
+    """The fields of a bootstrap query or response that identify another node's cluster and generation."""
 
     @property
     def cluster_id(self) -> str | None:
@@ -47,7 +47,7 @@ class PeerGeneration(Protocol):
 
     @property
     def newest_index(self) -> int:
-        """Index of the newest record of the voters, or 0 for the founders."""
+        """Index of the newest voter record, or 0 for the founders."""
         ...
 
     @property
@@ -64,12 +64,12 @@ def reported_voters(responses: PeerGeneration) -> VoterRecord | None:
             if responses.newest_index
             else None
         )
-    except BadVoters:  # of a later release, which also refuses this one by its level
+    except BadVoters:  # of a later release, which also refuses this one by its feature level
         return None
 
 
 class KnownQuorum:
-    """The newest voters that a node knows, and the newer generation that it has heard of, if there is one."""
+    """The newest voters that a node knows, and the newer generation that it has learned of, if there is one."""
 
     def __init__(self, directory: LockedDirectory, newest: VoterRecord | None) -> None:
         self._directory = directory
@@ -93,7 +93,7 @@ class KnownQuorum:
 
     @property
     def newest_index(self) -> int:
-        """Index of the newest record of the voters. 0: the founders."""
+        """Index of the newest voter record. 0: the founders."""
         return 0 if self.newest is None else self.newest.index
 
     @property
@@ -118,11 +118,11 @@ def follow(directory: LockedDirectory, recovered: RecoveredQuorum) -> None:
 
 
 class GenerationWatch:
-    """Follows a newer generation as soon as this node hears of it, and asks around if that seems likely.
+    """A task that switches to a newer generation as soon as this node learns of it, and queries peers if one is likely.
 
-    ``query_all`` asks all nodes that this one knows, and ``on_done`` some addresses. ``silent`` returns the addresses
-    of members that a recovered quorum's leader does not hear: they may follow the old one. ``has_leader`` says whether
-    this node knows a leader. ``followed`` is called once, when the node must start again.
+    ``query_all`` queries all known nodes, and ``notify`` the given addresses. ``silent`` returns the addresses of
+    members that a recovered quorum's leader has no heartbeats from: they may follow the old one. ``has_leader`` is true
+    if this node knows a leader. ``followed`` is called once, when the node must start again.
     """
 
     def __init__(
@@ -132,7 +132,7 @@ class GenerationWatch:
         run_blocking: RunSync,
         *,
         query_all: Callable[[], Awaitable[object]],
-        on_done: Callable[[list[str]], Awaitable[object]],
+        notify: Callable[[list[str]], Awaitable[object]],
         silent: Callable[[], list[str]],
         has_leader: Callable[[], bool],
         followed: Callable[[Generation], None],
@@ -141,14 +141,14 @@ class GenerationWatch:
         self._known = known
         self._run_blocking = run_blocking
         self._query_all = query_all
-        self._on_done = on_done
+        self._notify = notify
         self._silent = silent
         self._has_leader = has_leader
         self._followed = followed
         self._query_task: asyncio.Task[None] | None = None
 
     def refused(self) -> None:
-        """Ask around at once, because another node has refused this one for its generation."""
+        """Query the peers at once, because another node has refused this one for its generation."""
         if self._query_task is None or self._query_task.done():
             self._query_task = asyncio.create_task(self._query_peers(), name="generation-ask")
 
@@ -177,4 +177,4 @@ class GenerationWatch:
             if not self._has_leader():
                 await self._query_all()
             elif silent := self._silent():
-                await self._on_done(silent)
+                await self._notify(silent)

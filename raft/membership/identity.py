@@ -64,14 +64,14 @@ class Voter(msgspec.Struct, frozen=True, array_like=True):
 class DirectoryIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """The content of identity.json. Only the directory id is known until the cluster is formed."""
 
-    format_version: int = 1  # the level for which the directory is sealed (seal.py)
+    format_version: int = 1  # the feature level for which the directory is sealed (see DowngradeGuard)
     directory_id: str
     state: Literal["forming", "formed"] = "forming"
     node_id: int | None = None
     cluster_id: str | None = None
     voters: tuple[Voter, ...] = ()
     joined_by: tuple[str, ...] = ()  # the --join list of an observer; it may name observers only
-    founded_level: int = 1  # the level at which the cluster began
+    founded_level: int = 1  # the feature level at which the cluster began
     generation: Generation = FIRST_GENERATION  # of the quorum that this node follows
 
     @property
@@ -173,7 +173,7 @@ def founders_of(voters: Sequence[Voter]) -> VoterSet:
 def cluster_id_of(voters: Sequence[Voter], founded_level: int = 1) -> str:
     """Return the cluster's id, in the form of 22 characters that all identities have.
 
-    It is a hash of the founders and of the level at which the cluster began. All nodes must agree about both.
+    It is a hash of the founders and of the feature level at which the cluster began. All nodes must agree about both.
     """
     data = b"ottla cluster %d\0" % founded_level + msgspec.json.encode(sorted(voters, key=lambda voter: voter.position))
     while True:
@@ -188,8 +188,8 @@ def cluster_id_of(voters: Sequence[Voter], founded_level: int = 1) -> str:
 #
 # It is in the data directory or, after a recovery of the quorum, in the directory of that generation.
 #
-# The founders are in its identity for good, but all of them may have been replaced since. The file says where to look
-# for the quorum after a restart, and whether this node is likely to be a voter. Only the quorum's log decides that.
+# The founders are in its identity permanently, but all of them may have been replaced since. The file shows where to
+# find the quorum after a restart, and whether this node is likely to be a voter. Only the quorum's log decides that.
 
 _VOTERS_FILE, _VOTERS_TEMPORARY = "voters.json", "voters.json.tmp"
 
@@ -239,8 +239,8 @@ def save_known_voters(
     storage.sync_directory(home)
 
 
-# --- seal -------------------------------------------------------------------------------------------------------------
-# When the cluster's level rises, each member seals its data directory: no older release starts there any more.
+# --- downgrade guard --------------------------------------------------------------------------------------------------
+# When the cluster's feature level rises, each member seals its data directory: no older release starts there any more.
 #
 # Without it, voters that are put back to an older release could elect a leader that knows nothing of the new level.
 
@@ -249,9 +249,10 @@ RETRY_S = 5.0
 
 
 class DowngradeGuard:
-    """Seals one data directory. Run ``run`` as a task.
+    """A guard that seals one data directory against older releases. Run ``run`` as a task.
 
-    A node that ends before its directory is sealed applies the level again at its next start, and seals it then.
+    A node that ends before its directory is sealed applies the feature level again at its next start, and seals it
+    then.
     """
 
     def __init__(
@@ -272,13 +273,13 @@ class DowngradeGuard:
         return self._directory.identity.format_version
 
     def follow(self, level: int) -> None:
-        """Note the cluster's level after each applied command. This returns at once."""
+        """Note the cluster's feature level after each applied command. This returns at once."""
         if level > self._wanted:
             self._wanted = level
             self._risen.set()
 
     async def run(self) -> None:
-        """Seal the directory whenever the level has risen, until cancelled. Raises OSError if the disk fails."""
+        """Seal the directory whenever the feature level has risen, until cancelled. Raises OSError if the disk fails."""
         while True:
             await self._risen.wait()
             self._risen.clear()

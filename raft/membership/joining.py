@@ -2,10 +2,10 @@
 
     request   {"nonce": ..., "cluster_id": ..., "directory_id": ...}
               X-Ottla-Proof: HMAC-SHA256(secret, "join-request" | body), as hex
-    answer    200 {"node_id": ...}, or 403, 409 (never), 503 (not now) and why
+    response  200 {"node_id": ...}, or 403, 409 (never), 503 (not now) and the reason
               X-Ottla-Proof: HMAC-SHA256(secret, "join-answer" | nonce | status | body)
 
-The id belongs to the data directory for good, so repeating a request changes nothing, whoever does it.
+The id belongs to the data directory permanently, so repeating a request changes nothing, whoever does it.
 """
 
 import asyncio
@@ -48,9 +48,9 @@ class _Answer(msgspec.Struct, frozen=True):
 
 
 class JoinHandler:
-    """Answers nodes that want to join. ``assign`` asks the quorum for a directory's node id.
+    """The handler of join requests. ``assign`` requests a directory's node id from the quorum.
 
-    It is None until this node can ask the quorum. It raises JoinDelayed and JoinRefused.
+    It is None until this node can reach the quorum. It raises JoinDelayed and JoinRefused.
     """
 
     assign: Callable[[str, str], Awaitable[int]] | None = None  # (cluster id, directory id)
@@ -95,7 +95,7 @@ async def join_cluster(
     directory_id: str,
     report: Callable[[str], None],
 ) -> int:
-    """Return the node id of ``directory_id`` in the cluster, from the first node that answers with one.
+    """Return the node id of ``directory_id`` in the cluster, from the first node that responds with one.
 
     A directory always gets the same id. This waits without a limit; ``report`` is called with a line of text whenever
     the reason for waiting changes. Raises JoinRefused.

@@ -47,10 +47,10 @@ class MetadataObserver:
     """An observer of the quorum. ``apply`` and ``state`` are those of MetadataQuorum.
 
     It begins after ``position``, or with the whole log. ``contacts`` are voters that it knows from an earlier run. If
-    none of them answers, it calls ``find_voters``.
+    none of them responds, it calls ``find_voters``.
 
-    ``committed`` returns the highest commit index that this node knows from elsewhere (answers to its heartbeats), or
-    0. ``on_fatal`` is called once if the node must stop.
+    ``committed`` returns the highest commit index known from heartbeat responses, or zero. ``on_fatal`` is called once
+    if the node must stop.
     """
 
     is_leader = is_active = False
@@ -77,7 +77,8 @@ class MetadataObserver:
         self._cluster_id = local.cluster_id
         self._local, self._secret, self._rng = local, secret, rng
         self._find_voters = find_voters
-        self.on_contacted_as_voter: Callable[[], None] | None = None  # called when a voter takes this node for one
+        # called when a voter contacts this node as a voter
+        self.on_contacted_as_voter: Callable[[], None] | None = None
         self._history = VoterHistory(founders, None if position is None else position.voters)
         newest = self._history.newest
         self._contacts = newest if contacts is None or contacts.index < newest.index else contacts
@@ -96,7 +97,7 @@ class MetadataObserver:
         self._commit_index = 0
         self._timeout = _Patience()
         self._heard_at = clock.monotonic()
-        self._silent = 0  # voters that failed since the last answer
+        self._silent = 0  # voters that failed since the last response
         # Start with different voters, so that observers are spread over them.
         self._order = list(self._contacts.voters)
         self._turn = local.node_id % len(self._order)
@@ -146,7 +147,8 @@ class MetadataObserver:
         self._on_fatal(error)
 
     def _note_silence(self) -> None:
-        # If no voter answers, the last known leader is outdated, and nobody should wait for it or send commands to it.
+        # If no voter responds, the last known leader is outdated, and callers must not wait for it or send commands to
+        # it.
         self._silent += 1
         silence_s = self._clock.monotonic() - self._heard_at
         if self._view.leader_id != 0 and self._silent >= len(self._order) and silence_s > BEHIND_S:
@@ -182,7 +184,8 @@ class MetadataObserver:
                 await asyncio.sleep(0)  # other tasks get a turn
                 ends_at = self._clock.monotonic() + APPLYING_S
         self._commit_index = max(self._commit_index, response.applied_index)
-        # A voter may have stood for a later term and then disappeared. Its term must not hide the real leader for ever.
+        # A voter may have campaigned in a later term and then disappeared. Its term must not hide the real leader
+        # forever.
         if response.view.term >= self._view.term or (self._view.leader_id == 0 and response.view.leader_id != 0):
             self._view = response.view
         self._applied.changed(self._last.index)
@@ -204,13 +207,13 @@ class MetadataObserver:
         return self._hooks.restore(found.state), found.meta.voter_record
 
     async def _discover_voters(self) -> None:
-        """Ask other nodes for the newest voters, because all that this node knows may have been replaced."""
+        """Query other nodes for the newest voters, because all that this node knows may have been replaced."""
         found = None if self._find_voters is None else await self._find_voters()
         if found is not None and found.index >= self._contacts.index:  # the same voters may have moved
             self._contacts = found
 
     def _contact_newest(self) -> None:
-        """Ask the newest voters from now on. At a start this node may know later ones than its metadata does."""
+        """Fetch from the newest voters from now on. At a start this node may know later ones than its metadata does."""
         if self._history.newest.index >= self._contacts.index:
             self._contacts = self._history.newest
 
@@ -223,7 +226,7 @@ class MetadataObserver:
 
     @property
     def position(self) -> LogPosition:
-        """The last applied entry, and the voters in force there."""
+        """The last applied entry, and the voters in effect there."""
         return LogPosition(self._last, self._history.newest)
 
     @property
@@ -236,7 +239,7 @@ class MetadataObserver:
         return self._contacts.voters.get(node_id)
 
     async def raft_handler(self, request: web.Request) -> web.StreamResponse:
-        """Note that another node takes this one for a voter, and end the stream."""
+        """Note that another node regards this one as a voter, and end the stream."""
         response, stream = await accept_stream(request, message_bytes_max=MAX_FRAME_BYTES)
         try:
             certificate = stream.server_certificate
@@ -267,11 +270,11 @@ class MetadataObserver:
         return failed("NOT_LEADER")
 
     async def read_barrier(self, timeout_s: float | None = None) -> int:
-        """Raise QuorumUnavailable, because only the leader can answer."""
+        """Raise QuorumUnavailable, because only the leader serves such reads."""
         raise QuorumUnavailable("this node is an observer of the quorum")
 
     async def read_index(self, timeout_s: float | None = None) -> int:
-        """Raise QuorumUnavailable, because only the leader can answer."""
+        """Raise QuorumUnavailable, because only the leader serves such reads."""
         raise QuorumUnavailable("this node is an observer of the quorum")
 
     async def wait_applied(self, index: int, timeout_s: float) -> None:
@@ -305,7 +308,10 @@ class MetadataObserver:
 
 
 class _Patience(msgspec.Struct):
-    """Notices a voter that is behind the quorum or has no leader. ``aim`` is a commit index learned at ``since``."""
+    """A timer that detects a voter that is behind the quorum or has no leader.
+
+    ``aim`` is a commit index learned at ``since``.
+    """
 
     aim: int = 0
     since: float | None = None

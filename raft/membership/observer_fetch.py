@@ -4,14 +4,15 @@
               X-Ottla-Nonce
               X-Ottla-Proof: HMAC-SHA256(secret, "tail-request" | cluster id | nonce | the five numbers), as hex
               403 for another cluster; without a secret, only the id in the request shows that
-    answer    200 and one TailResponse as msgpack; or 409 and why, if the voter applied another entry at ``after``
+    response  200 and one TailResponse as msgpack; or 409 and the reason, if the voter applied another entry at
+    ``after``
               X-Ottla-Proof: HMAC-SHA256(secret, "tail-answer" | nonce | status | body)
 
-A voter answers at once if it has applied more than ``after`` or knows of a later leader than the observer. Otherwise it
-answers when that becomes true, or after ``wait_ms``. If a snapshot has replaced the entries after ``after``, the answer
-names the snapshot, which GET /internal/raft/snapshot serves.
+A voter responds at once if it has applied more than ``after`` or knows of a later leader than the observer. Otherwise
+it responds when that becomes true, or after ``wait_ms``. If a snapshot has replaced the entries after ``after``, the
+response names the snapshot, which GET /internal/raft/snapshot serves.
 
-This module decides the answer. observer_transport.py serves it, and observer_transport.py asks for it.
+This module computes the response; observer_transport.py has the HTTP client and handler.
 """
 
 from typing import NamedTuple
@@ -23,7 +24,7 @@ from ..consensus.wal import Entry, EntryId, WriteAheadLog
 
 TAIL_PATH = "/internal/raft/tail"
 TAIL_BYTES = 128 << 10
-"""Limit of the entries in one answer, unless a single one is larger.
+"""Limit of the entries in one response, unless a single one is larger.
 
 Applying them takes an observer a few milliseconds.
 """
@@ -60,7 +61,7 @@ DECODE = msgspec.msgpack.Decoder(TailResponse).decode
 def handle_tail(
     wal: WriteAheadLog, applied_index: int, snapshot: SnapshotId | None, view: LeaderAndTerm, after: EntryId
 ) -> TailResponse:
-    """Return a voter's answer to an observer that has applied the log up to ``after``. Raises Diverged.
+    """Return a voter's response to an observer that has applied the log up to ``after``. Raises Diverged.
 
     It has only entries that this voter has applied, so they are committed.
     """

@@ -1,4 +1,4 @@
-"""A copy of the metadata on an observer's disk. If all voters are lost, a person can begin a new quorum with it.
+"""A copy of the metadata on an observer's disk. If all voters are lost, an operator can begin a new quorum with it.
 
 ``copy.snapshot`` has the format of a voter's snapshots (snapshot.py). The observer itself never starts from it.
 """
@@ -44,7 +44,7 @@ def read_copy(directory: Path, storage: Storage, cluster_id: str) -> Snapshot | 
 class ObserverSnapshots:
     """Writes copies while the node is an observer.
 
-    ``get_position`` returns the node's place in the log, or None if it is no observer now. ``capture`` returns the
+    ``get_position`` returns the node's position in the log, or None if it is no observer now. ``capture`` returns the
     state there.
     """
 
@@ -66,7 +66,7 @@ class ObserverSnapshots:
         self._capture = capture
         self._run_blocking = run_blocking
         self._sleep = sleep
-        self._saved: EntryId | None = None  # the place of the copy on disk, once it is known
+        self._saved: EntryId | None = None  # the last entry of the copy on disk, once it is known
 
     async def run(self) -> None:
         """Write a copy now, and after each interval in which the metadata changed. Runs until cancelled."""
@@ -78,14 +78,14 @@ class ObserverSnapshots:
             await self._sleep(INTERVAL_S)
 
     async def newest(self) -> EntryId:
-        """Return the place of the newest state that this node has, in memory or on disk."""
+        """Return the last entry of the newest state that this node has, in memory or on disk."""
         if self._saved is None:
             self._saved = await self._run_blocking(self._find)
         position = self._get_position()
         return self._saved if position is None or position.entry.index < self._saved.index else position.entry
 
     async def save(self) -> None:
-        """Write a copy of the present state, unless the disk has it, or a newer one. Raises OSError.
+        """Write a copy of the current state, unless the disk has it, or a newer one. Raises OSError.
 
         After a restart without any voter, the node's state is empty, and the copy is all that is left.
         """

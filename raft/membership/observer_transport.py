@@ -1,4 +1,4 @@
-"""The observer's side of observer_fetch.py: it asks a voter for committed entries."""
+"""The HTTP client and handler of the observers' fetch protocol (observer_fetch.py)."""
 
 import asyncio
 import re
@@ -29,7 +29,7 @@ from .observer_fetch import DECODE, ENCODE, TAIL_BYTES, TAIL_PATH, WAIT_MS_MAX, 
 
 WAIT_MS = 500
 RESPONSE_TIMEOUT_S = 1.5
-"""WAIT_MS plus enough time for a busy voter's answer, so that only a voter that hangs exceeds it."""
+"""WAIT_MS plus enough time for a busy voter's response, so that only a voter that hangs exceeds it."""
 RESPONSE_BYTES_MAX = 2 * (TAIL_BYTES + MAX_COMMAND_BYTES)
 
 
@@ -38,7 +38,7 @@ class TailFailed(Exception):
 
 
 class TailClient:
-    """Asks voters for committed entries through ``session``, which stays the caller's."""
+    """The observer's client, which fetches committed entries from voters through ``session``, which stays the caller's."""
 
     def __init__(self, session: PeerSession, secret: bytes | None, cluster_id: str, rng: RandomSource) -> None:
         self._session = session
@@ -47,7 +47,7 @@ class TailClient:
         self._rng = rng
 
     async def fetch(self, url: str, after: EntryId, known: LeaderAndTerm) -> TailResponse:
-        """Return the entries after ``after`` as soon as there are any, or an answer without entries after WAIT_MS.
+        """Return the entries after ``after`` as soon as there are any, or a response without entries after WAIT_MS.
 
         Raises TailFailed and Diverged.
         """
@@ -81,20 +81,19 @@ class TailClient:
             raise TailFailed(f"{url} sent an invalid answer: {error}") from error
 
 
-# --- tail server ------------------------------------------------------------------------------------------------------
-# The voter's side of observer_fetch.py: it serves committed entries to observers.
+# --- the voter's handler ----------------------------------------------------------------------------------------------
 
 _NUMBER = re.compile(r"[0-9]{1,18}", re.ASCII)
 _FIELDS = ("after", "term", "leader", "leader_term", "wait_ms")
 WAITING_MAX = 2_000
-"""Number of requests that may wait for news. Further ones are answered at once."""
+"""Number of long polls that may wait. Further requests get a response at once."""
 
 
 class TailHandler:
-    """Serves the committed Raft log to observers.
+    """The handler that serves the committed Raft log to observers.
 
-    ``look(after)`` returns the answer for the present state, or None before the log is open; it raises Diverged. Call
-    ``changed`` whenever that answer may have changed.
+    ``read_tail(after)`` returns the response for the current state, or None before the log is open; it raises Diverged.
+    Call ``changed`` whenever that response may have changed.
     """
 
     def __init__(
@@ -143,7 +142,9 @@ class TailHandler:
         return web.Response(status=status, body=body, headers=headers, content_type="application/octet-stream")
 
     async def _wait_for_update(self, after: EntryId, known: LeaderAndTerm, wait_s: float) -> TailResponse | None:
-        """Return an answer as soon as there is news for an observer that knows this much, or after ``wait_s``."""
+        """Return a response as soon as there are entries after ``after`` or a newer leader than ``known``, or after
+        ``wait_s``.
+        """
         self._waiting += 1
         try:
             async with asyncio.timeout(wait_s if self._waiting <= WAITING_MAX else 0):
@@ -164,5 +165,5 @@ class TailHandler:
 
 
 def _is_newer(view: LeaderAndTerm, known: LeaderAndTerm) -> bool:
-    # A view of an older term is no news, because the observer knows more than this voter.
+    # A view of an older term is no update, because the observer knows more than this voter.
     return view.term >= known.term and view != known

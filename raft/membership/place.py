@@ -1,4 +1,4 @@
-"""Where a node is in the quorum's log."""
+"""A node's position in the Raft log."""
 
 from typing import NamedTuple
 
@@ -7,7 +7,7 @@ from ..consensus.wal import EntryId
 
 
 class LogPosition(NamedTuple):
-    """An applied entry, and the voters in force there. An observer or voter can continue from it."""
+    """An applied entry, and the voters in effect there. An observer or voter can continue from it."""
 
     entry: EntryId
     voters: VoterRecord

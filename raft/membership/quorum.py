@@ -51,12 +51,12 @@ log = structlog.get_logger(__name__)
 class MetadataQuorum:
     """One voter or learner of the metadata quorum. ``voters`` has the founders, who vote until a record replaces them.
 
-    ``apply(index, term, command)`` is called on the event loop for every committed command in order. After each start
-    it begins with the first command that is in no snapshot. It must be deterministic and must not raise. ``state``
-    takes and restores snapshots; without it there are none, and the log grows. ``on_fatal`` is called once if this node
-    must stop, because of a failed sync or a broken invariant. ``run_blocking`` runs one function at a time outside of
-    the event loop. ``cluster_level`` returns the level that the other voters' releases must know. ``refused`` is that
-    of RaftTransport.
+    ``apply(index, term, command)`` is called on the event loop forevery committed command in order. After each start it
+    begins with the first command that is in no snapshot. It must be deterministic and must not raise. ``state`` takes
+    and restores snapshots; without it there are none, and the log grows. ``on_fatal`` is called once if this node must
+    stop, because of a failed sync or a broken invariant. ``run_blocking`` runs one function at a time outside the event
+    loop. ``cluster_level`` returns the feature level that the other voters' releases must know. ``refused`` is that of
+    RaftTransport.
     """
 
     def __init__(
@@ -164,19 +164,19 @@ class MetadataQuorum:
         self._wake()
 
     async def seed(self, entry_id: EntryId, voters: VoterRecord) -> None:
-        """Take part from the state that this node has now, after the entry at ``entry_id``. Call this before ``start``.
+        """Join Raft with the state that this node has now, after the entry at ``entry_id``. Call this before ``start``.
 
         Raises the same errors as ``start``.
         """
         await self._snapshot_manager.seed(entry_id, voters)
 
     async def leave(self, *, went_back: bool = False) -> None:
-        """Take no part after the next start. Call this after ``stop``. Raises OSError."""
+        """Be an observer after the next start. Call this after ``stop``. Raises OSError."""
         await self._snapshot_manager.leave(went_back=went_back)
 
     @property
     def position(self) -> LogPosition:
-        """The last applied entry, and the voters in force there. ``stop`` does not change it any more."""
+        """The last applied entry, and the voters in effect there. ``stop`` does not change it any more."""
         if self._left_at is not None:
             return self._left_at
         assert self._core is not None
@@ -185,7 +185,10 @@ class MetadataQuorum:
         return LogPosition(EntryId(index, self._wal.term_at(index)), self._core.voters_at(index))
 
     async def stop(self) -> None:
-        """Stop this voter. A leader first tries for a short time to hand over. Open proposals become UNKNOWN."""
+        """Stop this voter. A leader first tries for a short time to transfer the leadership.
+
+        Open proposals become UNKNOWN.
+        """
         if self._core is not None and not self._ended:
             await self._transfer_leadership()
         self._end()
@@ -247,7 +250,7 @@ class MetadataQuorum:
                     await asyncio.sleep(self._settings.heartbeat_s / 4)
 
     def _end(self) -> None:
-        """Stop accepting and answering proposals."""
+        """Stop accepting and completing proposals."""
         self._ended = True
         for handle in (self._timer, self._next_turn):
             if handle is not None:
@@ -424,7 +427,7 @@ class MetadataQuorum:
 
     @property
     def voters(self) -> VoterSet:
-        """The voters in force, by node id."""
+        """The voters in effect, by node id."""
         return self._founders if self._core is None else self._core.voters
 
     # Addresses
@@ -449,13 +452,13 @@ class MetadataQuorum:
             self._wake()
 
     def transfer_leadership(self) -> bool:
-        """Ask another voter to lead. Returns False if none is ready."""
+        """Transfer the leadership to another voter. Returns False if none is ready."""
         return self._core is not None and not self._ended and self._core.transfer_leadership()
 
     def is_responsive(self, node_id: int) -> bool:
-        """Return whether a voter or learner has answered this leader lately, from its address in the log.
+        """Return whether a voter or learner has responded this leader recently, from its address in the log.
 
-        The leader hears itself.
+        The leader itself counts as responsive.
         """
         is_responsive = self._core is not None and not self._ended and node_id in self._core.responsive_nodes()
         return is_responsive and not self._transport.is_elsewhere(node_id)

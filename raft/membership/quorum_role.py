@@ -45,26 +45,27 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 UNWANTED_S = 2.0
-"""A node gives its seat up when the controller has not wanted it for so long. A new controller has to learn first."""
+"""A node becomes an observer when the controller has not wanted it for this long. A new controller needs time to plan.
+"""
 ALONE_S = 5.0
-"""A voter without a leader asks the others in such intervals whether it was removed."""
+"""The interval at which a voter without a leader checks with the others whether it was removed."""
 RETRY_S = 5.0
-"""Pause after a failed attempt to take part, for example because the disk is full. The vote may be needed."""
+"""Pause after a failed attempt to become a learner, for example because the disk is full. The vote may be needed."""
 
 MakeVoter = Callable[[AppliedIndex], MetadataQuorum]
 MakeObserver = Callable[[AppliedIndex, LogPosition | None, VoterRecord | None], "MetadataObserver"]
-"""Returns an observer that begins after a place, and asks these voters first."""
+"""Returns an observer that begins after a position, and contacts these voters first."""
 FindRemoval = Callable[[LogPosition], Awaitable[VoterRecord | None]]
-"""See ``find_removal``."""
+"""Returns the newest voters if they have removed this node, as ``find_removal`` does."""
 
 
 class QuorumRole:
     """The quorum as a node uses it. The methods are those of MetadataQuorum.
 
-    ``votes`` says whether the node begins as a voter. ``changed`` is called with the voters at the last applied entry,
-    at the start and when they change. ``on_fatal`` is called if an exchange fails because of a bug, since the node then
-    has no seat at all. ``went_back`` says whether the last run lacked acknowledged entries. ``catch_up`` waits until
-    this node has applied an entry that was appended after the call.
+    ``votes`` is true if the node begins as a voter. ``changed`` is called with the voters at the last applied entry, at
+    the start and when they change. ``on_fatal`` is called if a role change fails because of a bug, since the node then
+    has no role at all. ``went_back`` is true if the last run lacked acknowledged entries. ``catch_up`` waits until this
+    node has applied an entry that was appended after the call.
     """
 
     def __init__(
@@ -105,7 +106,7 @@ class QuorumRole:
         await self._current.start()
 
     async def stop(self) -> None:
-        """See MetadataQuorum.stop. A second call does nothing."""
+        """Stop the voter or observer. A second call does nothing."""
         if self._is_stopped:
             return
         self._is_stopped = True
@@ -121,7 +122,7 @@ class QuorumRole:
 
     @property
     def position(self) -> LogPosition:
-        """The last applied entry, and the voters in force there."""
+        """The last applied entry, and the voters in effect there."""
         return self._current.position
 
     @property
@@ -148,18 +149,18 @@ class QuorumRole:
         self.leave()
 
     def _on_contacted_as_voter(self) -> None:
-        """Take part if the quorum has no leader, and a voter takes this node for another one.
+        """Become a learner if the quorum has no leader and a voter regards this node as a voter.
 
-        A leader may have ended right after it gave this node a vote. Its heirs need the vote before there is a
-        controller that could tell this node.
+        A leader may have died right after it promoted this node. The next candidates need this node's vote before there
+        is a controller that could notify it.
         """
         if self.leader_id is None:
             self.wanted(takes_part=True)
 
-    # --- exchanging the seat -----------------------------------------------------------------------------------------
+    # --- role changes -------------------------------------------------------------------------------------------------
 
     def wanted(self, takes_part: bool | None) -> None:
-        """Note what the controller wants of this node. None: it does not say."""
+        """Note whether the controller wants this node to be a learner or voter. None: it has not decided."""
         now = self._clock.monotonic()
         if takes_part is None or takes_part == self.takes_part or self._is_busy or self._current.is_leader:
             self._unwanted_since = None
@@ -172,9 +173,9 @@ class QuorumRole:
             self.leave()
 
     async def watch(self, find_removal: FindRemoval) -> None:
-        """Leave the quorum if it has removed this node without its notice. Runs until cancelled.
+        """Leave the quorum if it has removed this node unnoticed. Runs until cancelled.
 
-        A removed voter hears no leader, so it finds no controller that could tell it.
+        A removed voter gets no messages from a leader, so it finds no controller that could notify it.
         """
         while True:
             await asyncio.sleep(ALONE_S)
@@ -203,7 +204,7 @@ class QuorumRole:
 
     @property
     def _is_busy(self) -> bool:
-        """Whether no exchange may begin, because one is under way or this node stops."""
+        """Whether no role change may begin, because one is in progress or this node stops."""
         return self._is_stopped or (self._exchange is not None and not self._exchange.done())
 
     async def _take_part(self) -> None:
@@ -293,7 +294,7 @@ class QuorumRole:
         return isinstance(self._current, MetadataQuorum) and self._current.is_responsive(node_id)
 
     def found(self, voters: VoterSet) -> None:
-        """See MetadataQuorum.found. An observer finds the voters by itself."""
+        """Try these addresses too, because the voters may have moved. An observer finds the voters by itself."""
         if isinstance(self._current, MetadataQuorum):
             self._current.found(voters)
 
@@ -340,8 +341,7 @@ class QuorumRole:
         return self._current.voters
 
 
-# --- removal ----------------------------------------------------------------------------------------------------------
-# Finds out whether the quorum has removed a voter that was away meanwhile.
+# --- detecting a removal ----------------------------------------------------------------------------------------------
 
 
 async def find_removal(
@@ -350,7 +350,7 @@ async def find_removal(
     """Return the newest voters if a later record than that of ``position`` has removed ``node_id``, otherwise None.
 
     Only committed entries count. If a snapshot has replaced them, the result is the record of ``position``, but only if
-    the others have a leader: an observer gets that snapshot, and the controller says later whether the node votes.
+    the others have a leader: an observer gets that snapshot, and the controller decides later whether the node votes.
     Without a leader all voters may be looking for each other, and none must leave.
     """
     newest = position.voters

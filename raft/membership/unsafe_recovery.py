@@ -1,8 +1,8 @@
-"""Begins a new quorum from one node's copy of the metadata, after a majority of the voters was lost for good.
+"""Begins a new quorum from one node's copy of the metadata, after a majority of the voters was lost permanently.
 
 The node becomes the only voter of the next generation (generations.py). Its log and snapshots get a directory of their
 own, and the identity of the data directory names it last, in one write: a recovery that is interrupted is done or not
-done. All entries of the old log count, committed or not, since nobody is left who could tell.
+done. All entries of the old log count, committed or not, since no voter is left that could distinguish them.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -114,7 +114,7 @@ def begin_generation(
 
 
 def _remove_unfinished(directory: LockedDirectory) -> None:
-    """Remove what an interrupted recovery has left. Older generations stay, in case that a person needs them."""
+    """Remove what an interrupted recovery has left. Older generations stay, in case an operator needs them."""
     number = directory.identity.generation.number + 1
     for name in directory.storage.listdir(directory.path):
         if name.startswith(f"raft-{number}-"):
@@ -122,7 +122,7 @@ def _remove_unfinished(directory: LockedDirectory) -> None:
 
 
 def _inherit(directory: LockedDirectory, name: str, recoverable: RecoverableState) -> _End:
-    """Bring the state of the heir to the end of what this node has. Returns that end."""
+    """Apply all that this node has to the state machine of the new quorum. Returns the end of that log."""
     storage, identity = directory.storage, directory.identity
     home = directory.path / identity.generation.directory
     founder = identity.is_voter and identity.generation == FIRST_GENERATION
@@ -147,16 +147,16 @@ def _inherit(directory: LockedDirectory, name: str, recoverable: RecoverableStat
         opened.wal.close()
 
 
-# --- survey -----------------------------------------------------------------------------------------------------------
-# A survey of the surviving nodes when a majority of the voters is lost: ``POST /internal/recovery``.
+# --- recovery protocol ------------------------------------------------------------------------------------------------
+# The operator's tool queries the surviving nodes when a majority of the voters is lost: ``POST /internal/recovery``.
 #
 #     request   {"nonce": ..., "begin": null or {"challenge": ..., "cluster_id": ...}}
 #               X-Ottla-Proof: HMAC-SHA256(secret, "recovery-request" | body), as hex
-#     answer    200 and a Survivor as JSON, or 403, 409 (refused), 503 (not now) and why
+#     response  200 and a Survivor as JSON, or 403, 409 (refused), 503 (not now) and the reason
 #               X-Ottla-Proof: HMAC-SHA256(secret, "recovery-answer" | nonce | status | body)
 #
-# A request with ``begin`` makes the asked node the only voter of a new quorum (unsafe_recovery.py). It repeats the
-# challenge of an earlier answer. A challenge is good for one attempt, so a recorded request has no effect.
+# A request with ``begin`` makes the receiver the only voter of a new quorum. It repeats the challenge of an earlier
+# response. A challenge is good for one attempt, so a recorded request has no effect.
 
 RECOVERY_PATH = "/internal/recovery"
 QUERY_TIMEOUT_S = 3.0
@@ -185,7 +185,7 @@ class Survivor(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BeginRecovery(msgspec.Struct, frozen=True):
-    """The wish to begin a new quorum. ``cluster_id`` is what the operator has typed."""
+    """A request to begin a new quorum. ``cluster_id`` is what the operator has typed."""
 
     challenge: _Text
     cluster_id: _Text
@@ -197,7 +197,7 @@ class _Ask(msgspec.Struct, frozen=True):
 
 
 class SurvivorUnreachable(Exception):
-    """A node gave no usable answer. The message has the reason."""
+    """A node gave no usable response. The message has the reason."""
 
 
 class RecoveryRefused(Exception):
@@ -205,7 +205,7 @@ class RecoveryRefused(Exception):
 
 
 def recovery_error(own: Survivor, others: Sequence[Survivor]) -> str | None:
-    """Return why there is a quorum, or will be one without help. None: a majority of the voters does not answer."""
+    """Return why there is a quorum, or will be one without help. None: a majority of the voters does not respond."""
     survivors = (own, *others)
     for each in survivors:
         if each.generation.number > own.generation.number:
@@ -222,9 +222,9 @@ def recovery_error(own: Survivor, others: Sequence[Survivor]) -> str | None:
 
 
 class RecoveryHandler:
-    """Answers questions about this node's metadata.
+    """The handler of recovery queries about this node's metadata.
 
-    ``look`` describes them, with a challenge. ``begin`` begins a new quorum, and describes that; it raises
+    ``look`` describes it, with a challenge. ``begin`` begins a new quorum, and describes that; it raises
     RecoveryRefused. Both are None until the node is in a cluster.
     """
 
@@ -234,7 +234,7 @@ class RecoveryHandler:
     def __init__(self, secret: bytes | None, rng: RandomSource) -> None:
         self._secret = secret
         self._rng = rng
-        self._challenge = ""  # made at the first question
+        self._challenge = ""  # created at the first query
 
     async def handle(self, request: web.Request) -> web.Response:
         """Handle requests for RECOVERY_PATH (aiohttp handler)."""
@@ -275,7 +275,7 @@ async def query_survivor(
     rng: RandomSource,
     begin: BeginRecovery | None = None,
 ) -> Survivor:
-    """Return what a node has, and let it begin a new quorum before that if asked.
+    """Return the description of a node's metadata. If requested, the node first begins a new quorum.
 
     Raises SurvivorUnreachable, RecoveryRefused.
     """

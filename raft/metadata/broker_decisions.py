@@ -1,4 +1,4 @@
-"""Decisions about brokers: registration, fencing, unfencing, draining, offline replicas (KIP-841, KIP-966)."""
+"""Decisions about brokers: registration, fencing, draining, offline replicas (KIP-841, KIP-966), and feature levels."""
 
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
@@ -296,14 +296,13 @@ def _with(image: MetadataImage, broker: Broker) -> Brokers:
     return {**image.brokers, broker.broker_id: broker}
 
 
-# --- level decisions --------------------------------------------------------------------------------------------------
-# Decisions about the cluster's level, and about nodes that are gone for good.
+# --- feature levels and retired nodes ---------------------------------------------------------------------------------
 
 
 def set_level(context: DecisionContext, body: SetLevel) -> Decision:
-    """Raise the cluster's level by one, and retire the nodes that never come back.
+    """Raise the cluster's feature level by one, and retire the nodes that never come back.
 
-    The controller proposes this only when all other members know the level.
+    The controller proposes this only when all other members know the feature level.
     """
     image = context.image
     if body.level == image.feature_level:
@@ -317,7 +316,10 @@ def set_level(context: DecisionContext, body: SetLevel) -> Decision:
 
 
 def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
-    """Note that all members are sealed. From now on commands of this level are proposed, whoever is silent."""
+    """Note that all members are sealed.
+
+    From now on commands of this feature level are proposed, even if a member is unreachable.
+    """
     image = context.image
     if body.level != image.feature_level:
         return refuse("INVALID_REQUEST", f"the cluster is at level {image.feature_level}")

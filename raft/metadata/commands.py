@@ -55,7 +55,7 @@ class RegisterBroker(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ta
     It gets a broker epoch and is fenced. This is idempotent by incarnation id.
 
     ``unclean`` means that the broker itself knows its last stop was unclean. ``quarantined`` means that its recovery
-    set aside data that was valid before, so it does not count as last known leader either.
+    quarantined data that was valid before, so it does not count as last known leader either.
     """
 
     broker_id: _BrokerId
@@ -153,7 +153,10 @@ class ReplicasOffline(msgspec.Struct, frozen=True, forbid_unknown_fields=True, t
 
 
 class ReplicasReturn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="ReplicasReturn/1"):
-    """Let a running broker copy replicas anew that it has reported as offline. It has set their damaged logs aside."""
+    """Let a running broker copy replicas from scratch that it has reported as offline.
+
+    It has quarantined their damaged logs.
+    """
 
     broker_id: _BrokerId
     broker_epoch: _BrokerEpoch
@@ -238,7 +241,7 @@ class AlterGroupConfigs2(AlterGroupConfigs, frozen=True, forbid_unknown_fields=T
 
 
 class DeleteTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="DeleteTopic/1"):
-    """Delete a topic. Brokers set its data aside."""
+    """Delete a topic. Brokers rename its directories and delete them later."""
 
     topic_id: _TopicId
 
@@ -322,7 +325,7 @@ class SetDrained(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="S
 
 
 class SetLevel(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="SetLevel/1"):
-    """Raise the cluster's level, so that it may use what only the newer release knows.
+    """Raise the cluster's feature level, so that it may use what only the newer release knows.
 
     ``retired`` are nodes that never come back.
     """
@@ -332,7 +335,7 @@ class SetLevel(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="Set
 
 
 class OpenLevel(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="OpenLevel/1"):
-    """Let the cluster use what its level brings, because no older release can start on any member's disk."""
+    """Enable the cluster's feature level, because no older release can start on any member's disk."""
 
     level: Annotated[int, msgspec.Meta(ge=2, le=1_000)]
 

@@ -30,7 +30,7 @@ class ConfigRule(NamedTuple):
     low: int = 0
     high: int = 0
     choices: tuple[str, ...] = ()
-    description: str = ""  # description for users
+    description: str = ""  # shown to users
 
     def validation_error(self, value: str) -> str | None:
         """Return what the value should be, or None if it is valid."""
@@ -142,7 +142,9 @@ _NOT_ABOVE = (("min.compaction.lag.ms", "max.compaction.lag.ms"), ("segment.jitt
 def validation_error(
     configs: Mapping[str, str], rules: Mapping[str, ConfigRule], what: str, level: int = 1
 ) -> str | None:
-    """Return why these configs of a ``what`` ("topic", "broker") are refused by a command of this level, or None."""
+    """Return why these configs of a ``what`` ("topic", "broker") are refused by a command of this feature level, or
+    None.
+    """
     for key, value in sorted(configs.items()):
         rule = rules.get(key)
         if rule is None:

@@ -1,6 +1,6 @@
-"""The configs that topics and brokers have at each level of the cluster.
+"""The configs that topics and brokers have at each feature level of the cluster.
 
-The tables of a level never change once it is released, because commands decide by them.
+The tables of a feature level never change once it is released, because commands decide by them.
 """
 
 import re
@@ -20,8 +20,8 @@ from .config_rules import (
     parsed_double,
 )
 
-# --- queue configs ----------------------------------------------------------------------------------------------------
-# The config of topics that names the groups which must have finished a record before it is deleted.
+# --- retention.groups -------------------------------------------------------------------------------------------------
+# The topic config that names the share groups which must have acknowledged a record before it is deleted.
 
 RETENTION_GROUPS = "retention.groups"
 GROUPS_MAX = 20
@@ -72,7 +72,7 @@ def _rules(what: str) -> dict[str, ConfigRule]:
 SCHEMA_CONFIGS: Mapping[str, ConfigRule] = {**_rules("key"), **_rules("value")}
 
 
-# --- config tables ----------------------------------------------------------------------------------------------------
+# --- tables by feature level ------------------------------------------------------------------------------------------
 
 _REPLICAS = re.compile(r"\A(\*|[0-9]{1,9}:[0-9]{1,9}( *, *[0-9]{1,9}:[0-9]{1,9})*)?\Z")
 _REPLICA = re.compile(r"[0-9]{1,19}:[0-9]{1,19}")
@@ -282,9 +282,9 @@ _LEVEL_3 = ConfigTables(
 """Its rules judge canonical values (config_rules.py)."""
 
 NEWEST_TABLES = _LEVEL_3
-"""The tables of the newest level that this release knows."""
+"""The tables of the newest feature level that this release knows."""
 
 
 def tables_at(level: int) -> ConfigTables:
-    """Return the tables by which a cluster at this level decides."""
+    """Return the tables by which a cluster at this feature level decides."""
     return _LEVEL_1 if level < CONFIG_TABLES_LEVEL else _LEVEL_2 if level < CANONICAL_CONFIGS_LEVEL else _LEVEL_3

@@ -214,7 +214,7 @@ def _choose(
 ) -> _Choice:
     """Choose the leader.
 
-    The ISR is first: the present leader, then in order of preference, and drained or draining members only if there are
+    The ISR is first: the current leader, then in order of preference, and drained or draining members only if there are
     no others. Then come unfenced members of the ELR. If both are empty, it is the last known leader, unless the topic
     forbids that.
     """

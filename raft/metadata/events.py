@@ -97,19 +97,19 @@ class ChangeRecorded(msgspec.Struct, frozen=True, tag="ChangeRecorded/1"):
 
 
 class LevelSet(msgspec.Struct, frozen=True, tag="LevelSet/1"):
-    """The cluster has reached a higher level."""
+    """The cluster has reached a higher feature level."""
 
     level: int
 
 
 class LevelOpened(msgspec.Struct, frozen=True, tag="LevelOpened/1"):
-    """All members are sealed for this level."""
+    """All members are sealed for this feature level."""
 
     level: int
 
 
 class BrokerRetired(msgspec.Struct, frozen=True, tag="BrokerRetired/1"):
-    """A node is gone for good. Its data directory cannot register any more."""
+    """A node is gone permanently. Its data directory cannot register any more."""
 
     broker_id: BrokerId
     directory_id: DirectoryId

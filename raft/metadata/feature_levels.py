@@ -1,7 +1,9 @@
-"""Levels: what all members of a cluster understand. See docs/contributing.md for how to add something behind a level.
+"""Feature levels (like Kafka's metadata.version): what all members of a cluster understand.
 
-A cluster stays at its level until an operator finalizes an upgrade (SetLevel), which raises it by one. Until then every
-node decides and writes exactly what the release that introduced this level does.
+See docs/contributing.md for how to add something behind a feature level.
+
+A cluster stays at its feature level until an operator finalizes an upgrade (SetLevel), which raises it by one. Until
+then every node decides and writes exactly what the release that introduced this feature level does.
 """
 
 from collections.abc import Mapping
@@ -42,23 +44,23 @@ _COMMANDS: Mapping[type, int] = dict.fromkeys(
 
 
 def level_of(body: Body) -> int:
-    """Return the level from which on a cluster knows this kind and version of command.
+    """Return the feature level from which on a cluster knows this kind and version of command.
 
-    Below it, the command is refused with the words of the release that does not know it.
+    Below it, the command is refused with the message of the release that does not know it.
     """
     return _COMMANDS.get(type(body), OLDEST)
 
 
 def level_to_use(image: MetadataImage) -> int:
-    """Return the level whose commands and configs brokers may use.
+    """Return the feature level whose commands and configs brokers may use.
 
-    It rises after the cluster's level, when no older release can start on any member's disk.
+    It rises after the cluster's feature level, when no older release can start on any member's disk.
     """
     return image.open_level
 
 
 def feature_level_error(body: Body, level: int) -> str | None:
-    """Return why a cluster at this level cannot execute a command, and the remedy, or None."""
+    """Return why a cluster at this feature level cannot execute a command, and the remedy, or None."""
     if level_of(body) <= level:
         return None
     return (

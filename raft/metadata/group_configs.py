@@ -1,4 +1,4 @@
-"""Configs of groups (KIP-848, KIP-932, KIP-1071), from level 2 on: legal values, and decisions to change them.
+"""Configs of groups (KIP-848, KIP-932, KIP-1071), from feature level 2 on: legal values, and decisions to change them.
 
 Messages are results and so part of the replicated state.
 """
@@ -114,7 +114,7 @@ NEWEST_GROUP_CONFIGS: Mapping[str, ConfigRule] = {
 
 
 def group_configs_at(level: int) -> Mapping[str, ConfigRule]:
-    """Return the rules by which a cluster at this level decides."""
+    """Return the rules by which a cluster at this feature level decides."""
     return GROUP_CONFIGS if level < CANONICAL_CONFIGS_LEVEL else NEWEST_GROUP_CONFIGS
 
 

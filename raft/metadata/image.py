@@ -42,7 +42,7 @@ class Listener(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
 
     name: Annotated[str, msgspec.Meta(min_length=1, max_length=32)]  # the protocol, such as KAFKA
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
-    # "": the host name that the client already uses for the answering broker
+    # "": the host name that the client already uses for the responding broker
     host: Annotated[str, msgspec.Meta(max_length=255)] = ""
 
 
@@ -69,7 +69,7 @@ class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def failure_domain(self) -> str | BrokerId:
-        """The name that only the brokers of one machine share. Replicas of a partition are in different places."""
+        """The machine's name, or the broker id if it shares no machine. A partition has at most one replica in each."""
         return self.machine or self.broker_id
 
     @property
@@ -148,7 +148,7 @@ class Topic(msgspec.Struct, frozen=True):
 
 
 class ResultWindow(msgspec.Struct, frozen=True):
-    """Results of one broker epoch's latest requests, so that a retry is answered and not executed again."""
+    """Results of one broker epoch's latest requests, so that a retry gets the same result and is not executed again."""
 
     broker_epoch: BrokerEpoch
     highest: int  # highest sequence executed
@@ -170,9 +170,10 @@ class MetadataImage(msgspec.Struct, frozen=True):
     changes: Mapping[str, bytes] = MappingProxyType({})  # results by the ids of clients' changes, oldest first
     # by broker number or ALL_BROKERS; only explicitly set ones
     broker_configs: Mapping[str, dict[str, str]] = MappingProxyType({})
-    retired: frozenset[DirectoryId] = frozenset()  # data directories of decommissioned nodes, from level 2 on
+    retired: frozenset[DirectoryId] = frozenset()  # data directories of decommissioned nodes, from feature level 2 on
     group_configs: Mapping[str, dict[str, str]] = MappingProxyType({})  # by group id; only explicitly set ones
-    open_level: int = 1  # the level whose commands may be proposed; below feature_level until all members are sealed
+    # the feature level whose commands may be proposed; below feature_level until all members are sealed
+    open_level: int = 1
     security: Security = NO_SECURITY
     quotas: Quotas = NO_QUOTAS
 
@@ -219,8 +220,8 @@ def min_insync(configs: Mapping[str, str], replication_factor: int, defaults: Ma
 def rules_of(partition: Partition, configs: Mapping[str, str], defaults: Mapping[str, str]) -> Rules:
     """Return a partition's rules, from its topic's configs and those of all brokers.
 
-    If a reassignment changes the number of replicas, the smaller number counts, so that asking for more replicas never
-    stops writes to the present ones.
+    If a reassignment changes the number of replicas, the smaller number counts, so that requesting more replicas never
+    stops writes to the current ones.
     """
     goal = min_insync(configs, len(partition.target), defaults)
     factor = min(len(partition.target), len(partition.settled)) if partition.reassigning else 0

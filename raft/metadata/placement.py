@@ -33,7 +33,7 @@ def load_of(partitions: Iterable[tuple[BrokerId, ...]]) -> Load:
 
 
 def count_machines(brokers: Mapping[BrokerId, Broker]) -> int:
-    """Return on how many machines these brokers are. So many replicas are possible."""
+    """Return on how many machines these brokers are. That is the largest replication factor."""
     return len({broker.failure_domain for broker in brokers.values()})
 
 
@@ -128,10 +128,9 @@ def _mix(seed: int, partition: int, broker: int) -> int:
 
 
 # --- replica index ----------------------------------------------------------------------------------------------------
-# The replicas of an image by broker, so that no command has to look at every partition of the cluster.
+# The replicas of an image by broker, so that no command has to scan every partition of the cluster.
 #
-# All of this follows from the image's topics. So it is in no snapshot and no digest, and can be counted anew at any
-# time.
+# All of this follows from the image's topics. So it is in no snapshot and no digest, and can be recomputed at any time.
 
 
 class ReplicaIndex:

@@ -1,4 +1,4 @@
-"""Decisions that operators ask for: reassignment (KIP-455), leader elections (KIP-460) and drained brokers.
+"""Decisions on operators' requests: reassignment (KIP-455), leader elections (KIP-460) and drained brokers.
 
 A reassignment adds replicas, lets them catch up, and then removes the old ones. Until then a partition's replicas are
 the target, followed by those that will be removed. The election rules (``election.settle``) complete the reassignment

@@ -1,7 +1,7 @@
 """The metadata with which a recovered quorum begins (pure functions).
 
-The old quorum may have given out numbers that this copy of the metadata does not know, and may have changed in-sync
-sets since. So all numbers rise by a leap, and no partition has a leader or an in-sync replica.
+The old quorum may have assigned numbers that this copy of the metadata does not know, and may have changed ISRs since.
+So all numbers are raised by a large margin, and no partition has a leader or an in-sync replica.
 """
 
 from msgspec.structs import replace
@@ -62,5 +62,5 @@ def _without_leader(partition: Partition) -> Partition:
 
 
 def _highest_id(image: MetadataImage) -> BrokerId:
-    """Return an id above all that may have been given out. New nodes get higher ones, since ids only rise."""
+    """Return an id above all that may have been assigned. New nodes get higher ones, since ids only rise."""
     return BrokerId(max([0, *image.node_ids.values(), *image.brokers]) + NODE_IDS_LEAP)

@@ -19,13 +19,13 @@ class Registered(msgspec.Struct, frozen=True, tag="Registered"):
 
 
 class NodeIdAssigned(msgspec.Struct, frozen=True, tag="NodeIdAssigned"):
-    """The node id that belongs to a data directory for good."""
+    """The node id that belongs to a data directory permanently."""
 
     node_id: BrokerId
 
 
 class TopicCreation(msgspec.Struct, frozen=True, tag="TopicCreation"):
-    """The topic's present state. ``created`` is False if an auto-creation found an existing topic."""
+    """The topic's current state. ``created`` is False if an auto-creation found an existing topic."""
 
     name: str
     topic_id: TopicId

@@ -71,13 +71,13 @@ MAX_PRODUCER_ID = 2**62
 UNKNOWN_COMMAND = "these bytes are no command of this version"
 
 Observer = Callable[[MetadataImage, Sequence[Event]], None]
-"""Called with the new image and the events that made it, in the same step. It must not raise."""
+"""Called with the new image and the events that produced it, in the same step. It must not raise."""
 
 
 def decide(image: MetadataImage, index: int, command: Command, replicas: ReplicaIndex | None = None) -> Decision:
     """Return the changes and the result of a command at a Raft index. It reads only its arguments.
 
-    ``replicas`` is the index of the image's replicas; without it they are counted anew.
+    ``replicas`` is the index of the image's replicas; without it they are recomputed.
 
     If a requester repeats a sequence, it gets the first result, and nothing changes. A sequence older than its result
     window is refused as STALE, and one of another broker epoch as STALE_BROKER_EPOCH.
@@ -115,13 +115,13 @@ class MetadataStateMachine:
 
     def __init__(self, image: MetadataImage | None = None, observer: Observer | None = None) -> None:
         self.image = empty_image() if image is None else image
-        self.digest: ImageDigest | None = None  # digest of the first image in the present thousand of commands
+        self.digest: ImageDigest | None = None  # digest of the first image in the current thousand of commands
         self._observer = observer
         self._replicas = ReplicaIndex(self.image.topics)
 
     @property
     def replicas(self) -> ReplicaIndex:
-        """The index of the present image's replicas. After a snapshot they are counted anew."""
+        """The index of the current image's replicas. After a snapshot they are recomputed."""
         if self._replicas.topics is not self.image.topics:
             self._replicas = ReplicaIndex(self.image.topics)
         return self._replicas
@@ -145,7 +145,7 @@ class MetadataStateMachine:
         return encode_result(decision.result)
 
     def restore(self, image: MetadataImage) -> None:
-        """Replace the present image by a snapshot's. The observer gets no events for it."""
+        """Replace the current image by a snapshot's. The observer gets no events for it."""
         self.image = image
         if self._observer is not None:
             self._observer(image, ())

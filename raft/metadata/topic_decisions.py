@@ -26,7 +26,7 @@ from .recovered_image import first_epoch
 from .results import Done, PartitionCreation, TopicCreation
 from .topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
-# --- topic rules ------------------------------------------------------------------------------------------------------
+# --- limits -----------------------------------------------------------------------------------------------------------
 # The limits of topics, and the configs that CreateTopic/1 accepts.
 #
 # They are part of decisions, so changes need a new command version. Messages are results and so part of the replicated
@@ -65,7 +65,7 @@ def version_1_configs_error(configs: Mapping[str, str]) -> str | None:
     return None
 
 
-# --- topic decisions --------------------------------------------------------------------------------------------------
+# --- decisions --------------------------------------------------------------------------------------------------------
 
 _Replicas = tuple[tuple[BrokerId, ...], ...]
 

@@ -1,13 +1,13 @@
-"""The levels that a release knows, as nodes tell them to each other.
+"""The range of feature levels that a release supports, which nodes exchange.
 
-A level is what all members of a cluster understand. This release knows all levels from the first on.
+A cluster's feature level is what all its members understand. This release supports all from the first on.
 """
 
 from typing import NamedTuple
 
 
 class SupportedLevels(NamedTuple):
-    """The lowest and the highest level that a release knows."""
+    """The lowest and the highest feature level that a release knows."""
 
     oldest: int = 1
     newest: int = 1
@@ -16,7 +16,7 @@ class SupportedLevels(NamedTuple):
         return str(self.oldest) if self.oldest == self.newest else f"{self.oldest} to {self.newest}"
 
     def compatibility_error(self, cluster: int) -> str | None:
-        """Return why a node of this release cannot be in a cluster at the level ``cluster``, and the remedy."""
+        """Return why a node of this release cannot be in a cluster at the feature level ``cluster``, and the remedy."""
         if self.newest < cluster:
             return (
                 f"its release knows only level {self}, but the cluster is at level {cluster}. "
@@ -31,6 +31,6 @@ class SupportedLevels(NamedTuple):
 
 
 FIRST = SupportedLevels()
-"""The levels of the first release, which does not tell them."""
+"""The levels of the first release, which does not send them."""
 KNOWN = SupportedLevels(1, 3)
 """The levels of this release."""

@@ -11,8 +11,8 @@
 
 Both nonces are new, and the proof covers both hellos. So a recorded handshake, or a part of another one, is not valid.
 The proof covers the identities, not the data sent afterwards; protecting that needs TLS. Each hello has the server's
-certificate as its side sees it, so nobody can relay a handshake from one TLS connection to another. Without a secret
-(None) proofs are empty, and both sides must be without one.
+certificate as its side sees it, so an attacker cannot relay a handshake from one TLS connection to another. Without a
+secret (None) proofs are empty, and both sides must be without one.
 
 The classes ``ClientHandshake`` and ``ServerHandshake`` only process bytes; ``introduce`` and ``accept`` run them over a
 WebSocket.
@@ -33,7 +33,7 @@ from .identity import Acknowledged, accepted, cluster_mismatch
 from .session import has_proved
 
 StreamPurpose: TypeAlias = Literal["raft", "control", "replica", "transaction", "client"]
-"""The purposes of streams. The first release does not know the last two, so they are used from level 2 on."""
+"""The purposes of streams. The first release does not know the last two, so they are used from feature level 2 on."""
 
 WRONG_SECRET = "OTTLA-WRONG-SECRET"
 WRONG_CLUSTER = "OTTLA-WRONG-CLUSTER"
@@ -84,10 +84,10 @@ class HandshakeRefused(ConnectionError):
 
 
 class PeerIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's identity: its id, its cluster, its data directory, and the present run of its process.
+    """A node's identity: its id, its cluster, its data directory, and the current run of its process.
 
-    ``cluster_id`` includes the quorum's generation (identity.py). ``host`` and ``port`` are the address at which
-    other nodes reach it. The first release does not send them.
+    ``cluster_id`` includes the quorum's generation (identity.py). ``host`` and ``port`` are the address at which other
+    nodes reach it. The first release does not send them.
     """
 
     node_id: Annotated[int, msgspec.Meta(ge=1, le=2**31 - 1)]
@@ -148,7 +148,7 @@ def _decode(data: bytes, wanted: type[_T]) -> _T:
 
 
 def refusal(refused: HandshakeRefused) -> bytes:
-    """Return the frame that tells the other side about the refusal."""
+    """Return the frame that notifies the other side of the refusal."""
     return _ENCODE(_Refused(refused.code, refused.message))
 
 
@@ -302,7 +302,7 @@ class ClientHandshake:
 
     ``expected`` is the node id that the peer must have, and ``directories`` has the data directory of each node. A peer
     whose release does not know ``cluster_level`` is refused. ``certificate`` is the SHA-256 of the server's certificate
-    on this connection, or b"" without TLS. ``acknowledged`` reminds a voter of its last answer to this leader.
+    on this connection, or b"" without TLS. ``acknowledged`` reminds a voter of its last response to this leader.
     """
 
     def __init__(

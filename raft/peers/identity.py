@@ -1,4 +1,4 @@
-"""The secret that the nodes of a cluster share."""
+"""How nodes identify their cluster and each other: the cluster secret, the quorum's generation, and duplicate nodes."""
 
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
@@ -26,14 +26,14 @@ def accepted(secret: bytes | None) -> tuple[bytes | None, ...]:
 
 
 # --- generation -------------------------------------------------------------------------------------------------------
-# The generation of a cluster's quorum. It rises when a person begins a new quorum after a majority was lost.
+# The generation of a cluster's quorum. It rises when an operator begins a new quorum after a majority was lost.
 #
-# Nodes of different generations must not hear each other: the old quorum may still exist on disks that return. So the
+# Nodes of different generations must not communicate: the old quorum may still exist on disks that return. So the
 # generation is a part of the name by which nodes call their cluster, and each side refuses every other name.
 
 
 class Generation(NamedTuple):
-    """Number of recoveries so far, and a random tag, which tells two recoveries with the same number apart."""
+    """Number of recoveries so far, and a random tag, which distinguishes two recoveries with the same number."""
 
     number: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
     tag: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{0,16}\Z")] = ""
@@ -76,7 +76,7 @@ RUNS_KEPT = 8
 
 
 class Acknowledged(NamedTuple):
-    """A voter has told its leader in ``term`` that an entry, and all before it, are on its disk."""
+    """A voter's acknowledgement to its leader in ``term`` that an entry, and all before it, are on its disk."""
 
     term: int
     entry_index: int
@@ -96,11 +96,11 @@ class _Run:
 class DuplicateNodeDetector:
     """Finds two processes that run as one node. Times are monotonic seconds, given by the caller.
 
-    A process that ends never speaks again. So if one speaks before and after another one, both run.
+    A process that ends never connects again. So if one connects before and after another one, both run.
     """
 
     def __init__(self) -> None:
-        self._runs: dict[int, dict[str, _Run]] = {}  # by node and incarnation; the last one has spoken last
+        self._runs: dict[int, dict[str, _Run]] = {}  # by node and incarnation; the last one has connected last
 
     def has_twin(self, node_id: int, incarnation: str, began: float, ended: float) -> bool:
         """Note a complete handshake. Returns whether another process runs as the same node now."""

@@ -1,9 +1,9 @@
 """Sends HTTP requests to other nodes, by TLS if the cluster uses that.
 
-While a cluster is being secured, not all nodes answer TLS yet. Such a node gets plain text, and a warning is logged.
+While a cluster is being secured, not all nodes support TLS yet. Such a node gets plain text, and a warning is logged.
 
-Proofs of the cluster's secret could be relayed by somebody between two nodes who speaks TLS with one of them, and plain
-text with the other. So a request with a nonce also has a proof that it was sent by TLS.
+Proofs of the cluster's secret could be relayed by a man in the middle who speaks TLS with one of them, and plain text
+with the other. So a request with a nonce also has a proof that it was sent by TLS.
 """
 
 import asyncio
@@ -54,14 +54,14 @@ def prove_tls(secret: bytes | None, nonce: str) -> str:
 
 
 def is_relayed(secret: bytes | None, nonce: str, shown: str, *, has_tls: bool) -> bool:
-    """Return whether a request came by TLS, but was not sent by TLS: somebody is between the nodes."""
+    """Return whether a request came by TLS, but was not sent by TLS: there is a man in the middle."""
     return has_tls and not proves(shown, secret, "sent by TLS", nonce)
 
 
 # --- session ----------------------------------------------------------------------------------------------------------
 
 PLAIN_S = 10.0
-"""A node that answered no TLS is asked without it for this time."""
+"""A node that failed the TLS handshake is contacted in plain text for this long."""
 TRY_S = 2.0
 HEALTH_PATH = "/health/live"
 TLS_REQUIRED = "only TLS"
@@ -79,7 +79,7 @@ class PeerTls(Protocol):
 
     @property
     def may_fall_back(self) -> bool:
-        """Whether plain text is allowed if a node answers no TLS."""
+        """Whether plain text is allowed if a node does not support TLS."""
         ...
 
     async def demanded(self) -> bool:
@@ -100,7 +100,7 @@ class PeerSession:
         return PeerRequest(self._send(url, options))
 
     async def tls_problem(self, host: str, port: int) -> str:
-        """Return why a node does not answer TLS, or "" if it does."""
+        """Return why a node does not accept TLS, or "" if it does."""
         context = None if self._tls is None else self._tls.context()
         if context is None:
             return "this node uses no TLS"
@@ -185,8 +185,8 @@ async def read_body(content: aiohttp.StreamReader, most: int) -> bytes:
     return bytes(body)
 
 
-# --- proved -----------------------------------------------------------------------------------------------------------
-# Tells the port of a request that its sender has proved the cluster's secret.
+# --- authenticated connections ----------------------------------------------------------------------------------------
+# Notifies the listener that a request's sender has proved the cluster secret.
 
 _callback: ContextVar[Callable[[], None]] = ContextVar("callback", default=lambda: None)
 
@@ -197,5 +197,5 @@ def when_proved(callback: Callable[[], None]) -> None:
 
 
 def has_proved() -> None:
-    """Note that the sender of the present request has proved the secret."""
+    """Note that the sender of the current request has proved the secret."""
     _callback.get()()

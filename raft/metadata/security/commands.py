@@ -1,4 +1,7 @@
-"""Commands that change users, ACLs and tokens, from level 2 on. See ../commands.py for the rules of all commands."""
+"""Commands that change users, ACLs and tokens, from feature level 2 on.
+
+See ../commands.py for the rules of all commands.
+"""
 
 from typing import Annotated
 
@@ -9,13 +12,13 @@ from .state import AclEntry, AclFilter, Credential, Mechanism, Mode, QuotaChange
 AT_ONCE = 250
 """Limit for the users or ACL entries that one command changes. Even the longest ones then fit into a control frame."""
 FILTERS_AT_ONCE = 10
-"""Limit for the filters of one command. Each may have to look at all entries."""
+"""Limit for the filters of one command. Each may have to scan all entries."""
 
 
 class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A change to one user.
 
-    ``known`` tells whether the user must exist already; None means that both is fine.
+    ``known`` is whether the user must exist already; None means that either is accepted.
     """
 
     name: UserName
@@ -48,7 +51,7 @@ class CreateAcls(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="C
 
 
 class DeleteAcls(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="DeleteAcls/1"):
-    """Remove the first entries that one of the filters selects. The result tells whether there are more."""
+    """Remove the first entries that one of the filters selects. The result shows whether there are more."""
 
     filters: Annotated[tuple[AclFilter, ...], msgspec.Meta(max_length=FILTERS_AT_ONCE)]
 

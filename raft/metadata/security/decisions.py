@@ -1,4 +1,8 @@
-"""Passes each command about users, ACLs and tokens to its decision."""
+"""Decisions about users, ACLs, tokens, quotas and the security mode.
+
+Messages are results and so part of the replicated state. They quote names in ASCII, because Python releases differ in
+what they escape otherwise.
+"""
 
 import re
 from itertools import islice
@@ -21,11 +25,7 @@ from .commands import (
 from .events import AclsChanged, ModeChanged, QuotasChanged, SecurityEvent, TokensChanged, UsersChanged
 from .state import QUOTAS_MAX, AclEntry, Credential, QuotaEntity, Security, Token, User, selected, validation_error
 
-# --- acl decisions ----------------------------------------------------------------------------------------------------
-# Decisions about ACL entries.
-#
-# Messages are results and so part of the replicated state. Names are printed in ASCII, because Python releases differ
-# in what they escape otherwise.
+# --- ACLs -------------------------------------------------------------------------------------------------------------
 
 ACLS_MAX = 10_000
 CLUSTER = "kafka-cluster"
@@ -64,20 +64,18 @@ def delete_acls(context: DecisionContext, body: DeleteAcls) -> Decision:
     return Decision([AclsChanged(removed=removed)] if removed else [], AclsDeleted(removed, len(found) > len(removed)))
 
 
-# --- mode decisions ---------------------------------------------------------------------------------------------------
-# Decides about the mode. Messages are results and so part of the replicated state.
+# --- security mode ----------------------------------------------------------------------------------------------------
 
 
 def set_mode(context: DecisionContext, body: SetMode) -> Decision:
-    """Set the mode. Mode ``on`` needs a super user, since otherwise nobody could manage the cluster."""
+    """Set the mode. Mode ``on`` needs a super user, since otherwise no user could manage the cluster."""
     security = context.image.security
     if body.mode in ("on", "on-tls") and not any(user.is_super for user in security.users.values()):
         return refuse("INVALID_REQUEST", "there is no super user, who could manage the cluster in mode on")
     return Decision([] if body.mode == security.mode else [ModeChanged(body.mode)], Done())
 
 
-# --- quota decisions --------------------------------------------------------------------------------------------------
-# Decisions about quotas. Messages are results and so part of the replicated state.
+# --- quotas -----------------------------------------------------------------------------------------------------------
 
 
 def alter_quotas(context: DecisionContext, body: AlterQuotas) -> Decision:
@@ -103,8 +101,7 @@ def alter_quotas(context: DecisionContext, body: AlterQuotas) -> Decision:
     return Decision(events, QuotasAltered(tuple(failed)))
 
 
-# --- token decisions --------------------------------------------------------------------------------------------------
-# Decisions about tokens. Messages are results and so part of the replicated state.
+# --- tokens -----------------------------------------------------------------------------------------------------------
 
 TOKENS_MAX = 10_000
 
@@ -129,12 +126,11 @@ def remove_tokens(context: DecisionContext, body: RemoveTokens) -> Decision:
     return Decision([TokensChanged(dict.fromkeys(known))] if known else [], Done())
 
 
-# --- user decisions ---------------------------------------------------------------------------------------------------
-# Decisions about users. Messages are results and so part of the replicated state.
+# --- users ------------------------------------------------------------------------------------------------------------
 
 USERS_MAX = 10_000
 RESERVED_NAMES = frozenset({"*", "ANONYMOUS"})
-"""In ACLs these names stand for everybody, and for clients that have not logged in."""
+"""In ACLs these names stand foreverybody, and for clients that have not logged in."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _KEY_BYTES = {"SCRAM-SHA-256": 32, "SCRAM-SHA-512": 64}
 
@@ -217,7 +213,7 @@ def _without_tokens(security: Security, removed: set[str]) -> list[SecurityEvent
     return [TokensChanged(dict.fromkeys(theirs))] if theirs else []
 
 
-# --- decisions --------------------------------------------------------------------------------------------------------
+# --- dispatch ---------------------------------------------------------------------------------------------------------
 
 
 def decide_security(context: DecisionContext, body: SecurityCommand, now_ms: int) -> Decision:

@@ -1,4 +1,4 @@
-"""Users, ACL entries and tokens, as every node has them in its metadata image.
+"""Users, ACL entries, tokens and quotas, as every node has them in its metadata image.
 
 No password is stored, nor anything from which one could log in: a credential can only check a password.
 """
@@ -144,8 +144,7 @@ def restored(found: StoredSecurity | None) -> Security:
     return Security(found.mode, dict(found.users), frozenset(found.acls), dict(found.tokens))
 
 
-# --- hidden -----------------------------------------------------------------------------------------------------------
-# Leaves credentials out of what is printed.
+# --- redaction of credentials -----------------------------------------------------------------------------------------
 
 HIDDEN = "[hidden]"
 _SECRETS = frozenset({"salt", "stored_key", "server_key"})
@@ -209,7 +208,7 @@ def applies_to(entry: AclEntry, name: str) -> bool:
 def selected(acls: AbstractSet[AclEntry], wanted: AclFilter) -> list[AclEntry]:
     """Return the entries that a filter selects, in no particular order.
 
-    A filter without None selects one entry at most, so the others are not looked at.
+    A filter without None selects one entry at most, so the others are not scanned.
     """
     fields = msgspec.structs.astuple(wanted)
     if None not in fields and wanted.pattern_type != "match":
@@ -251,7 +250,7 @@ class QuotaChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def validation_error(change: QuotaChange) -> str | None:
-    """Return why a change is refused, or None. The words are part of the replicated state."""
+    """Return why a change is refused, or None. The message is part of the replicated state."""
     types = [kind for kind, _ in change.entity]
     if types not in (["user"], ["client-id"], ["client-id", "user"], ["ip"]):
         return "a quota is for a user, a client id, both, or an IP address"

@@ -148,7 +148,7 @@ class Watched:
             self.known,
             self.run_blocking,
             query_all=self.ask,
-            on_done=self.tell,
+            notify=self.tell,
             silent=lambda: ["c:1"],
             has_leader=lambda: True,
             followed=self.followed.append,

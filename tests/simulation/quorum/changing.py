@@ -224,7 +224,7 @@ class ChangingWorld(QuorumWorld):
             handler.known,
             lambda call: self.loop.run_in_executor(None, call),
             query_all=look_around,
-            on_done=lambda addresses: handler.query_nodes(plain, addresses),
+            notify=lambda addresses: handler.query_nodes(plain, addresses),
             silent=silent,
             has_leader=lambda: seat.leader_id is not None,
             followed=lambda _: None if failed.done() else failed.set_result(FollowsAnother()),
