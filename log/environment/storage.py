@@ -201,7 +201,7 @@ class SystemFile:
         return data
 
     def piece(self, position: int, size: int) -> Content:
-        """Return a FileRegion. After one has failed, the bytes are read at once, so that an error reaches the caller."""
+        """Return a FileRegion. After one has failed, the bytes are read at once, so that the caller gets errors."""
         self._lend()
         self._lent_to = max(self._lent_to, position + size)
         piece = FileRegion(self, position, size)

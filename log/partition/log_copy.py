@@ -63,7 +63,7 @@ class FileList(NamedTuple):
 
 
 class FileGone(Exception):
-    """A file of the list is missing or too short. That is no damage if the log has changed since the list was created."""
+    """A file of the list is missing or too short. That is no damage if the log has changed after the listing."""
 
     def __init__(self, name: str, file: SegmentFile) -> None:
         super().__init__(name)

@@ -238,7 +238,7 @@ class PartitionLog:
         return segment.read(offset, max_bytes, upper_bound)
 
     def read_zero_copy(self, offset: Offset, max_bytes: int, upper_bound: Offset) -> Content:
-        """Return the same as ``read``, but large results as a FileRegion, for a caller that only forwards the batches."""
+        """Return the same as ``read``, but large results as a FileRegion, for a caller that only sends them."""
         if not self.log_start_offset <= offset < upper_bound <= self.log_end_offset:
             return self.read(offset, max_bytes, upper_bound)
         active = self._segments.active

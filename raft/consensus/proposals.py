@@ -46,7 +46,7 @@ class QuorumSettings(msgspec.Struct, frozen=True, kw_only=True):
     election_min_s: float = 0.5
     election_max_s: float = 1.0
     propose_timeout_s: float = 5.0
-    hand_over_s: float = 0.5  # how long a stopping leader waits for a successor
+    transfer_timeout_s: float = 0.5  # how long a stopping leader waits for a successor
     compaction: CompactionSettings = CompactionSettings()  # in entries and bytes
 
 
@@ -125,7 +125,7 @@ class OpenProposals:
             async with asyncio.timeout(self._timeout_s if timeout_s is None else timeout_s):
                 outcome = await asyncio.shield(shared)
         except TimeoutError:
-            raise QuorumUnavailable("a majority of the voters did not answer in time") from None
+            raise QuorumUnavailable("a majority of the voters did not respond in time") from None
         if outcome.error != FAIL_REASON.SUCCESS:
             raise QuorumUnavailable("this node is no longer the quorum's leader")
         return outcome.index

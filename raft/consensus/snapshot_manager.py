@@ -144,7 +144,7 @@ class SnapshotManager:
         await self._run_blocking(lambda: record_role(self._directory, self._storage, takes_part=True))
 
     async def leave(self, *, went_back: bool) -> None:
-        """Record durably that this node has become an observer. Its log stays, because its term and vote still count."""
+        """Record durably that this node is an observer now. Its log stays, because its term and vote still count."""
         await self._run_blocking(
             lambda: record_role(self._directory, self._storage, takes_part=False, went_back=went_back)
         )

@@ -118,7 +118,7 @@ class SnapshotFetcher:
                 timeout=aiohttp.ClientTimeout(total=PIECE_TIMEOUT_S),
             ) as response:
                 if response.status != 206:
-                    raise TransferFailed(f"{url} answered with HTTP status {response.status}")
+                    raise TransferFailed(f"{url} responded with HTTP status {response.status}")
                 piece = await read_body(response.content, PIECE_BYTES)
                 shown = response.headers.get(PROOF_HEADER, "")
         except (BodyTooLarge, aiohttp.ClientError, OSError, TimeoutError) as error:

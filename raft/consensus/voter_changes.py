@@ -121,15 +121,15 @@ class VoterChanges(Compaction):
         reason = self.voters.transition_error(wanted)
         if reason is not None:
             return reason
-        answering = self.responsive_nodes()
+        responsive = self.responsive_nodes()
         for node_id in wanted.keys() - self.voters.keys():
             missing = self.behind(node_id)
             if missing is None or missing > BEHIND_MAX:
                 return f"n{node_id} does not have the log yet"
-            if node_id not in answering:
+            if node_id not in responsive:
                 return f"n{node_id} does not answer"
-        if not wanted.is_majority(answering):
-            silent = ", ".join(f"n{node_id}" for node_id in wanted if node_id not in answering)
+        if not wanted.is_majority(responsive):
+            silent = ", ".join(f"n{node_id}" for node_id in wanted if node_id not in responsive)
             return f"OTTLA-QUORUM-UNSAFE: too few of the new voters answer; {silent} are silent"
         return None
 

@@ -213,7 +213,7 @@ class Segments:
             if release_ballast(self._storage, self._directory.parent.parent):  # the node's data directory
                 log.warning(f"the disk is full, so the ballast file was deleted to write {segment.path}")
                 return self.append(record, synced)
-            raise WalFull(f"the disk has no room for {len(data)} bytes in {segment.path}; free some space") from error
+            raise WalFull(f"the disk has no space for {len(data)} bytes in {segment.path}; free some space") from error
         segment.note(record)
         return segment.end
 
@@ -235,7 +235,7 @@ class Segments:
             if error.errno not in _NO_SPACE:
                 raise
             self._storage.remove(_temporary(path))
-            raise WalFull(f"the disk has no room for {path}; free some space") from error
+            raise WalFull(f"the disk has no space for {path}; free some space") from error
         segment = self._add(number, file)
         segment.named = False
         segment.note(head)

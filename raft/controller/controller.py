@@ -231,7 +231,7 @@ class Controller:
             self._voter_manager.poll(image, self._sessions, self._levels, now)
 
     def _open_level(self, image: MetadataImage) -> None:
-        """Propose to enable the feature level once all members are sealed against downgrades, one proposal at a time."""
+        """Propose to enable the feature level once all members are sealed, with one proposal at a time."""
         body = self._levels.opening(image)
         if body is not None and _CLUSTER not in self._proposing:
             self._start(self._proposing, _CLUSTER, partial(self._propose, body))

@@ -315,7 +315,7 @@ async def form(
         alone = (Voter(1, host, port, identity.directory_id),)
         return await _become(handler, WriteVoters(alone, 1, KNOWN.newest), run_blocking)
     handler.local = replace(handler.local, address=f"{host.lower()}:{port}")
-    said: tuple[str, ...] = ()
+    reported: tuple[str, ...] = ()
     poll_s = POLL_FIRST_S
     while True:
         match await _query_all(handler, session):
@@ -326,9 +326,9 @@ async def form(
             case (WriteVoters() | AdoptVoters()) as decision:
                 return await _become(handler, decision, run_blocking)
             case Wait(waiting_for):
-                if waiting_for != said:
+                if waiting_for != reported:
                     report("waiting for " + ", ".join(waiting_for) + _absence(handler, host, port))
-                    said, poll_s = waiting_for, POLL_FIRST_S
+                    reported, poll_s = waiting_for, POLL_FIRST_S
         poll_s = await _pause(handler, poll_s)
 
 

@@ -279,7 +279,7 @@ class DowngradeGuard:
             self._risen.set()
 
     async def run(self) -> None:
-        """Seal the directory whenever the feature level has risen, until cancelled. Raises OSError if the disk fails."""
+        """Seal the directory whenever the feature level rises, until cancelled. Raises OSError if the disk fails."""
         while True:
             await self._risen.wait()
             self._risen.clear()

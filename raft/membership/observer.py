@@ -95,7 +95,7 @@ class MetadataObserver:
         self._last = FIRST_ENTRY if position is None else position.entry
         self._view = LeaderAndTerm(0, 0)
         self._commit_index = 0
-        self._timeout = _Patience()
+        self._timeout = _LagTimer()
         self._heard_at = clock.monotonic()
         self._silent = 0  # voters that failed since the last response
         # Start with different voters, so that observers are spread over them.
@@ -159,7 +159,7 @@ class MetadataObserver:
 
     async def _follow(self, url: str) -> None:
         """Follow one voter until that fails. Raises an exception with the reason."""
-        self._timeout = _Patience()
+        self._timeout = _LagTimer()
         while True:
             response = await self._tail_client.fetch(url, self._last, self._view)
             self._heard_at, self._silent = self._clock.monotonic(), 0
@@ -307,7 +307,7 @@ class MetadataObserver:
         return self._last.index
 
 
-class _Patience(msgspec.Struct):
+class _LagTimer(msgspec.Struct):
     """A timer that detects a voter that is behind the quorum or has no leader.
 
     ``aim`` is a commit index learned at ``since``.

@@ -38,7 +38,7 @@ class TailFailed(Exception):
 
 
 class TailClient:
-    """The observer's client, which fetches committed entries from voters through ``session``, which stays the caller's."""
+    """The client that fetches committed entries from voters through ``session``, which stays the caller's."""
 
     def __init__(self, session: PeerSession, secret: bytes | None, cluster_id: str, rng: RandomSource) -> None:
         self._session = session
@@ -68,7 +68,7 @@ class TailClient:
         except (BodyTooLarge, aiohttp.ClientError, OSError, TimeoutError) as error:
             raise TailFailed(f"{url}: {type(error).__name__} {error}") from error
         if response.status not in (200, 409):
-            raise TailFailed(f"{url} answered with HTTP status {response.status}: {body[:100]!r}")
+            raise TailFailed(f"{url} responded with HTTP status {response.status}: {body[:100]!r}")
         if not proves(shown, self._secret, "tail-answer", nonce, response.status, body):
             raise TailFailed(
                 f"{url} sent no valid proof; check that it belongs to this cluster and has the same secret"
@@ -78,7 +78,7 @@ class TailClient:
         try:
             return DECODE(body)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise TailFailed(f"{url} sent an invalid answer: {error}") from error
+            raise TailFailed(f"{url} sent an invalid response: {error}") from error
 
 
 # --- the voter's handler ----------------------------------------------------------------------------------------------

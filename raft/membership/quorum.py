@@ -244,7 +244,7 @@ class MetadataQuorum:
     async def _transfer_leadership(self) -> None:
         assert self._core is not None
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._settings.hand_over_s):
+            async with asyncio.timeout(self._settings.transfer_timeout_s):
                 while self._core.is_leader and len(self.voters) > 1 and not self._ended:
                     self._core.transfer_leadership()
                     await asyncio.sleep(self._settings.heartbeat_s / 4)

@@ -260,7 +260,9 @@ class RecoveryHandler:
     async def _begin(self, begin: Callable[[BeginRecovery], Awaitable[Survivor]], policy: BeginRecovery) -> Survivor:
         expected, self._challenge = self._challenge, ""
         if policy.challenge != expected:
-            raise RecoveryRefused("somebody has tried this since you looked. Look again, and repeat it if needed")
+            raise RecoveryRefused(
+                "another recovery was attempted since your query. Check the nodes again, and repeat it if needed"
+            )
         return await begin(policy)
 
     def _proved(self, status: int, query: _Ask, body: bytes) -> web.Response:

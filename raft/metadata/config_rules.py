@@ -66,38 +66,42 @@ UNCLEAN = "unclean.recovery"
 
 TOPIC_CONFIGS: Mapping[str, ConfigRule] = {
     "cleanup.policy": _choice(
-        "delete compact", "delete what is old, keep only each key's newest record, or both", "list"
+        "delete compact", "delete old segments, compact to each key's newest record, or both", "list"
     ),
-    "compression.type": _choice("producer", "batches rest as their producer compressed them"),
-    "delete.retention.ms": _long(_DAY_MS, 0, "how long a tombstone stays after the cleaning that met it first"),
-    "file.delete.delay.ms": _long(60_000, 0, "how long a file out of use keeps its bytes"),
-    "flush": _choice("os ack", "ack: a record counts once it is on the platter; os: once it is in the page cache"),
-    "flush.messages": _long(LONG_MAX, 1, "flush at the latest after so many records; 1 is flush=ack"),
-    "flush.ms": _long(LONG_MAX, 0, "flush at the latest so long after an append"),
-    "index.interval.bytes": _int(4096, 0, "log between two entries of an index"),
-    "max.compaction.lag.ms": _long(LONG_MAX, 1, "how long a record may escape compaction"),
+    "compression.type": _choice("producer", "batches are stored as their producer compressed them"),
+    "delete.retention.ms": _long(_DAY_MS, 0, "how long a tombstone is kept after the first compaction that finds it"),
+    "file.delete.delay.ms": _long(60_000, 0, "the delay before the files of a removed segment or replica are deleted"),
+    "flush": _choice("os ack", "ack: a record is acknowledged after an fsync; os: once it is in the page cache"),
+    "flush.messages": _long(LONG_MAX, 1, "flush at the latest after this many records; 1 is flush=ack"),
+    "flush.ms": _long(LONG_MAX, 0, "flush at the latest this long after an append"),
+    "index.interval.bytes": _int(4096, 0, "bytes of log between two index entries"),
+    "max.compaction.lag.ms": _long(LONG_MAX, 1, "the longest time until a record is due for compaction"),
     "max.message.bytes": _int(1048588, 1, "the largest batch"),
     "message.timestamp.after.max.ms": _long(3_600_000, 0, "how far ahead of the leader's clock a record may be"),
     "message.timestamp.before.max.ms": _long(LONG_MAX, 0, "how far behind the leader's clock a record may be"),
-    "message.timestamp.type": _choice("CreateTime LogAppendTime", "whose clock a record's timestamp is from"),
-    "min.cleanable.dirty.ratio": ConfigRule(
-        "double", "0.5", description="how much of a log is not compacted yet when it is due"
+    "message.timestamp.type": _choice(
+        "CreateTime LogAppendTime", "whether timestamps are the producer's or the leader's"
     ),
-    "min.compaction.lag.ms": _long(0, 0, "how long a record is safe from compaction"),
-    MIN_INSYNC: _int(1, 1, "how many replicas in sync an acks=all record needs; unset: 2 where there are 3, else 1"),
+    "min.cleanable.dirty.ratio": ConfigRule(
+        "double", "0.5", description="the uncompacted share of a log at which compaction is due"
+    ),
+    "min.compaction.lag.ms": _long(0, 0, "the shortest time until a record may be compacted"),
+    MIN_INSYNC: _int(1, 1, "how many in-sync replicas an acks=all record needs; unset: 2 where there are 3, else 1"),
     "retention.bytes": ConfigRule("long", "-1", -1, LONG_MAX, description="how much of a partition is kept; -1: all"),
     "retention.ms": ConfigRule(
-        "long", str(7 * _DAY_MS), -1, LONG_MAX, description="how long a record is kept; -1: for ever"
+        "long", str(7 * _DAY_MS), -1, LONG_MAX, description="how long a record is kept; -1: forever"
     ),
-    "segment.bytes": _int(1 << 30, 14, "the size at which a log takes its next file"),
-    "segment.index.bytes": _int(10 << 20, 12, "the largest index of a file of a log"),
-    "segment.jitter.ms": _long(0, 0, "how much earlier than segment.ms a file may end, at random"),
-    "segment.ms": _long(7 * _DAY_MS, 1, "the age at which a log takes its next file"),
+    "segment.bytes": _int(1 << 30, 14, "the size at which a new segment is rolled"),
+    "segment.index.bytes": _int(10 << 20, 12, "the largest size of a segment's index"),
+    "segment.jitter.ms": _long(0, 0, "how much earlier than segment.ms a segment may be rolled, at random"),
+    "segment.ms": _long(7 * _DAY_MS, 1, "the age at which a new segment is rolled"),
     UNCLEAN: _choice(
         "last-known-leader manual",
-        "where nobody eligible is left: the last known leader leads as it is, or nobody before an operator says so",
+        "without an eligible replica, elect the last known leader, or wait for an operator",
     ),
-    "unclean.leader.election.enable": _choice("false", "whether a replica that lacks records may lead by itself"),
+    "unclean.leader.election.enable": _choice(
+        "false", "whether a replica that lacks records may be elected automatically"
+    ),
 }
 
 TOPIC_DEFAULTS: Mapping[str, str] = {
@@ -131,9 +135,13 @@ CLUSTER_ONLY = frozenset({MIN_INSYNC, UNCLEAN, "log.flush"})
 
 BROKER_CONFIGS: Mapping[str, ConfigRule] = {
     **{name: TOPIC_CONFIGS[topic_name] for name, topic_name in TOPIC_DEFAULTS.items()},
-    "follower.replication.throttled.rate": _long(LONG_MAX, 1, "bytes a second a broker takes as a replica being added"),
-    "leader.replication.throttled.rate": _long(LONG_MAX, 1, "bytes a second it gives to replicas being added"),
-    "log.level": _choice("info debug warning error critical", "how much a node says in its log"),
+    "follower.replication.throttled.rate": _long(
+        LONG_MAX, 1, "bytes per second that a broker fetches for replicas being added"
+    ),
+    "leader.replication.throttled.rate": _long(
+        LONG_MAX, 1, "bytes per second that a leader sends to replicas being added"
+    ),
+    "log.level": _choice("info debug warning error critical", "the log level of a node"),
 }
 
 _NOT_ABOVE = (("min.compaction.lag.ms", "max.compaction.lag.ms"), ("segment.jitter.ms", "segment.ms"))

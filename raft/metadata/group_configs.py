@@ -67,7 +67,7 @@ def _choice(choices: str, description: str, kind: str = "string") -> ConfigRule:
 
 GROUP_CONFIGS: Mapping[str, ConfigRule] = {
     "consumer.heartbeat.interval.ms": _times(1_000, 100, "time between heartbeats with the consumer protocol"),
-    "consumer.session.timeout.ms": _times(45_000, 1_000, "a silent member of the consumer protocol is excluded"),
+    "consumer.session.timeout.ms": _times(45_000, 1_000, "the session timeout with the consumer protocol"),
     "errors.deadletterqueue.copy.record.enable": _choice(
         "true false", "whether a dead letter has the record's key and value", "boolean"
     ),
@@ -76,18 +76,18 @@ GROUP_CONFIGS: Mapping[str, ConfigRule] = {
     ),
     "share.auto.offset.reset": _Start("string", "latest", description="where a share group begins to read a topic"),
     "share.delivery.count.limit": ConfigRule(
-        "int", "5", 1, 1_000, description="how often a record is handed out until it is dead"
+        "int", "5", 1, 1_000, description="the most delivery attempts for a record"
     ),
     "share.heartbeat.interval.ms": _times(5_000, 100, "time between heartbeats of members of a share group"),
     "share.isolation.level": _choice(
-        "read_committed read_uncommitted", "whether records of open and aborted transactions are handed out"
+        "read_committed read_uncommitted", "whether records of open and aborted transactions are delivered"
     ),
     "share.partition.max.record.locks": ConfigRule(
         "int", "2000", 1, 10_000, description="records of one partition that the group's workers can have at a time"
     ),
-    "share.paused.topics": _Topics("list", "", description="topics of which no records are handed out at the moment"),
+    "share.paused.topics": _Topics("list", "", description="topics of which no records are currently delivered"),
     "share.record.lock.duration.ms": _times(
-        30_000, 1_000, "a record returns to the group if its worker is silent for so long", 12 * _HOUR_MS
+        30_000, 1_000, "how long an acquired record stays locked for its worker", 12 * _HOUR_MS
     ),
     "share.release.on.disconnect": _choice(
         "false true", "whether a worker's records return to the group when its connection ends", "boolean"
@@ -97,11 +97,11 @@ GROUP_CONFIGS: Mapping[str, ConfigRule] = {
         0, 0, "limit of the delay, which doubles with each attempt; below the first one: it stays", 12 * _HOUR_MS
     ),
     "share.retry.delay.ms": _times(0, 0, "how long a record waits before its second attempt", 12 * _HOUR_MS),
-    "share.session.timeout.ms": _times(45_000, 1_000, "a silent member of a share group is excluded"),
+    "share.session.timeout.ms": _times(45_000, 1_000, "the session timeout in a share group"),
     "streams.heartbeat.interval.ms": _times(5_000, 100, "time between heartbeats with the streams protocol"),
     "streams.initial.rebalance.delay.ms": _times(3_000, 0, "how long the first member waits for others"),
-    "streams.num.standby.replicas": ConfigRule("int", "0", 0, 2, description="copies of each task that has state"),
-    "streams.session.timeout.ms": _times(45_000, 1_000, "a silent member of the streams protocol is excluded"),
+    "streams.num.standby.replicas": ConfigRule("int", "0", 0, 2, description="standby replicas of each stateful task"),
+    "streams.session.timeout.ms": _times(45_000, 1_000, "the session timeout with the streams protocol"),
 }
 """The configs of level 2."""
 

@@ -28,14 +28,14 @@ class _Refused(NamedTuple):
 
 
 _Decide = Callable[[Topic, Partition], ElectionResult | _Refused]
-_Place = tuple[TopicId, int]
+_PartitionKey = tuple[TopicId, int]
 
 
 def alter_reassignments(context: DecisionContext, body: AlterPartitionReassignments) -> Decision:
     """Move each partition, or cancel its move. A refusal of one does not affect the others."""
     targets = {(change.topic_id, change.partition): change.replicas for change in body.changes}
 
-    def decide(key: _Place) -> _Decide:
+    def decide(key: _PartitionKey) -> _Decide:
         return lambda topic, partition: _reassigned(context.image, topic, partition, targets[key])
 
     return _each(context.image, [(change.topic_id, change.partition) for change in body.changes], decide)
@@ -44,7 +44,7 @@ def alter_reassignments(context: DecisionContext, body: AlterPartitionReassignme
 def elect_leaders(context: DecisionContext, body: ElectLeaders) -> Decision:
     """Elect the preferred leader of each partition, or any live replica in an unclean election."""
 
-    def decide(_: _Place) -> _Decide:
+    def decide(_: _PartitionKey) -> _Decide:
         return lambda topic, partition: _elected(context.image, topic, partition, body)
 
     return _each(context.image, [(election.topic_id, election.partition) for election in body.elections], decide)
@@ -74,10 +74,10 @@ def _handed_over(context: DecisionContext, broker: Broker) -> list[Event]:
     return moved(context, broker.broker_id, step)
 
 
-def _each(image: MetadataImage, keys: Iterable[_Place], decide: Callable[[_Place], _Decide]) -> Decision:
+def _each(image: MetadataImage, keys: Iterable[_PartitionKey], decide: Callable[[_PartitionKey], _Decide]) -> Decision:
     events: list[Event] = []
     failed: list[PartitionRefusal] = []
-    seen: set[_Place] = set()
+    seen: set[_PartitionKey] = set()
     for key in keys:
         step = _Refused("INVALID_REQUEST", "the request names it twice") if key in seen else _one(image, key, decide)
         seen.add(key)
@@ -88,7 +88,9 @@ def _each(image: MetadataImage, keys: Iterable[_Place], decide: Callable[[_Place
     return Decision(events, PartitionsChanged(len(events), tuple(failed)))
 
 
-def _one(image: MetadataImage, key: _Place, decide: Callable[[_Place], _Decide]) -> ElectionResult | _Refused:
+def _one(
+    image: MetadataImage, key: _PartitionKey, decide: Callable[[_PartitionKey], _Decide]
+) -> ElectionResult | _Refused:
     topic, partition = image.topic_by_id(key[0]), image.partition(*key)
     if topic is None:
         return _Refused("UNKNOWN_TOPIC_ID", "there is no topic with this id")

@@ -19,7 +19,7 @@ from ottla.raft.consensus.snapshot import SnapshotId
 from ottla.raft.consensus.snapshot_manager import Captured, StateHooks
 from ottla.raft.consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ottla.raft.consensus.wal import EntryId, WriteAheadLog
-from ottla.raft.membership.observer import BEHIND_S, FIRST_ENTRY, MetadataObserver, _Patience
+from ottla.raft.membership.observer import BEHIND_S, FIRST_ENTRY, MetadataObserver, _LagTimer
 from ottla.raft.membership.observer_fetch import (
     TAIL_BYTES,
     TAIL_PATH,
@@ -334,11 +334,11 @@ def test_answers_survive_the_wire() -> None:
 
 
 def test_timeout_ends_with_a_voter_that_stays_behind_or_knows_no_leader() -> None:
-    timeout = _Patience()
+    timeout = _LagTimer()
     assert not timeout.is_over(0.0, 5, 9, led=True)
     assert not timeout.is_over(BEHIND_S, 8, 9, led=True)
     assert timeout.is_over(BEHIND_S + 0.1, 8, 9, led=True)
-    timeout = _Patience()
+    timeout = _LagTimer()
     assert not timeout.is_over(0.0, 5, 0, led=False)
     assert not timeout.is_over(0.9, 5, 0, led=True)
     assert not timeout.is_over(1.5, 5, 0, led=False)
@@ -347,7 +347,7 @@ def test_timeout_ends_with_a_voter_that_stays_behind_or_knows_no_leader() -> Non
 
 @given(st.lists(st.floats(0, 0.4), max_size=50))
 def test_a_voter_that_keeps_up_is_never_left(pauses: list[float]) -> None:
-    timeout, now = _Patience(), 0.0
+    timeout, now = _LagTimer(), 0.0
     for index, pause in enumerate(pauses):
         now += pause
         assert not timeout.is_over(now, index, index + 1, led=True), "each aim was reached by the next answer"

@@ -87,7 +87,7 @@ async def test_only_the_secret_and_a_fresh_challenge_begin_a_quorum() -> None:
             found = await query_survivor(session, url, b"s", rng)
             with pytest.raises(RecoveryRefused, match="another cluster"):
                 await query_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "d"))
-            with pytest.raises(RecoveryRefused, match="since you looked"):
+            with pytest.raises(RecoveryRefused, match="since your query"):
                 await query_survivor(session, url, b"s", rng, BeginRecovery(found.challenge, "c"))
             assert len(begun) == 1
             found = await query_survivor(session, url, b"s", rng)
