@@ -1,0 +1,75 @@
+"""The conventions of docs/contributing.md: no import cycles, the field's terms, and one meaning for each class name."""
+
+import ast
+import re
+from collections import defaultdict
+from graphlib import TopologicalSorter
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parent.parent
+PACKAGES = sorted(path.parent.name for path in ROOT.glob("*/py.typed"))
+
+RETIRED = re.compile(
+    r"doors?|keepers?|hosted|hosting|hungry|handfuls?|bury|buried|crews?|rosters?|upkeep|desk|entrance|visitors|"
+    r"seats?|wish|heir|ledger|patience|insist|chance|told|said|usual"
+)
+RELEASED = {"chance", "door"}
+"""The argument ``chance=`` of ``connect``, and the field ``door`` of a node's description."""
+
+TWINS = {
+    *("Admin", "Client", "Consumer", "GroupConsumer", "Job", "Producer", "Queue", "Transaction"),  # the blocking SDK
+    *("AclEntry", "AclFilter", "QuotaChange", "QuotasAltered", "UserChange", "UsersAltered"),  # sent, and stored
+    *("AclDecision", "Done", "GroupList", "RefusalList", "Setting"),  # also schemas of the OpenAPI document
+    *("Record", "Retry"),  # public in several packages
+    "Topology",  # of an application, and as the protocol of streams groups sends it
+}
+
+
+def imports_of(name, tree, is_package):
+    """Yield the full name of everything that a module imports from Ottla, also in functions and for type checkers."""
+    package = name.split(".") if is_package else name.split(".")[:-1]
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ImportFrom):
+            parent = package[: len(package) - node.level + 1] if node.level else []
+            yield from (".".join([*parent, *filter(None, [node.module]), each.name]) for each in node.names)
+
+
+def identifiers_of(tree):
+    for node in ast.walk(tree):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            yield node.name
+        elif isinstance(node, ast.arg):
+            yield node.arg
+        elif isinstance(node, ast.Name | ast.Attribute) and isinstance(node.ctx, ast.Store):
+            yield node.id if isinstance(node, ast.Name) else node.attr
+
+
+def test_the_source_has_no_import_cycle_no_retired_word_and_no_class_name_twice():
+    """One test, because parsing all modules takes seconds."""
+    imports, retired, classes = {}, set(), defaultdict(list)
+    for path in (path.relative_to(ROOT) for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
+        tree = ast.parse((ROOT / path).read_bytes())
+        name = ".".join(["ottla", *path.with_suffix("").parts]).removesuffix(".__init__")
+        imports[name] = set(imports_of(name, tree, path.stem == "__init__"))
+        for identifier in {path.stem, *identifiers_of(tree)} - RELEASED:
+            if any(RETIRED.fullmatch(word.lower()) for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+", identifier)):
+                retired.add(f"{path}: {identifier}")
+        for node in tree.body:
+            if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
+                classes[node.name].append(str(path))
+    graph = {
+        name: {each if each in imports else each.rpartition(".")[0] for each in found} & imports.keys()
+        for name, found in imports.items()
+    }
+    graph["ottla.client.testing"] = set()  # it starts nodes, whose HTTP handlers use the SDK
+    TopologicalSorter(graph).prepare()
+    assert sorted(retired) == []
+    assert {name: paths for name, paths in classes.items() if len(paths) > 1 and name not in TWINS} == {}
+
+
+@pytest.mark.parametrize("page", sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md")))
+def test_the_modules_that_a_page_names_exist(page):
+    named = re.findall(rf"`((?:{'|'.join(PACKAGES)})/[a-z_0-9/]*)(?:\.py)?`", (ROOT / page).read_text())
+    assert [path for path in named if not (ROOT / path).exists() and not (ROOT / f"{path}.py").exists()] == []
