@@ -1,11 +1,13 @@
 """Checks the permissions for each request, also for those whose needs depend on what is in them."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ottla.protocol.error_codes import ErrorCode
 
@@ -16,8 +18,11 @@ from .codec.messages import HandlerResponse, KafkaMessage, ResponseFields, field
 from .enforcement import complete, narrow, require
 from .hidden_parts import without_hidden_parts
 from .permissions import CHANGES, PERMISSIONS, KafkaPermission, PerElement, PerRequest
-from .request_context import BrokerView, KafkaClient
+from .request_context import BrokerView, KafkaClient, KafkaHandler
 from .versions import ApiKey
+
+if TYPE_CHECKING:
+    from .codec import requests
 
 HandleRequest = Callable[[KafkaMessage], Awaitable[HandlerResponse]]
 """Answers the part of a request that is allowed."""
@@ -26,7 +31,7 @@ _TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
 async def handle_authorized(
-    handler: Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], Awaitable[HandlerResponse]],
+    handler: KafkaHandler,
     view: BrokerView,
     caller: KafkaClient,
     header: RequestHeader,
@@ -102,20 +107,26 @@ async def check_in_trial(view: BrokerView, caller: KafkaClient, key: ApiKey, req
 # --- needs that depend on the request --------------------------------------------------------------------------------
 
 
-def _of_coordinator(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
+def _of_coordinator(
+    view: BrokerView, caller: KafkaClient, request: requests.FindCoordinator
+) -> Sequence[KafkaPermission]:
     kind: Any = "transactional-id" if field(request, "key_type", 0) == _TRANSACTIONS else "group"
     if field(request, "coordinator_keys") is None:
         return (PerRequest("describe", kind, "key"),)
     return (PerElement("describe", kind, "coordinator_keys", "coordinators"),)
 
 
-def _of_producer_id(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
+def _of_producer_id(
+    view: BrokerView, caller: KafkaClient, request: requests.InitProducerId
+) -> Sequence[KafkaPermission]:
     if request.transactional_id is not None:
         return (PerRequest("write", "transactional-id", "transactional_id"),)
     return () if caller.may_with_any("write", "topic") else (PerRequest("idempotent-write", "cluster"),)
 
 
-def _of_streams_member(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> Sequence[KafkaPermission]:
+def _of_streams_member(
+    view: BrokerView, caller: KafkaClient, request: requests.StreamsGroupHeartbeat
+) -> Sequence[KafkaPermission]:
     """Check the topics of a Kafka Streams application. Those that do not exist are created."""
     for part in () if request.topology is None else request.topology.subtopologies:
         internal = [topic.name for topic in (*part.repartition_source_topics, *part.state_changelog_topics)]
@@ -137,7 +148,7 @@ _MORE_NEEDS: Mapping[ApiKey, Callable[[BrokerView, KafkaClient, KafkaMessage], S
 
 
 async def _add_partitions(
-    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+    view: BrokerView, caller: KafkaClient, request: requests.AddPartitionsToTxn, handle: HandleRequest
 ) -> HandlerResponse:
     """Answer AddPartitionsToTxn: all partitions are added or none."""
     key, array = ApiKey.ADD_PARTITIONS_TO_TXN, "results_by_topic_v3_and_below"
@@ -152,7 +163,7 @@ async def _add_partitions(
 
 
 async def _describe_partitions(
-    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+    view: BrokerView, caller: KafkaClient, request: requests.DescribeTopicPartitions, handle: HandleRequest
 ) -> HandlerResponse:
     """Answer DescribeTopicPartitions. Without names, it lists the topics that the client may see."""
     refused: dict[str, list[ResponseFields]] = {}
@@ -161,7 +172,8 @@ async def _describe_partitions(
         request, refused = narrow(view, caller, ApiKey.DESCRIBE_TOPIC_PARTITIONS, request, (need,))
     else:
         names = [name for name in view.image.topics if caller.may("describe", "topic", name)]
-        request = replace(request, topics=tuple(SimpleNamespace(name=name) for name in names))
+        topics: tuple[Any, ...] = tuple(SimpleNamespace(name=name) for name in names)  # the handler reads only names
+        request = replace(request, topics=topics)
     response: HandlerResponse = {"topics": [], "next_cursor": None}
     if request.topics:
         response = await handle(request)
@@ -170,16 +182,17 @@ async def _describe_partitions(
 
 
 async def _offset_fetch(
-    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+    view: BrokerView, caller: KafkaClient, request: requests.OffsetFetch, handle: HandleRequest
 ) -> HandlerResponse:
     """Answer OffsetFetch. If it names no topics, those that the client may not see are left out."""
     key, version, many = ApiKey.OFFSET_FETCH, request.__version__, field(request, "groups")
-    if many is None:
+    if not hasattr(request, "groups"):
         require(caller, "describe", "group", request.group_id)
     groups = [request] if many is None else [g for g in many if caller.is_permitted("describe", "group", g.group_id)]
     path = ("topics",) if many is None else ("groups", "topics")
     split = [_split(view, caller, group) for group in groups]
-    response = await handle(split[0][0] if many is None else replace(request, groups=tuple(part for part, _ in split)))
+    allowed = tuple(part for part, _ in split)
+    response = await handle(allowed[0] if hasattr(request, "group_id") else replace(request, groups=allowed))
     fields = response() if callable(response) else response
     results: list[ResponseFields] = []
     for (_, refused), found in zip(split, (fields,) if many is None else fields["groups"], strict=True):
@@ -195,7 +208,7 @@ async def _offset_fetch(
 
 
 async def _share_offsets(
-    view: BrokerView, caller: KafkaClient, request: KafkaMessage, handle: HandleRequest
+    view: BrokerView, caller: KafkaClient, request: requests.DescribeShareGroupOffsets, handle: HandleRequest
 ) -> HandlerResponse:
     """Answer DescribeShareGroupOffsets. If a group names no topics, those that the client may not see are left out."""
     key, path = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, ("groups", "topics")

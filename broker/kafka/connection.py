@@ -192,7 +192,7 @@ class RequestProcessor(Protocol):
 
 
 class _Request:
-    __slots__ = ("begun", "frame", "header", "is_pipelined", "parts", "response", "size", "timing", "fast_produce")
+    __slots__ = ("begun", "fast_produce", "frame", "header", "is_pipelined", "parts", "response", "size", "timing")
 
     def __init__(self, header: RequestHeader, frame: memoryview, timing: RequestTiming) -> None:
         self.header = header

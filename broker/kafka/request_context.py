@@ -1,6 +1,6 @@
 """The client behind a request, and the type of responses."""
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, NamedTuple, TypeVar
@@ -22,6 +22,8 @@ from ..peers.share_messages import SharePartitionKey
 from ..security.access import ANONYMOUS, AccessControl
 from ..security.accounts import NO_ROLES, Authentication
 from ..settings import Settings, is_loopback
+from .codec.frames import RequestHeader
+from .codec.messages import HandlerResponse, KafkaMessage
 from .sasl import SaslSession
 
 ResponseBuffers = Sequence[bytes | memoryview | FileRegion]
@@ -340,6 +342,10 @@ class BrokerView:
         """Return the id of a topic, or None if it does not exist."""
         topic = self.image.topics.get(name)
         return None if topic is None else topic.topic_id
+
+
+KafkaHandler = Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], Awaitable[HandlerResponse]]
+"""A handler returns every field of the response's newest version, except the throttle time."""
 
 
 def advertised_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, advertised: str, http_host: str) -> str:

@@ -1,6 +1,5 @@
 """Routes less frequent Kafka requests to their handlers. Each handler serves all versions of its request."""
 
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import cache, partial
 
@@ -25,13 +24,10 @@ from .codec.messages import (
     load,
 )
 from .codec.schema_codec import GROUP_ELEMENTS_MAX
-from .request_context import BrokerView, CloseConnection, KafkaClient, ResponseBuffers
+from .request_context import BrokerView, CloseConnection, KafkaClient, KafkaHandler, ResponseBuffers
 from .versions import ApiKey
 
 log = structlog.get_logger(__name__)
-
-KafkaHandler = Callable[[BrokerView, KafkaClient, RequestHeader, KafkaMessage], Awaitable[HandlerResponse]]
-"""A handler returns every field of the response's newest version, except the throttle time."""
 
 
 async def read_body(header: RequestHeader, frame: memoryview, run_in_executor: RunInExecutor) -> KafkaMessage:

@@ -1,7 +1,9 @@
 """The requests DescribeAcls, CreateAcls and DeleteAcls (KIP-140, KIP-290)."""
 
+from __future__ import annotations
+
 from itertools import groupby
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
@@ -21,32 +23,36 @@ from ...api.security.handlers import client_entry, stored_entry, stored_filter
 from ...errors import ApiError
 from ..codec.acls import entry_of, fields_of, filter_of
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, in_turns, pieces
-from ..request_context import BrokerView, KafkaClient, failed
+from ..codec.messages import ResponseFields, in_turns, pieces
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
 from ..versions import ApiKey
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 _DONE: ResponseFields = {"error_code": ErrorCode.NONE, "error_message": None}
 
 
 async def describe_acls(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeAcls
+) -> responses.DescribeAcls:
     """Answer DescribeAcls: the entries of each pattern together."""
     try:
         found = await view.call(ListAclsRequest(filter_of(request)), ListAclsResponse)
     except ApiError as refused:
-        return {**_refused(refused), "resources": []}
+        error, message = failed(refused)
+        return {"error_code": error, "error_message": message, "resources": []}
     patterns = groupby(map(fields_of, found.entries), lambda entry: [entry[name] for name in _PATTERN])
     resources = [{**dict(zip(_PATTERN, pattern, strict=True)), "acls": list(entries)} for pattern, entries in patterns]
-    return {**_DONE, "resources": resources}
+    return {"error_code": ErrorCode.NONE, "error_message": None, "resources": resources}
 
 
 _PATTERN = ("resource_type", "resource_name", "pattern_type")
 
 
 async def create_acls(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.CreateAcls
+) -> responses.CreateAcls:
     """Answer CreateAcls. An entry that is not valid prevents no other."""
     results: list[ResponseFields] = [_DONE] * len(request.creations)
     valid: list[tuple[int, AclEntry]] = []
@@ -65,14 +71,14 @@ async def create_acls(
 
 
 async def delete_acls(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteAcls
+) -> responses.DeleteAcls:
     """Answer DeleteAcls. An entry that several filters select is in the result of each."""
     results: list[Any] = [None] * len(request.filters)
     valid: list[tuple[int, AclFilter]] = []
-    for number, wanted in enumerate(request.filters):
+    for number, requested in enumerate(request.filters):
         try:
-            found = filter_of(wanted)
+            found = filter_of(requested)
             stored_filter(found)
             valid.append((number, found))
         except ApiError as refused:
@@ -99,7 +105,7 @@ def _refused(refused: ApiError) -> ResponseFields:
     return {"error_code": error, "error_message": message}
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.DESCRIBE_ACLS: describe_acls,
     ApiKey.CREATE_ACLS: create_acls,
     ApiKey.DELETE_ACLS: delete_acls,

@@ -1,6 +1,9 @@
 """The requests DescribeClientQuotas and AlterClientQuotas (KIP-546, KIP-612)."""
 
-from typing import Any
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.requests import (
@@ -15,9 +18,12 @@ from ottla.protocol.security.requests import (
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, pieces, repeated
-from ..request_context import BrokerView, KafkaClient, failed
+from ..codec.messages import ResponseFields, pieces, repeated
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
 from ..versions import ApiKey
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 _EXACT, _DEFAULT, _SPECIFIED = 0, 1, 2
 """The ways in which a filter matches: one name, the default for each name, or any entity with this type."""
@@ -25,8 +31,8 @@ _TYPES = ("user", "client-id", "ip")
 
 
 async def describe_quotas(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeClientQuotas
+) -> responses.DescribeClientQuotas:
     """Answer DescribeClientQuotas. A strict filter selects only entities with exactly the named types."""
     try:
         wanted = _filter_of(request.components)
@@ -42,7 +48,7 @@ async def describe_quotas(
     return {"error_code": ErrorCode.NONE, "error_message": None, "entries": entries}
 
 
-def _filter_of(components: tuple[KafkaMessage, ...]) -> dict[str, str | None]:
+def _filter_of(components: tuple[requests.QuotaFilterComponent, ...]) -> dict[str, str | None]:
     """Return the wanted name for each type, or None for any. Raises ApiError."""
     wanted: dict[str, str | None] = {}
     for each in components:
@@ -70,8 +76,8 @@ def _entity(entity: tuple[tuple[str, str], ...]) -> list[ResponseFields]:
 
 
 async def alter_quotas(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterClientQuotas
+) -> responses.AlterClientQuotas:
     """Answer AlterClientQuotas."""
     entities = [tuple((each.entity_type, each.entity_name) for each in entry.entity) for entry in request.entries]
     twice = repeated(frozenset(entity) for entity in entities)
@@ -101,7 +107,7 @@ async def alter_quotas(
     }
 
 
-def _change(entity: tuple[tuple[str, str | None], ...], ops: Any) -> QuotaChange:
+def _change(entity: tuple[tuple[str, str | None], ...], ops: Sequence[requests.QuotaOperation]) -> QuotaChange:
     """Convert the operations on one entity. Raises ApiError."""
     for kind, name in entity:
         if kind not in _TYPES:
@@ -110,11 +116,11 @@ def _change(entity: tuple[tuple[str, str | None], ...], ops: Any) -> QuotaChange
             raise ApiError(ErrorCode.INVALID_REQUEST, f"the name of the {kind} is empty")
     if double := repeated(op.key for op in ops):
         raise ApiError(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(double))} is in the request twice")
-    limits = {op.key: None if op.remove else op.value for op in ops}
+    limits: dict[str, float | None] = {op.key: None if op.remove else op.value for op in ops}
     return QuotaChange(tuple((kind, ANY if name is None else name) for kind, name in entity), limits)
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.DESCRIBE_CLIENT_QUOTAS: describe_quotas,
     ApiKey.ALTER_CLIENT_QUOTAS: alter_quotas,
 }

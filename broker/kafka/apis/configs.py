@@ -1,8 +1,10 @@
 """The requests DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -27,9 +29,12 @@ from ottla.raft.metadata.topic_decisions import topic_name_error
 from ...errors import ApiError
 from ...settings import Settings, setting_name
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, field, in_turns, repeated
-from ..request_context import BrokerView, KafkaClient, advertised_host, failed
+from ..codec.messages import ResponseFields, field, in_turns, repeated
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, advertised_host, failed
 from ..versions import ApiKey
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 # --- config synonyms --------------------------------------------------------------------------------------------------
 # What Kafka's DescribeConfigs shows beyond the SDK's: synonyms (KIP-226), and broker configs that only Kafka has.
@@ -167,7 +172,7 @@ _OPERATIONS = ("set", "delete", "append", "subtract")
 class _Resource:
     """The topic, broker or group of a config request. Raises ApiError for other types of resources."""
 
-    def __init__(self, resource: KafkaMessage) -> None:
+    def __init__(self, resource: requests.DescribeConfigsResource | requests.AlterConfigsResource) -> None:
         self.topic: str | None = None
         self.broker = ""
         self.group: str | None = None
@@ -187,18 +192,18 @@ class _Resource:
 
 
 async def describe_configs(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeConfigs
+) -> responses.DescribeConfigs:
     """Answer DescribeConfigs.
 
     Repeated resources are described once, so that a short request cannot cause a huge response.
     """
-    resources = dict.fromkeys(request.resources)
+    resources: dict[requests.DescribeConfigsResource, None] = dict.fromkeys(request.resources)
     return {"results": [await _described(view, caller, resource, request) async for resource in in_turns(resources)]}
 
 
 async def _described(
-    view: BrokerView, caller: KafkaClient, resource: KafkaMessage, request: KafkaMessage
+    view: BrokerView, caller: KafkaClient, resource: requests.DescribeConfigsResource, request: requests.DescribeConfigs
 ) -> ResponseFields:
     configs: list[ResponseFields] = []
     error, message = ErrorCode.NONE, None
@@ -250,7 +255,7 @@ def _of_description(error: ErrorCode, name: str) -> ErrorCode:
     return ErrorCode.INVALID_REQUEST if error is ErrorCode.BROKER_ID_NOT_REGISTERED else error
 
 
-def _config(config: ConfigEntry, synonyms: Sequence[Synonym], request: KafkaMessage) -> ResponseFields:
+def _config(config: ConfigEntry, synonyms: Sequence[Synonym], request: requests.DescribeConfigs) -> ResponseFields:
     return {
         "name": config.name,
         "value": config.value,
@@ -264,26 +269,33 @@ def _config(config: ConfigEntry, synonyms: Sequence[Synonym], request: KafkaMess
 
 
 async def incremental_alter_configs(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.IncrementalAlterConfigs
+) -> responses.IncrementalAlterConfigs:
     """Answer IncrementalAlterConfigs."""
     return await _alter(view, request, replace=False)
 
 
 async def alter_configs(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterConfigs
+) -> responses.AlterConfigs:
     """Answer AlterConfigs, the older request: configs that it does not name are reset to their defaults."""
     return await _alter(view, request, replace=True)
 
 
-async def _alter(view: BrokerView, request: KafkaMessage, *, replace: bool) -> ResponseFields:
-    twice = repeated((each.resource_type, each.resource_name) for each in request.resources)
+async def _alter(
+    view: BrokerView, request: requests.AlterConfigs | requests.IncrementalAlterConfigs, *, replace: bool
+) -> responses.AlterConfigs:
+    twice: set[tuple[int, str]] = repeated((each.resource_type, each.resource_name) for each in request.resources)
     return {"responses": [await _altered(view, each, request, twice, replace=replace) for each in request.resources]}
 
 
 async def _altered(
-    view: BrokerView, resource: KafkaMessage, request: KafkaMessage, twice: set[tuple[int, str]], *, replace: bool
+    view: BrokerView,
+    resource: requests.AlterConfigsResource,
+    request: requests.AlterConfigs | requests.IncrementalAlterConfigs,
+    twice: set[tuple[int, str]],
+    *,
+    replace: bool,
 ) -> ResponseFields:
     error, message = ErrorCode.NONE, None
     try:
@@ -308,7 +320,7 @@ async def _altered(
     }
 
 
-def _change(config: KafkaMessage) -> ConfigOp:
+def _change(config: requests.AlterableConfig) -> ConfigOp:
     number = field(config, "config_operation", 0)
     if not 0 <= number < len(_OPERATIONS):
         raise ApiError(ErrorCode.INVALID_REQUEST, f"config operation {number} does not exist")
@@ -331,8 +343,8 @@ def _is_no_op(change: ConfigOp, target: _Resource, level: int) -> bool:
 
 
 async def list_config_resources(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListConfigResources
+) -> responses.ListConfigResources:
     """Answer ListConfigResources (KIP-1142). Version 0 asks only for client metrics, and there are none."""
     wanted = set(field(request, "resource_types", ())) if header.version else {0}
     everything = not wanted
@@ -345,11 +357,10 @@ async def list_config_resources(
     return {
         "error_code": ErrorCode.NONE,
         "config_resources": [{"resource_name": name, "resource_type": kind} for kind, name in resources],
-        "client_metrics_resources": [],
     }
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.DESCRIBE_CONFIGS: describe_configs,
     ApiKey.ALTER_CONFIGS: alter_configs,
     ApiKey.INCREMENTAL_ALTER_CONFIGS: incremental_alter_configs,

@@ -1,6 +1,9 @@
 """The requests CreateTopics, DeleteTopics and CreatePartitions."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from ottla.log.model import BrokerId
@@ -17,19 +20,22 @@ from ottla.raft.metadata.security.state import MUTATIONS
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, field, id_of, repeated, uuid_of
-from ..request_context import BrokerView, KafkaClient, failed
+from ..codec.messages import ResponseFields, id_of, repeated, uuid_of
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
 from ..throttling import charge, check_mutations
 from ..versions import ApiKey
 from .configs import config_source
 from .describe_cluster import METADATA_TOPIC
 
+if TYPE_CHECKING:
+    from ..codec import requests, responses
+
 
 async def create_topics(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.CreateTopics
+) -> responses.CreateTopics:
     """Answer CreateTopics."""
-    twice = repeated(topic.name for topic in request.topics)
+    twice: set[str] = repeated(topic.name for topic in request.topics)
     results = []
     for topic in request.topics:
         try:
@@ -71,13 +77,15 @@ def _once(results: list[ResponseFields], twice: set[str]) -> list[ResponseFields
     return list({result["name"]: result for result in results if result["name"] in twice}.values())
 
 
-def _creation(topic: KafkaMessage, *, validate_only: bool) -> CreateTopicRequest:
+def _creation(topic: requests.CreatableTopic, *, validate_only: bool) -> CreateTopicRequest:
     """Convert one topic of the request. Raises ApiError."""
     assignments = None
     if topic.assignments:
         if topic.num_partitions != -1 or topic.replication_factor != -1:
             raise ApiError(ErrorCode.INVALID_REQUEST, "use either assignments or a number of partitions, not both")
-        given = {each.partition_index: tuple(map(BrokerId, each.broker_ids)) for each in topic.assignments}
+        given: dict[int, tuple[BrokerId, ...]] = {
+            each.partition_index: tuple(map(BrokerId, each.broker_ids)) for each in topic.assignments
+        }
         if sorted(given) != list(range(len(topic.assignments))):
             raise ApiError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
@@ -94,11 +102,11 @@ def _creation(topic: KafkaMessage, *, validate_only: bool) -> CreateTopicRequest
     )
 
 
-def _configs(configs: tuple[KafkaMessage, ...]) -> dict[str, str]:
+def _configs(configs: tuple[requests.CreatableTopicConfig, ...]) -> dict[str, str]:
     missing = [config.name for config in configs if config.value is None]
     if missing:
         raise ApiError(ErrorCode.INVALID_CONFIG, f"{', '.join(missing)} has no value")
-    return {config.name: config.value for config in configs}
+    return {config.name: config.value for config in configs if config.value is not None}
 
 
 async def _created(view: BrokerView, created: TopicChanged, wanted: CreateTopicRequest) -> ResponseFields:
@@ -140,13 +148,14 @@ def _not_created(name: str, refused: ApiError) -> ResponseFields:
 
 
 async def delete_topics(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteTopics
+) -> responses.DeleteTopics:
     """Answer DeleteTopics. Topics are named or, from version 6 on, given by id."""
-    topics = field(request, "topics")
-    references = (
-        [(name, None) for name in request.topic_names] if topics is None else [(t.name, t.topic_id) for t in topics]
-    )
+    references: list[tuple[str | None, UUID | None]]
+    if hasattr(request, "topic_names"):
+        references = [(name, None) for name in request.topic_names]
+    else:
+        references = [(topic.name, topic.topic_id) for topic in request.topics]
     named = {reference: _topic_name(view, *reference) for reference in references}
     twice = repeated(named[reference] for reference in references)
     results = []
@@ -181,10 +190,10 @@ def _deleted(name: str | None, uuid: object, error: ErrorCode, message: str | No
 
 
 async def create_partitions(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.CreatePartitions
+) -> responses.CreatePartitions:
     """Answer CreatePartitions."""
-    twice = repeated(topic.name for topic in request.topics)
+    twice: set[str] = repeated(topic.name for topic in request.topics)
     results: list[ResponseFields] = []
     for topic in request.topics:
         assignments = None
@@ -208,7 +217,7 @@ async def create_partitions(
     return {"results": [result for result in results if result["name"] not in twice] + _once(results, twice)}
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.CREATE_TOPICS: create_topics,
     ApiKey.DELETE_TOPICS: delete_topics,
     ApiKey.CREATE_PARTITIONS: create_partitions,

@@ -1,17 +1,24 @@
 """The requests DescribeCluster, DescribeQuorum and DescribeTopicPartitions."""
 
-from typing import Any
+from __future__ import annotations
 
+from collections.abc import Container
+from typing import TYPE_CHECKING
+
+from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, PartitionMetadata, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, field, uuid_of
-from ..request_context import BrokerView, KafkaClient, advertised_controller
+from ..codec.messages import ResponseFields, field, uuid_of
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, advertised_controller
 from ..versions import ApiKey
 from .metadata import ALL_CLUSTER_OPERATIONS, ALL_TOPIC_OPERATIONS, UNKNOWN_OPERATIONS
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 METADATA_TOPIC = "__cluster_metadata"
 """Kafka's name for the quorum's log. Here the log is not a topic, but is described under this name."""
@@ -22,8 +29,8 @@ PAGE_PARTITIONS_MAX = 2_000
 
 
 async def describe_cluster(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeCluster
+) -> responses.DescribeCluster:
     """Answer DescribeCluster. Fenced brokers are included only on request."""
     response = await view.call(MetadataRequest(()), MetadataResponse)
     if (endpoint_type := field(request, "endpoint_type", _BROKERS)) != _BROKERS:
@@ -53,8 +60,8 @@ async def describe_cluster(
 
 
 def _cluster(
-    error: int, message: str | None, response: MetadataResponse, brokers: Any, operations: int
-) -> ResponseFields:
+    error: int, message: str | None, response: MetadataResponse, brokers: list[ResponseFields], operations: int
+) -> responses.DescribeCluster:
     return {
         "error_code": error,
         "error_message": message,
@@ -67,8 +74,8 @@ def _cluster(
 
 
 async def describe_quorum(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeQuorum
+) -> responses.DescribeQuorum:
     """Answer DescribeQuorum (KIP-595). Of the voters' progress, this node knows only the commit index."""
     node = await view.call(DescribeNodeRequest(), DescribeNodeResponse)
     topics = [
@@ -85,7 +92,9 @@ async def describe_quorum(
     return {"error_code": ErrorCode.NONE, "error_message": None, "topics": topics, "nodes": nodes}
 
 
-def _quorum(view: BrokerView, node: DescribeNodeResponse, topic: str, partition: KafkaMessage) -> ResponseFields:
+def _quorum(
+    view: BrokerView, node: DescribeNodeResponse, topic: str, partition: requests.DescribeQuorumPartition
+) -> ResponseFields:
     if topic != METADATA_TOPIC or partition.partition_index != 0:
         return _quorum_of(partition.partition_index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, -1, -1, -1, [], [])
     voters = [number for number, _, _ in node.voters]
@@ -135,8 +144,8 @@ def _state(number: int, node: DescribeNodeResponse) -> ResponseFields:
 
 
 async def describe_topic_partitions(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeTopicPartitions
+) -> responses.DescribeTopicPartitions:
     """Answer DescribeTopicPartitions: topics sorted by name, in pages of limited size (KIP-966)."""
     names = sorted({topic.name for topic in request.topics} or view.image.topics.keys())
     limit = min(max(1, request.response_partition_limit), PAGE_PARTITIONS_MAX)
@@ -163,7 +172,9 @@ async def describe_topic_partitions(
     return {"topics": topics, "next_cursor": cursor}
 
 
-def _page(topic: TopicMetadata, partitions: tuple[PartitionMetadata, ...], reachable: Any) -> ResponseFields:
+def _page(
+    topic: TopicMetadata, partitions: tuple[PartitionMetadata, ...], reachable: Container[BrokerId]
+) -> ResponseFields:
     return {
         "error_code": topic.error,
         "name": topic.name,
@@ -174,7 +185,7 @@ def _page(topic: TopicMetadata, partitions: tuple[PartitionMetadata, ...], reach
     }
 
 
-def _partition(partition: PartitionMetadata, reachable: Any) -> ResponseFields:
+def _partition(partition: PartitionMetadata, reachable: Container[BrokerId]) -> ResponseFields:
     leader = partition.leader
     return {
         "error_code": ErrorCode.LEADER_NOT_AVAILABLE if leader is None else ErrorCode.NONE,
@@ -189,7 +200,7 @@ def _partition(partition: PartitionMetadata, reachable: Any) -> ResponseFields:
     }
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.DESCRIBE_CLUSTER: describe_cluster,
     ApiKey.DESCRIBE_QUORUM: describe_quorum,
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: describe_topic_partitions,

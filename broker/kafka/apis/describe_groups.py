@@ -1,5 +1,9 @@
 """The requests ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 from ottla.protocol.consumer_groups import TopicPartitions
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import (
@@ -20,9 +24,12 @@ from ottla.protocol.message import CLASSIC, FEW_MAX
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, field, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient
+from ..codec.messages import ResponseFields, field, pieces, uuid_of
+from ..request_context import BrokerView, KafkaClient, KafkaHandler
 from ..versions import ApiKey
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 GROUP_ID_NOT_FOUND_SINCE = 6
 ALL_GROUP_OPERATIONS = sum(1 << operation for operation in (3, 6, 8))
@@ -30,8 +37,8 @@ UNKNOWN_OPERATIONS = -(2**31)
 
 
 async def list_groups(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListGroups
+) -> responses.ListGroups:
     """Answer ListGroups."""
     listing = ListGroupsRequest(field(request, "states_filter", ()), field(request, "types_filter", ()))
     try:
@@ -51,8 +58,8 @@ async def list_groups(
 
 
 async def describe_groups(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeGroups
+) -> responses.DescribeGroups:
     """Answer DescribeGroups."""
     groups: list[DescribedGroup] = []
     for some in pieces(request.groups, FEW_MAX):
@@ -101,8 +108,8 @@ def _classic(group: DescribedGroup, version: int, operations: int) -> ResponseFi
 
 
 async def delete_groups(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteGroups
+) -> responses.DeleteGroups:
     """Answer DeleteGroups."""
     deleted: list[DeletedGroup] = []
     for some in pieces(request.groups_names, FEW_MAX):
@@ -114,8 +121,8 @@ async def delete_groups(
 
 
 async def consumer_group_describe(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ConsumerGroupDescribe
+) -> responses.ConsumerGroupDescribe:
     """Answer ConsumerGroupDescribe (KIP-848)."""
     groups: list[DescribedConsumerGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
@@ -175,7 +182,7 @@ def _assigned(view: BrokerView, assignment: tuple[TopicPartitions, ...]) -> list
     ]
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.LIST_GROUPS: list_groups,
     ApiKey.DESCRIBE_GROUPS: describe_groups,
     ApiKey.DELETE_GROUPS: delete_groups,

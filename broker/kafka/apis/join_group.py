@@ -1,5 +1,10 @@
 """The requests of group members, in the classic and the consumer protocol (KIP-345, KIP-394, KIP-848)."""
 
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, cast
+
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     HeartbeatResponse,
@@ -26,9 +31,12 @@ from ottla.raft.metadata.image import KAFKA
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, duration, field, id_of, milliseconds, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient, failed
+from ..codec.messages import ResponseFields, duration, field, id_of, milliseconds, pieces, uuid_of
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
 from ..versions import ApiKey
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 _OF_GROUPS, _OF_TRANSACTIONS = 0, 1
 MEMBER_ID_REQUIRED_SINCE = 4
@@ -38,11 +46,10 @@ PROTOCOL_REQUIRED_SINCE = 5
 
 
 async def find_coordinator(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.FindCoordinator
+) -> responses.FindCoordinator:
     """Answer FindCoordinator for one key or, from version 4 on, for several (KIP-699)."""
-    many = field(request, "coordinator_keys")
-    keys = (request.key,) if many is None else many
+    keys: Sequence[str] = (request.key,) if hasattr(request, "key") else request.coordinator_keys
     try:
         key_type = field(request, "key_type", _OF_GROUPS)
         if key_type not in (_OF_GROUPS, _OF_TRANSACTIONS):
@@ -57,12 +64,12 @@ async def find_coordinator(
         ]
     except ApiError as refused:
         found = [_coordinator(view, caller, key, *failed(refused), None) for key in keys]
-    return {"coordinators": found} if many is not None else found[0]
+    return cast("responses.FindCoordinator", found[0]) if hasattr(request, "key") else {"coordinators": found}
 
 
 def _coordinator(
     view: BrokerView, caller: KafkaClient, key: str, error: ErrorCode, message: str | None, node_id: int | None
-) -> ResponseFields:
+) -> responses.Coordinator:
     address = None if node_id is None else view.address(caller, node_id)  # type: ignore[arg-type]
     if error is ErrorCode.NONE and address is None:
         listener = "Kafka listener" if caller.listener == KAFKA else "external Kafka listener"
@@ -70,7 +77,7 @@ def _coordinator(
     known = error is ErrorCode.NONE and address is not None
     return {
         "key": key,
-        "node_id": node_id if known else -1,
+        "node_id": node_id if known and node_id is not None else -1,
         "host": address.host if known and address is not None else "",
         "port": address.port if known and address is not None else -1,
         "error_code": error,
@@ -79,8 +86,8 @@ def _coordinator(
 
 
 async def join_group(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.JoinGroup
+) -> responses.JoinGroup:
     """Answer JoinGroup. Clients below version 4 do not expect to get a member id before they join."""
     session_timeout_ms = milliseconds(request.session_timeout)
     rebalance = field(request, "rebalance_timeout")
@@ -118,8 +125,8 @@ async def join_group(
 
 
 async def sync_group(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.SyncGroup
+) -> responses.SyncGroup:
     """Answer SyncGroup."""
     sync = SyncGroupRequest(
         group_id=request.group_id,
@@ -147,8 +154,8 @@ async def sync_group(
 
 
 async def heartbeat(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.Heartbeat
+) -> responses.Heartbeat:
     """Answer Heartbeat."""
     beat = HeartbeatRequest(
         request.group_id, request.generation_id, request.member_id, field(request, "group_instance_id")
@@ -160,26 +167,26 @@ async def heartbeat(
 
 
 async def leave_group(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.LeaveGroup
+) -> responses.LeaveGroup:
     """Answer LeaveGroup for one member or, from version 3 on, for several (KIP-345)."""
-    several = field(request, "members")
+    is_single = hasattr(request, "member_id")
     leaving = (
         (LeavingMember(request.member_id),)
-        if several is None
-        else tuple(LeavingMember(m.member_id, m.group_instance_id, field(m, "reason") or "") for m in several)
+        if hasattr(request, "member_id")
+        else tuple(LeavingMember(m.member_id, m.group_instance_id, field(m, "reason") or "") for m in request.members)
     )
     try:
         left = await view.call(LeaveGroupRequest(request.group_id, leaving), LeaveGroupResponse, checked=True)
     except ApiError as refused:
         return {"error_code": refused.error, "members": []}
     error = left.error
-    if several is not None and error is ErrorCode.UNKNOWN_MEMBER_ID and not left.members:  # there is no such group
+    if not is_single and error is ErrorCode.UNKNOWN_MEMBER_ID and not left.members:  # there is no such group
         left = LeaveGroupResponse(
             ErrorCode.NONE, tuple(LeftMember(m.member_id, m.group_instance_id, error) for m in leaving)
         )
         error = ErrorCode.NONE
-    if several is None and error is ErrorCode.NONE and left.members:
+    if is_single and error is ErrorCode.NONE and left.members:
         error = left.members[0].error
     members = [
         {"member_id": m.member_id, "group_instance_id": m.group_instance_id, "error_code": m.error}
@@ -189,8 +196,8 @@ async def leave_group(
 
 
 async def consumer_group_heartbeat(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ConsumerGroupHeartbeat
+) -> responses.ConsumerGroupHeartbeat:
     """Answer ConsumerGroupHeartbeat. A missing pattern means no change, and an empty one means no pattern."""
     timeout_ms = milliseconds(request.rebalance_timeout)
     owned = request.topic_partitions
@@ -230,7 +237,7 @@ def _partitions(assignment: tuple[TopicPartitions, ...]) -> list[ResponseFields]
     return [{"topic_id": uuid_of(each.topic_id), "partitions": each.partitions} for each in assignment]
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.FIND_COORDINATOR: find_coordinator,
     ApiKey.JOIN_GROUP: join_group,
     ApiKey.SYNC_GROUP: sync_group,

@@ -1,5 +1,9 @@
 """The requests ListOffsets, OffsetForLeaderEpoch and DeleteRecords, which only a partition's leader can answer."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
@@ -20,11 +24,14 @@ from ottla.protocol.offsets import (
 from ottla.protocol.replicas import EpochEnd, EpochQuery, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse
 
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, field, milliseconds, repeated
-from ..request_context import BrokerView, KafkaClient
+from ..codec.messages import ResponseFields, field, milliseconds, repeated
+from ..request_context import BrokerView, KafkaClient, KafkaHandler
 from ..versions import ApiKey
 from .fetch import READ_COMMITTED
 from .produce import NO_TOPIC
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 _LATEST, _EARLIEST, _MAX_TIME, _EARLIEST_LOCAL, _LATEST_TIERED = -1, -2, -3, -4, -5
 """Meaning of negative timestamps in ListOffsets (KIP-734, KIP-405, KIP-1005)."""
@@ -36,8 +43,8 @@ _POSITIONS = {_LATEST: LATEST, _EARLIEST: EARLIEST, _MAX_TIME: MAX_TIME, _EARLIE
 
 
 async def list_offsets(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListOffsets
+) -> responses.ListOffsets:
     """Answer ListOffsets."""
     if len(view.image.brokers) > 1:  # the client may know a new partition from another node
         named = [(topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions]
@@ -50,7 +57,7 @@ async def list_offsets(
         (topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions
     )
 
-    def offset(topic: str, partition: KafkaMessage, result: OffsetResult) -> ResponseFields:
+    def offset(topic: str, partition: requests.ListOffsetsPartition, result: OffsetResult) -> ResponseFields:
         nothing = {"partition_index": result.partition, "timestamp": -1, "offset": -1, "leader_epoch": -1}
         if (topic, partition.partition_index) in twice:
             return {**nothing, "error_code": ErrorCode.INVALID_REQUEST}
@@ -69,7 +76,7 @@ async def list_offsets(
     }
 
 
-def _query(view: BrokerView, topic: str, partition: KafkaMessage) -> OffsetQuery:
+def _query(view: BrokerView, topic: str, partition: requests.ListOffsetsPartition) -> OffsetQuery:
     known = view.image.topics.get(topic)
     epoch = field(partition, "current_leader_epoch", -1)
     position = AT_TIME if partition.timestamp >= 0 else _POSITIONS.get(partition.timestamp, "")
@@ -82,7 +89,7 @@ def _query(view: BrokerView, topic: str, partition: KafkaMessage) -> OffsetQuery
     )
 
 
-def _offset(partition: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ResponseFields:
+def _offset(partition: requests.ListOffsetsPartition, result: OffsetResult, header: RequestHeader) -> ResponseFields:
     found = result.offset is not None
     has_timestamp = result.timestamp_ms is not None and (partition.timestamp >= 0 or partition.timestamp == _MAX_TIME)
     return {
@@ -94,7 +101,7 @@ def _offset(partition: KafkaMessage, result: OffsetResult, header: RequestHeader
     }
 
 
-def _error(partition: KafkaMessage, result: OffsetResult, header: RequestHeader) -> ErrorCode:
+def _error(partition: requests.ListOffsetsPartition, result: OffsetResult, header: RequestHeader) -> ErrorCode:
     """Return the error for the client.
 
     There is no tiered storage, so its latest offset is not found.
@@ -112,8 +119,8 @@ def by_name(error: ErrorCode) -> ErrorCode:
 
 
 async def offset_for_leader_epoch(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.OffsetForLeaderEpoch
+) -> responses.OffsetForLeaderEpoch:
     """Answer OffsetForLeaderEpoch with the end offset of each epoch (KIP-320)."""
     queries = []
     for topic in request.topics:
@@ -142,7 +149,7 @@ async def offset_for_leader_epoch(
     }
 
 
-def _epoch_end(partition: KafkaMessage, result: EpochEnd) -> ResponseFields:
+def _epoch_end(partition: requests.OffsetForLeaderPartition, result: EpochEnd) -> ResponseFields:
     known = partition.leader_epoch >= 0
     return {
         "error_code": by_name(result.error),
@@ -153,8 +160,8 @@ def _epoch_end(partition: KafkaMessage, result: EpochEnd) -> ResponseFields:
 
 
 async def delete_records(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteRecords
+) -> responses.DeleteRecords:
     """Answer DeleteRecords (KIP-107). Offset -1 means the high watermark."""
     targets: list[DeleteRecordsPartition] = []
     for topic in request.topics:
@@ -180,7 +187,7 @@ async def delete_records(
     }
 
 
-def _deleted(topic: str, partition: KafkaMessage, result: DeleteRecordsResult) -> ResponseFields:
+def _deleted(topic: str, partition: requests.DeleteRecordsPartition, result: DeleteRecordsResult) -> ResponseFields:
     error = by_name(result.error)
     if error is ErrorCode.NONE and partition.offset < -1:  # nothing was deleted
         error = ErrorCode.OFFSET_OUT_OF_RANGE
@@ -194,7 +201,7 @@ def _deleted(topic: str, partition: KafkaMessage, result: DeleteRecordsResult) -
     }
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.LIST_OFFSETS: list_offsets,
     ApiKey.OFFSET_FOR_LEADER_EPOCH: offset_for_leader_epoch,
     ApiKey.DELETE_RECORDS: delete_records,

@@ -1,12 +1,14 @@
 """The requests OffsetCommit, OffsetFetch and OffsetDelete."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.log.model import LeaderEpoch
+from ottla.log.model import LeaderEpoch, ProducerId
 from ottla.protocol.committed_offsets import (
     CommitPartition,
     CommittedPartition,
@@ -32,10 +34,13 @@ from ...coordinator.group.decision import INTERNAL_TOPIC
 from ...coordinator.runtime import partition_of
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import HandlerResponse, KafkaMessage, ResponseFields, field, id_of, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient, check_bounds
+from ..codec.messages import ResponseFields, field, id_of, pieces, uuid_of
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, check_bounds
 from ..versions import JOINS_SINCE, ApiKey
 from .transactions import call_coordinator
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 NO_GROUP_SINCE = 9
 """First version of OffsetCommit whose clients know GROUP_ID_NOT_FOUND."""
@@ -54,7 +59,7 @@ class _ResolvedTopic(NamedTuple):
     label: ResponseFields
 
 
-def _resolve_topic(view: BrokerView, topic: KafkaMessage) -> _ResolvedTopic:
+def _resolve_topic(view: BrokerView, topic: requests.OffsetsTopic) -> _ResolvedTopic:
     """Return the topic, which the request names by name or, from version 10 on, by id."""
     if not hasattr(topic, "topic_id"):
         return _ResolvedTopic(topic.name, {"name": topic.name})
@@ -63,8 +68,8 @@ def _resolve_topic(view: BrokerView, topic: KafkaMessage) -> _ResolvedTopic:
 
 
 async def offset_commit(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.OffsetCommit
+) -> responses.OffsetCommit:
     """Answer OffsetCommit."""
     generation = request.generation_id_or_member_epoch
     commit = OffsetCommitRequest(
@@ -79,10 +84,10 @@ async def offset_commit(
 
 async def commit_all(
     view: BrokerView,
-    topics: Sequence[KafkaMessage],
+    topics: Sequence[requests.OffsetCommitTopic],
     commit: OffsetCommitRequest,
     known: Callable[[ErrorCode], ErrorCode],
-) -> ResponseFields:
+) -> responses.OffsetCommit:
     """Commit the offsets of ``topics``. An invalid partition is refused alone.
 
     ``known`` returns an error that the client's version knows.
@@ -95,7 +100,7 @@ async def commit_all(
         for partition in topic.partitions
     ]
     error_of = partial(_partition_error, view.image)
-    errors = {
+    errors: CommitErrors = {
         (name, partition.partition_index): error for name, _, partition in named if (error := error_of(name, partition))
     }
     commits = (_commit(name, topic, partition) for name, topic, partition in named if not error_of(name, partition))
@@ -104,7 +109,7 @@ async def commit_all(
     return {"topics": _outcomes(topics, resolved_topics, errors)}
 
 
-def _partition_error(image: MetadataImage, topic: str, partition: KafkaMessage) -> ErrorCode:
+def _partition_error(image: MetadataImage, topic: str, partition: requests.OffsetCommitPartition) -> ErrorCode:
     """Return the error that a partition gets whatever the state of the group is."""
     known = image.topics.get(topic)
     if known is None or not 0 <= partition.partition_index < len(known.partitions):
@@ -140,7 +145,7 @@ def _known_to_commits(error: ErrorCode, version: int) -> ErrorCode:
     return ErrorCode.ILLEGAL_GENERATION if missing else error
 
 
-def _commit(name: str, topic: KafkaMessage, partition: KafkaMessage) -> CommitPartition:
+def _commit(name: str, topic: requests.OffsetCommitTopic, partition: requests.OffsetCommitPartition) -> CommitPartition:
     epoch = field(partition, "committed_leader_epoch", -1)
     return CommitPartition(
         topic=name,
@@ -157,7 +162,9 @@ def _errors(done: Iterable[CommittedPartition]) -> CommitErrors:
 
 
 def _outcomes(
-    topics: Sequence[KafkaMessage], resolved_topics: Sequence[_ResolvedTopic], errors: CommitErrors
+    topics: Sequence[requests.OffsetCommitTopic | requests.OffsetDeleteTopic],
+    resolved_topics: Sequence[_ResolvedTopic],
+    errors: CommitErrors,
 ) -> list[ResponseFields]:
     def outcome(resolved: _ResolvedTopic, number: int) -> ErrorCode:
         return (
@@ -180,38 +187,45 @@ def _outcomes(
 
 
 async def offset_fetch(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> HandlerResponse:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.OffsetFetch
+) -> Callable[[], responses.OffsetFetch]:
     """Answer OffsetFetch for one group or, from version 8 on, for several (KIP-709).
 
     Without topics, it returns all offsets.
     """
-    groups = field(request, "groups")
     stable = bool(field(request, "require_stable"))
-    if groups is None:
-        fetched = await _fetched(view, header, request, request.group_id, "", -1, stable)
-        return lambda: {key: value for key, value in fetched().items() if key != "group_id"}
+    if not hasattr(request, "groups"):
+        return await _fetched(view, header, request.topics, request.group_id, "", -1, stable)
     found = [
         await _fetched(
-            view, header, group, group.group_id, field(group, "member_id"), field(group, "member_epoch", -1), stable
+            view,
+            header,
+            group.topics,
+            group.group_id,
+            field(group, "member_id"),
+            field(group, "member_epoch", -1),
+            stable,
         )
-        for group in groups
+        for group in request.groups
     ]
-    return lambda: {"groups": [fetched() for fetched in found]}
+    group_ids = [group.group_id for group in request.groups]
+    return lambda: {
+        "groups": [{"group_id": group_id, **fetched()} for group_id, fetched in zip(group_ids, found, strict=True)]
+    }
 
 
 async def _fetched(
     view: BrokerView,
     header: RequestHeader,
-    group: KafkaMessage,
+    requested: Sequence[requests.OffsetFetchTopic] | None,
     group_id: str,
     member_id: str | None,
     epoch: int,
     stable: bool,
-) -> Callable[[], ResponseFields]:
+) -> Callable[[], responses.OffsetFetch]:
     """Fetch a group's offsets. The result builds the answer, which takes long for many partitions."""
-    resolved_topics = None if group.topics is None else [_resolve_topic(view, topic) for topic in group.topics]
-    wanted = None if resolved_topics is None else _wanted(resolved_topics, group.topics)
+    resolved_topics = [_resolve_topic(view, topic) for topic in requested or ()]
+    wanted = None if requested is None else _wanted(resolved_topics, requested)
     fetch = OffsetFetchRequest(
         group_id, wanted, member_id or "", None if epoch < 0 else epoch, stable, with_negative=True
     )
@@ -221,18 +235,18 @@ async def _fetched(
         response = OffsetFetchResponse(refused.error)
     error, offsets, known = response.error, response.partitions, view.image.topics
 
-    def build() -> ResponseFields:
-        if resolved_topics is None:
+    def build() -> responses.OffsetFetch:
+        if requested is None:
             topics = _all_offsets(known, offsets, by_id=header.version >= 10)
         else:
-            topics = _requested_offsets(resolved_topics, group.topics, offsets, error)
-        return {"group_id": group_id, "error_code": error, "topics": topics}
+            topics = _requested_offsets(resolved_topics, requested, offsets, error)
+        return {"error_code": error, "topics": topics}
 
     return build
 
 
 def _wanted(
-    resolved_topics: Sequence[_ResolvedTopic], topics: Sequence[KafkaMessage]
+    resolved_topics: Sequence[_ResolvedTopic], topics: Sequence[requests.OffsetFetchTopic]
 ) -> tuple[OffsetPartition, ...] | None:
     """Return the partitions to ask for, or None for all offsets of the group if the client names very many."""
     if sum(len(topic.partition_indexes) for topic in topics) > NAMED_MAX:
@@ -261,7 +275,7 @@ def _all_offsets(known: Mapping[str, Topic], offsets: Sequence[FetchedOffset], b
 
 def _requested_offsets(
     resolved_topics: Sequence[_ResolvedTopic],
-    topics: Sequence[KafkaMessage],
+    topics: Sequence[requests.OffsetFetchTopic],
     offsets: Sequence[FetchedOffset],
     error: ErrorCode,
 ) -> list[ResponseFields]:
@@ -290,8 +304,8 @@ def _offset(found: FetchedOffset) -> ResponseFields:
 
 
 async def offset_delete(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.OffsetDelete
+) -> responses.OffsetDelete:
     """Answer OffsetDelete (KIP-496)."""
     resolved_topics = [_resolve_topic(view, topic) for topic in request.topics]
     named = [OffsetPartition(t.name, p.partition_index) for t in request.topics for p in t.partitions]
@@ -322,8 +336,8 @@ ABORTABLE_SINCE = 4
 
 
 async def add_offsets_to_txn(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AddOffsetsToTxn
+) -> responses.AddOffsetsToTxn:
     """Answer AddOffsetsToTxn: add the partition that stores the group's offsets to the transaction."""
     find = FindCoordinatorRequest((request.group_id,))  # creates the internal topic if needed
     [found] = (await view.call(find, FindCoordinatorResponse, checked=True)).coordinators
@@ -331,7 +345,10 @@ async def add_offsets_to_txn(
         return {"error_code": found.error}
     partition = partition_of(request.group_id, len(view.image.topics[INTERNAL_TOPIC].partitions))
     internal_request = AddToTransactionRequest(
-        request.transactional_id, request.producer_id, request.producer_epoch, ((INTERNAL_TOPIC, partition),)
+        request.transactional_id,
+        ProducerId(request.producer_id),
+        request.producer_epoch,
+        ((INTERNAL_TOPIC, partition),),
     )
     error = (await call_coordinator(view, header, internal_request)).error
     if not error:
@@ -340,8 +357,8 @@ async def add_offsets_to_txn(
 
 
 async def txn_offset_commit(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.TxnOffsetCommit
+) -> responses.TxnOffsetCommit:
     """Answer TxnOffsetCommit. Before version 3, producers do not name their group's member."""
     generation = field(request, "generation_id", -1)
     commit = OffsetCommitRequest(
@@ -352,7 +369,7 @@ async def txn_offset_commit(
         group_instance_id=field(request, "group_instance_id"),
         transaction=TransactionOf(
             request.transactional_id,
-            request.producer_id,
+            ProducerId(request.producer_id),
             request.producer_epoch,
             begins=header.version >= JOINS_SINCE[header.key],
         ),
@@ -371,7 +388,7 @@ def _known(error: ErrorCode, version: int) -> ErrorCode:
     return error
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.OFFSET_COMMIT: offset_commit,
     ApiKey.OFFSET_FETCH: offset_fetch,
     ApiKey.OFFSET_DELETE: offset_delete,

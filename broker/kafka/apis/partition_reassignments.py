@@ -1,6 +1,9 @@
 """The requests for reassignments, elections and log directories."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import (
@@ -24,17 +27,20 @@ from ottla.raft.metadata.image import MetadataImage
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, field, pieces
-from ..request_context import BrokerView, KafkaClient, failed
+from ..codec.messages import ResponseFields, field, pieces
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
 from ..versions import ApiKey
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 _UNCLEAN = 1
 PartitionErrors = dict[tuple[str, int], tuple[ErrorCode, str | None]]
 
 
 async def alter_partition_reassignments(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterPartitionReassignments
+) -> responses.AlterPartitionReassignments:
     """Answer AlterPartitionReassignments (KIP-455)."""
     outcome: PartitionErrors = {}
     moves = []
@@ -66,11 +72,11 @@ async def alter_partition_reassignments(
 
 
 async def list_partition_reassignments(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListPartitionReassignments
+) -> responses.ListPartitionReassignments:
     """Answer ListPartitionReassignments with the reassignments in progress."""
     image = view.image
-    requested = (
+    requested: dict[str, set[int]] | None = (
         None if request.topics is None else {topic.name: set(topic.partition_indexes) for topic in request.topics}
     )
     topics = []
@@ -93,14 +99,16 @@ async def list_partition_reassignments(
 
 
 async def elect_leaders(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ElectLeaders
+) -> responses.ElectLeaders:
     """Answer ElectLeaders (KIP-460).
 
     Null means all partitions. Those that need no election are then left out of the response.
     """
     everything = request.topic_partitions is None
-    topic_partitions = list(_every_partition(view.image)) if everything else _named(request.topic_partitions)
+    topic_partitions = (
+        list(_every_partition(view.image)) if request.topic_partitions is None else _named(request.topic_partitions)
+    )
     outcome: PartitionErrors = {}
     known = [topic_partition for topic_partition in topic_partitions if topic_partition[0] in view.image.topics]
     outcome.update(
@@ -132,7 +140,7 @@ def _every_partition(image: MetadataImage) -> Iterator[tuple[str, int]]:
         yield from ((name, number) for number in range(len(topic.partitions)))
 
 
-def _named(topics: tuple[KafkaMessage, ...]) -> list[tuple[str, int]]:
+def _named(topics: tuple[requests.ElectLeadersTopic, ...]) -> list[tuple[str, int]]:
     return list(dict.fromkeys((topic.topic, number) for topic in topics for number in topic.partitions))
 
 
@@ -160,8 +168,8 @@ def _result(key: str, outcome: PartitionErrors, name: str, number: int) -> Respo
 
 
 async def alter_replica_log_dirs(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterReplicaLogDirs
+) -> responses.AlterReplicaLogDirs:
     """Answer AlterReplicaLogDirs for this broker (KIP-113). Of two directories for a replica, the last one counts."""
     wanted = {
         (topic.name, number): directory.path
@@ -184,11 +192,13 @@ async def alter_replica_log_dirs(
 
 
 async def describe_log_dirs(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeLogDirs
+) -> responses.DescribeLogDirs:
     """Answer DescribeLogDirs for this broker (KIP-113)."""
     response = await view.call(DescribeLogDirsRequest(), DescribeLogDirsResponse)
-    requested = None if request.topics is None else {topic.topic: set(topic.partitions) for topic in request.topics}
+    requested: dict[str, set[int]] | None = (
+        None if request.topics is None else {topic.topic: set(topic.partitions) for topic in request.topics}
+    )
     return {
         "error_code": ErrorCode.NONE,
         "results": [_directory(directory, requested) for directory in response.directories],
@@ -216,7 +226,7 @@ def _directory(directory: LogDirectory, requested: dict[str, set[int]] | None) -
     }
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.ALTER_PARTITION_REASSIGNMENTS: alter_partition_reassignments,
     ApiKey.LIST_PARTITION_REASSIGNMENTS: list_partition_reassignments,
     ApiKey.ELECT_LEADERS: elect_leaders,

@@ -1,10 +1,13 @@
 """The requests GetTelemetrySubscriptions and PushTelemetry, by which clients report their own metrics (KIP-714)."""
 
+from __future__ import annotations
+
 import asyncio
 import math
 import struct
 from collections.abc import Iterator
 from functools import partial
+from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from ottla.protocol.error_codes import ErrorCode
@@ -12,10 +15,13 @@ from ottla.protocol.primitives import Malformed
 
 from ...metrics.clients import POINTS_MAX, ClientTelemetry, DataPoint, Reporter
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, duration
-from ..request_context import BrokerView, KafkaClient
+from ..codec.messages import duration
+from ..request_context import BrokerView, KafkaClient, KafkaHandler
 from ..versions import ApiKey
 from .api_versions import wants_telemetry
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 # --- otlp -------------------------------------------------------------------------------------------------------------
 # Reads the metrics that clients push: OpenTelemetry's MetricsData in protobuf, as far as clients use it (KIP-714).
@@ -163,8 +169,8 @@ UNCOMPRESSED = 0
 
 
 async def get_subscriptions(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.GetTelemetrySubscriptions
+) -> responses.GetTelemetrySubscriptions:
     """Answer GetTelemetrySubscriptions: all metrics without compression, or none."""
     wanted = wants_telemetry(view.image, view.local)
     return {
@@ -179,12 +185,14 @@ async def get_subscriptions(
     }
 
 
-async def push(view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage) -> ResponseFields:
+async def push(
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.PushTelemetry
+) -> responses.PushTelemetry:
     """Answer PushTelemetry."""
     return {"error_code": await _push(view, caller, request)}
 
 
-async def _push(view: BrokerView, caller: KafkaClient, request: KafkaMessage) -> ErrorCode:
+async def _push(view: BrokerView, caller: KafkaClient, request: requests.PushTelemetry) -> ErrorCode:
     if not wants_telemetry(view.image, view.local) or request.subscription_id != EVERYTHING:
         return ErrorCode.UNKNOWN_SUBSCRIPTION_ID  # the client asks again
     if request.client_instance_id is None:
@@ -211,4 +219,7 @@ def _kept(view: BrokerView) -> ClientTelemetry:
     return view.api.client_metrics
 
 
-HANDLERS = {ApiKey.GET_TELEMETRY_SUBSCRIPTIONS: get_subscriptions, ApiKey.PUSH_TELEMETRY: push}
+HANDLERS: dict[ApiKey, KafkaHandler] = {
+    ApiKey.GET_TELEMETRY_SUBSCRIPTIONS: get_subscriptions,
+    ApiKey.PUSH_TELEMETRY: push,
+}

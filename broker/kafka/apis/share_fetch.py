@@ -1,8 +1,10 @@
 """The requests ShareFetch and ShareAcknowledge: Kafka's consumers take jobs from queues and settle them (KIP-932)."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.log.model import BrokerId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -14,11 +16,14 @@ from ...peers.share_messages import SharePartitionKey
 from ...share.delayed_share_fetch import AcknowledgementBatch, ShareFetch, ShareFetchResult
 from ...share.record_states import AcknowledgeType, AcquiredRange
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, duration, field, id_of, milliseconds, uuid_of
+from ..codec.messages import ResponseFields, duration, field, id_of, milliseconds, uuid_of
 from ..enforcement import require
-from ..request_context import FINAL, FIRST, BrokerView, KafkaClient, ShareSession
+from ..request_context import FINAL, FIRST, BrokerView, KafkaClient, KafkaHandler, ShareSession
 from ..throttling import charge
 from ..versions import ApiKey
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 MEMBER_MAX = 36
 RESPONSE_BYTES_MAX = 4 << 20
@@ -49,8 +54,8 @@ class PartitionAcknowledgements(NamedTuple):
 
 
 async def share_fetch(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareFetch
+) -> responses.ShareFetch:
     """Answer ShareFetch."""
     group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
     renews = field(request, "is_renew_ack", False)
@@ -126,8 +131,8 @@ async def _acquire_while_authorized(
 
 
 async def share_acknowledge(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareAcknowledge
+) -> responses.ShareAcknowledge:
     """Answer ShareAcknowledge."""
     group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
     try:
@@ -165,10 +170,10 @@ def _session(view: BrokerView, caller: KafkaClient, name: tuple[str, str], epoch
     return view.share_sessions.open(caller, name) if epoch == FIRST else view.share_sessions.use(caller, name, epoch)
 
 
-def _update(session: ShareSession, request: KafkaMessage) -> None:
-    for topic in request.forgotten_topics_data:
-        for number in topic.partitions:
-            session.partitions.pop(TopicIdPartition(id_of(topic.topic_id) or "", number), None)  # type: ignore[arg-type]
+def _update(session: ShareSession, request: requests.ShareFetch) -> None:
+    for forgotten in request.forgotten_topics_data:
+        for number in forgotten.partitions:
+            session.partitions.pop(TopicIdPartition(id_of(forgotten.topic_id) or "", number), None)  # type: ignore[arg-type]
     for topic in request.topics:
         for partition in topic.partitions:
             key = TopicIdPartition(id_of(topic.topic_id) or "", partition.partition_index)  # type: ignore[arg-type]
@@ -185,7 +190,9 @@ def _keys(group: str, session: ShareSession) -> tuple[SharePartitionKey, ...]:
 # --- acknowledgements ------------------------------------------------------------------------------------------------
 
 
-def _acks(group: str, member: str, topics: Sequence[KafkaMessage], *, renews: bool) -> list[PartitionAcknowledgements]:
+def _acks(
+    group: str, member: str, topics: Sequence[requests.ShareTopic], *, renews: bool
+) -> list[PartitionAcknowledgements]:
     """Return what a request says of jobs, for each partition of which it says something."""
     found = []
     for topic in topics:
@@ -204,7 +211,7 @@ def _acks(group: str, member: str, topics: Sequence[KafkaMessage], *, renews: bo
 
 
 def _acknowledgements(
-    key: SharePartitionKey, member: str, batches: Sequence[KafkaMessage], *, renews: bool
+    key: SharePartitionKey, member: str, batches: Sequence[requests.ShareAcknowledgementBatch], *, renews: bool
 ) -> Iterator[AcknowledgementBatch]:
     """Return what a member says of the jobs of a partition. Raises ValueError if the list makes no sense."""
     before = -1
@@ -238,7 +245,7 @@ def _ack_errors(
 # --- answers ---------------------------------------------------------------------------------------------------------
 
 
-def _refusal(refused: ApiError) -> ResponseFields:
+def _refusal(refused: ApiError) -> responses.ShareFetch:
     return {
         "error_code": refused.error,
         "error_message": str(refused),
@@ -255,7 +262,7 @@ def _fetch_response(
     records: Mapping[SharePartitionKey, tuple[Sequence[AcquiredRange], bytes]],
     refused: Mapping[SharePartitionKey, ApiError],
     acknowledged: Mapping[SharePartitionKey, ErrorCode],
-) -> ResponseFields:
+) -> responses.ShareFetch:
     """Return the response with the partitions of which there is something to say."""
     image = view.image
     partitions = {}
@@ -317,4 +324,4 @@ def _endpoints(
     ]
 
 
-HANDLERS = {ApiKey.SHARE_FETCH: share_fetch, ApiKey.SHARE_ACKNOWLEDGE: share_acknowledge}
+HANDLERS: dict[ApiKey, KafkaHandler] = {ApiKey.SHARE_FETCH: share_fetch, ApiKey.SHARE_ACKNOWLEDGE: share_acknowledge}

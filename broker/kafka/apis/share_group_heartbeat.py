@@ -1,6 +1,9 @@
 """The requests about share groups: members, descriptions and offsets (KIP-932, KIP-1226)."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from ottla.protocol.committed_offsets import OffsetPartition
 from ottla.protocol.message import FEW_MAX
@@ -23,15 +26,18 @@ from ottla.protocol.share_groups import (
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, duration, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient
+from ..codec.messages import ResponseFields, duration, pieces, uuid_of
+from ..request_context import BrokerView, KafkaClient, KafkaHandler
 from ..versions import ApiKey
 from .describe_groups import group_operations, java_host
 
+if TYPE_CHECKING:
+    from ..codec import requests, responses
+
 
 async def share_group_heartbeat(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareGroupHeartbeat
+) -> responses.ShareGroupHeartbeat:
     """Answer ShareGroupHeartbeat."""
     beat = ShareGroupHeartbeatRequest(
         group_id=request.group_id,
@@ -66,8 +72,8 @@ async def share_group_heartbeat(
 
 
 async def share_group_describe(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareGroupDescribe
+) -> responses.ShareGroupDescribe:
     """Answer ShareGroupDescribe."""
     groups: list[DescribedShareGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
@@ -115,13 +121,13 @@ def _member(member: DescribedShareMember) -> ResponseFields:
 
 
 async def describe_share_group_offsets(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeShareGroupOffsets
+) -> responses.DescribeShareGroupOffsets:
     """Answer DescribeShareGroupOffsets. Without topics, it is about all in which the group has progress."""
     return {"groups": [await _described(view, group) for group in request.groups]}
 
 
-async def _described(view: BrokerView, group: KafkaMessage) -> ResponseFields:
+async def _described(view: BrokerView, group: requests.DescribeShareGroupOffsetsGroup) -> ResponseFields:
     wanted = None
     if group.topics is not None:
         wanted = tuple(OffsetPartition(each.topic_name, number) for each in group.topics for number in each.partitions)
@@ -139,8 +145,8 @@ async def _described(view: BrokerView, group: KafkaMessage) -> ResponseFields:
 
 
 async def alter_share_group_offsets(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterShareGroupOffsets
+) -> responses.AlterShareGroupOffsets:
     """Answer AlterShareGroupOffsets."""
     starts = tuple(
         ShareStart(topic.topic_name, each.partition_index, each.start_offset)
@@ -180,8 +186,8 @@ def _by_topic(view: BrokerView, offsets: Iterable[ShareOffset]) -> list[Response
 
 
 async def delete_share_group_offsets(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteShareGroupOffsets
+) -> responses.DeleteShareGroupOffsets:
     """Answer DeleteShareGroupOffsets."""
     try:
         internal_request = DeleteShareOffsetsRequest(
@@ -202,7 +208,7 @@ async def delete_share_group_offsets(
     return {"error_code": response.error, "error_message": response.message or None, "responses": topics}
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.SHARE_GROUP_HEARTBEAT: share_group_heartbeat,
     ApiKey.SHARE_GROUP_DESCRIBE: share_group_describe,
     ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: describe_share_group_offsets,

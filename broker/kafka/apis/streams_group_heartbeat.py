@@ -1,6 +1,9 @@
 """The requests StreamsGroupHeartbeat and StreamsGroupDescribe (KIP-1071)."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import FEW_MAX
@@ -23,17 +26,20 @@ from ottla.protocol.streams_groups import (
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import NOT_THROTTLED, KafkaMessage, ResponseFields, duration, milliseconds, pieces
-from ..request_context import BrokerView, KafkaClient
+from ..codec.messages import NOT_THROTTLED, ResponseFields, duration, milliseconds, pieces
+from ..request_context import BrokerView, KafkaClient, KafkaHandler
 from ..versions import ApiKey
 from .describe_groups import group_operations, java_host
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 # --- StreamsGroupHeartbeat -------------------------------------------------------------------------------------------
 
 
 async def streams_group_heartbeat(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.StreamsGroupHeartbeat
+) -> responses.StreamsGroupHeartbeat:
     """Answer StreamsGroupHeartbeat. What Kafka 4.2 does not support either is refused as it does."""
     timeout_ms = milliseconds(request.rebalance_timeout)
     endpoint, tags = request.user_endpoint, request.client_tags
@@ -87,7 +93,7 @@ async def streams_group_heartbeat(
     }
 
 
-def _refuse_unsupported(request: KafkaMessage) -> None:
+def _refuse_unsupported(request: requests.StreamsGroupHeartbeat) -> None:
     topology = request.topology
     if request.task_offsets is not None or request.task_end_offsets is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, "offsets of tasks are not supported")
@@ -95,11 +101,11 @@ def _refuse_unsupported(request: KafkaMessage) -> None:
         raise ApiError(ErrorCode.INVALID_REQUEST, "patterns of source topics are not supported")
 
 
-def _topology(topology: KafkaMessage) -> Topology:
+def _topology(topology: requests.StreamsTopology) -> Topology:
     return Topology(topology.epoch, tuple(map(_subtopology, topology.subtopologies)))
 
 
-def _subtopology(each: KafkaMessage) -> Subtopology:
+def _subtopology(each: requests.StreamsSubtopology) -> Subtopology:
     return Subtopology(
         each.subtopology_id,
         each.source_topics,
@@ -110,15 +116,15 @@ def _subtopology(each: KafkaMessage) -> Subtopology:
     )
 
 
-def _topic(topic: KafkaMessage) -> StreamsTopic:
+def _topic(topic: requests.StreamsTopicInfo) -> StreamsTopic:
     return StreamsTopic(topic.name, topic.partitions, topic.replication_factor, _pairs(topic.topic_configs))
 
 
-def _pairs(pairs: Iterable[KafkaMessage]) -> tuple[tuple[str, str], ...]:
+def _pairs(pairs: Iterable[requests.StreamsKeyValue]) -> tuple[tuple[str, str], ...]:
     return tuple((pair.key, pair.value) for pair in pairs)
 
 
-def _task_ids(tasks: Iterable[KafkaMessage] | None) -> tuple[TaskIds, ...] | None:
+def _task_ids(tasks: Iterable[requests.StreamsTaskIds] | None) -> tuple[TaskIds, ...] | None:
     return None if tasks is None else tuple(TaskIds(each.subtopology_id, each.partitions) for each in tasks)
 
 
@@ -140,8 +146,8 @@ def _numbers(topics: tuple[TopicNumbers, ...]) -> list[ResponseFields]:
 
 
 async def streams_group_describe(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.StreamsGroupDescribe
+) -> responses.StreamsGroupDescribe:
     """Answer StreamsGroupDescribe."""
     groups: list[DescribedStreamsGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
@@ -228,7 +234,7 @@ def _assignment(assignment: StreamsAssignment) -> ResponseFields:
     }
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.STREAMS_GROUP_HEARTBEAT: streams_group_heartbeat,
     ApiKey.STREAMS_GROUP_DESCRIBE: streams_group_describe,
 }

@@ -1,8 +1,10 @@
 """The requests of transactional producers (KIP-98). FindCoordinator and InitProducerId are beside those of others."""
 
+from __future__ import annotations
+
 import time
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ottla.log.model import ProducerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
@@ -26,11 +28,14 @@ from ...coordinator.transaction.records import STATE_NAMES
 from ...coordinator.transaction.shard import RAISES_EPOCH
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, field, milliseconds
-from ..request_context import BrokerView, CloseConnection, KafkaClient
+from ..codec.messages import ResponseFields, field, milliseconds
+from ..request_context import BrokerView, CloseConnection, KafkaClient, KafkaHandler
 from ..versions import ApiKey
 from .list_offsets import by_name
 from .produce import NO_TOPIC
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 _FENCED_SINCE = {
     ApiKey.INIT_PRODUCER_ID: 4,
@@ -55,8 +60,8 @@ async def call_coordinator(view: BrokerView, header: RequestHeader, request: Tra
 
 
 async def add_partitions_to_txn(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AddPartitionsToTxn
+) -> responses.AddPartitionsToTxn:
     """Answer AddPartitionsToTxn. If one partition does not exist, none is added."""
     topics = request.v3_and_below_topics
     image = view.image
@@ -70,7 +75,7 @@ async def add_partitions_to_txn(
     if not missing:
         internal_request = AddToTransactionRequest(
             request.v3_and_below_transactional_id,
-            request.v3_and_below_producer_id,
+            ProducerId(request.v3_and_below_producer_id),
             request.v3_and_below_producer_epoch,
             tuple(named),
         )
@@ -92,8 +97,8 @@ async def add_partitions_to_txn(
 
 
 async def end_txn(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.EndTxn
+) -> responses.EndTxn:
     """Answer EndTxn. Since version 5, it raises the producer's epoch, and the answer has the new one (KIP-890)."""
     raises_epoch = header.version >= RAISES_EPOCH_SINCE
     if not raises_epoch and view.end_txn_fence.is_late(request.transactional_id, caller):
@@ -102,13 +107,13 @@ async def end_txn(
         )
     internal_request = EndTransactionRequest(
         request.transactional_id,
-        request.producer_id,
+        ProducerId(request.producer_id),
         request.producer_epoch,
         commits=request.committed,
         version=RAISES_EPOCH if raises_epoch else 0,
     )
     response = await call_coordinator(view, header, internal_request)
-    if not raises_epoch or response.producer_id is None:
+    if not raises_epoch or response.producer_id is None or response.producer_epoch is None:
         return {"error_code": response.error}
     return {
         "error_code": response.error,
@@ -118,8 +123,8 @@ async def end_txn(
 
 
 async def describe_transactions(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeTransactions
+) -> responses.DescribeTransactions:
     """Answer DescribeTransactions for the ids that this broker coordinates (KIP-664)."""
     listed = await view.call(ListTransactionsRequest(), ListTransactionsResponse)
     known = {each.transactional_id: each for each in listed.transactions}
@@ -156,11 +161,11 @@ def _described(found: ListedTransaction) -> dict[str, Any]:
 
 
 async def list_transactions(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListTransactions
+) -> responses.ListTransactions:
     """Answer ListTransactions for the ids that this broker coordinates (KIP-664, KIP-994)."""
     listed = await view.call(ListTransactionsRequest(), ListTransactionsResponse)
-    states, producers = set(request.state_filters), set(request.producer_id_filters)
+    states, producers = set(request.state_filters), set(map(ProducerId, request.producer_id_filters))
     older_ms = field(request, "duration_filter", -1)
     pattern = field(request, "transactional_id_pattern")
     names = {each.transactional_id for each in listed.transactions}
@@ -196,14 +201,14 @@ async def list_transactions(
 
 
 async def init_producer_id(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.InitProducerId
+) -> responses.InitProducerId:
     """Answer InitProducerId with a new id and epoch 0.
 
     Producers without transactions raise the epoch of a known id themselves (KIP-360).
     """
     if request.transactional_id is not None:
-        return await _init_transactional(view, header, request)
+        return await _init_transactional(view, header, request.transactional_id, request)
     try:
         given = await view.call(InitProducerIdRequest(), InitProducerIdResponse)
     except ApiError as refused:
@@ -211,11 +216,13 @@ async def init_producer_id(
     return _identity(ErrorCode.NONE, given.producer_id, given.producer_epoch)
 
 
-async def _init_transactional(view: BrokerView, header: RequestHeader, request: KafkaMessage) -> ResponseFields:
+async def _init_transactional(
+    view: BrokerView, header: RequestHeader, transactional_id: str, request: requests.InitProducerId
+) -> responses.InitProducerId:
     """Give a transactional id to this producer."""
     known = (field(request, "producer_id", -1), field(request, "producer_epoch", -1))
     internal_request = InitTransactionsRequest(
-        request.transactional_id,
+        transactional_id,
         max(0, milliseconds(request.transaction_timeout)),
         *(number if number >= 0 else None for number in known),
     )
@@ -225,13 +232,13 @@ async def _init_transactional(view: BrokerView, header: RequestHeader, request: 
     return _identity(given.error, given.producer_id, given.producer_epoch)
 
 
-def _identity(error: ErrorCode, producer_id: int, epoch: int) -> ResponseFields:
+def _identity(error: ErrorCode, producer_id: int, epoch: int) -> responses.InitProducerId:
     return {"error_code": error, "producer_id": producer_id, "producer_epoch": epoch}
 
 
 async def describe_producers(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeProducers
+) -> responses.DescribeProducers:
     """Answer DescribeProducers (KIP-664)."""
     partitions: list[tuple[TopicId, int]] = []
     for topic in request.topics:
@@ -273,8 +280,8 @@ def _producers(result: PartitionProducers) -> ResponseFields:
 
 
 async def write_txn_markers(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.WriteTxnMarkers
+) -> responses.WriteTxnMarkers:
     """Abort hanging transactions. Anything else is refused."""
     markers = []
     for marker in request.markers:
@@ -289,7 +296,7 @@ async def write_txn_markers(
     return {"markers": markers}
 
 
-async def _write(view: BrokerView, marker: KafkaMessage, topic: str, partition: int) -> dict[str, Any]:
+async def _write(view: BrokerView, marker: requests.WritableTxnMarker, topic: str, partition: int) -> dict[str, Any]:
     error = ErrorCode.NONE
     if marker.transaction_result:  # only the coordinator knows whether to commit
         error = ErrorCode.INVALID_REQUEST
@@ -303,7 +310,7 @@ async def _write(view: BrokerView, marker: KafkaMessage, topic: str, partition: 
     return {"partition_index": partition, "error_code": error}
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.ADD_PARTITIONS_TO_TXN: add_partitions_to_txn,
     ApiKey.END_TXN: end_txn,
     ApiKey.DESCRIBE_TRANSACTIONS: describe_transactions,

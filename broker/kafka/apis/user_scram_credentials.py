@@ -1,7 +1,9 @@
 """The requests DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554)."""
 
+from __future__ import annotations
+
 from collections import Counter
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -20,17 +22,20 @@ from ottla.raft.metadata.security.state import ITERATIONS_MAX, ITERATIONS_MIN, N
 
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
-from ..codec.messages import KafkaMessage, ResponseFields, pieces
-from ..request_context import BrokerView, KafkaClient, failed
+from ..codec.messages import ResponseFields, pieces
+from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
 from ..versions import ApiKey
+
+if TYPE_CHECKING:
+    from ..codec import requests, responses
 
 _MECHANISMS: dict[int, Mechanism] = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 _NUMBERS = {mechanism: number for number, mechanism in _MECHANISMS.items()}
 
 
 async def describe_credentials(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeUserScramCredentials
+) -> responses.DescribeUserScramCredentials:
     """Answer DescribeUserScramCredentials: mechanisms and iterations, but no keys."""
     requested = Counter(user.name for user in request.users or ())
     try:
@@ -55,13 +60,14 @@ def _described(name: str, mechanisms: tuple[tuple[Mechanism, int], ...] | None, 
 
 
 async def alter_credentials(
-    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: KafkaMessage
-) -> ResponseFields:
+    view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterUserScramCredentials
+) -> responses.AlterUserScramCredentials:
     """Answer AlterUserScramCredentials. The salted passwords end here: the quorum gets the keys made from them."""
     changes: dict[str, UserChange] = {}
     results: dict[str, ResponseFields] = {}
-    named = Counter((each.name, each.mechanism) for each in (*request.deletions, *request.upsertions))
-    for each in (*request.deletions, *request.upsertions):
+    requested: list[requests.ScramCredentialChange] = [*request.deletions, *request.upsertions]
+    named = Counter((each.name, each.mechanism) for each in requested)
+    for each in requested:
         try:
             if named[each.name, each.mechanism] > 1:
                 raise ApiError(ErrorCode.DUPLICATE_RESOURCE, f"a credential of {each.name} is in the request twice")
@@ -80,7 +86,7 @@ async def alter_credentials(
     return {"results": list(results.values())}
 
 
-def _with(change: UserChange, part: Any) -> UserChange:
+def _with(change: UserChange, part: requests.ScramCredentialChange) -> UserChange:
     """Add a deletion or an upsertion to a user's change. Raises ApiError."""
     if not 1 <= len(part.name) <= NAME_MAX:
         raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"the name of a user has 1 to {NAME_MAX} characters")
@@ -89,6 +95,7 @@ def _with(change: UserChange, part: Any) -> UserChange:
         raise ApiError(ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"there is no SCRAM mechanism {part.mechanism}")
     if not hasattr(part, "salted_password"):
         return msgspec.structs.replace(change, without=(*change.without, mechanism))
+    part = cast("requests.ScramCredentialUpsertion", part)
     if not ITERATIONS_MIN <= part.iterations <= ITERATIONS_MAX:
         allowed = f"{ITERATIONS_MIN} to {ITERATIONS_MAX}"
         raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"{allowed} iterations are possible, not {part.iterations}")
@@ -102,7 +109,7 @@ def _result(name: str, error: ErrorCode = ErrorCode.NONE, message: str | None = 
     return {"user": name, "error_code": error, "error_message": message}
 
 
-HANDLERS = {
+HANDLERS: dict[ApiKey, KafkaHandler] = {
     ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: describe_credentials,
     ApiKey.ALTER_USER_SCRAM_CREDENTIALS: alter_credentials,
 }

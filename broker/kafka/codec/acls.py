@@ -1,13 +1,16 @@
 """The numbers that Kafka's requests have for resources, operations and permissions in ACLs."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.requests import AclEntry, AclFilter, Operation, PatternType, Permission, ResourceType
 
-from .messages import KafkaMessage
+if TYPE_CHECKING:
+    from . import requests
 
 RESOURCE_TYPES: dict[int, ResourceType] = {
     2: "topic",
@@ -41,7 +44,7 @@ _MATCH = 2
 _NumberedT = TypeVar("_NumberedT")
 
 
-def entry_of(creation: KafkaMessage) -> AclEntry:
+def entry_of(creation: requests.AclCreation) -> AclEntry:
     """Return the entry that CreateAcls names. Raises ApiError: INVALID_REQUEST."""
     return AclEntry(
         _named(RESOURCE_TYPES, creation.resource_type, "resource type"),
@@ -54,7 +57,7 @@ def entry_of(creation: KafkaMessage) -> AclEntry:
     )
 
 
-def filter_of(wanted: KafkaMessage) -> AclFilter:
+def filter_of(wanted: requests.DescribeAcls | requests.DeleteAclsFilter) -> AclFilter:
     """Return a filter of DescribeAcls or DeleteAcls. Raises ApiError: INVALID_REQUEST."""
     pattern = wanted.pattern_type_filter
     return AclFilter(

@@ -29,7 +29,7 @@ from .schema_codec import (
 )
 
 KafkaMessage = Any
-"""An instance of one of kio's classes."""
+"""An instance of any of kio's classes, for code that serves all requests. Handlers use the types in requests.py."""
 ResponseFields = Mapping[str, Any]
 HandlerResponse = ResponseFields | Callable[[], ResponseFields]
 """The fields of a response, or a function that builds them. It runs in the listener's thread, so it reads no state."""
