@@ -1,4 +1,4 @@
-"""Answers the requests of backups, and of their restoring."""
+"""Handles the requests that back up and restore a cluster."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -36,8 +36,7 @@ from ..errors import ApiError
 from ..peers.share_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
 
-# --- reading ----------------------------------------------------------------------------------------------------------
-# Reads logs for a backup, from their leaders and from followers.
+# --- reading logs from leaders and followers --------------------------------------------------------------------------
 
 READ_BYTES_MAX = 4 << 20
 Uncommitted = tuple[ProducerId, Offset, Offset]
@@ -105,13 +104,16 @@ async def read_log(manager: ReplicaManager, request: ReadLogRequest) -> tuple[Lo
     return LogRead(end), [data]
 
 
-# --- api --------------------------------------------------------------------------------------------------------------
+# --- request handler --------------------------------------------------------------------------------------------------
 
 POLL_S = 0.005
 
 
 class BackupApi:
-    """``read_metadata`` returns the newest metadata with its index, as a file of a snapshot. It raises ApiError."""
+    """The handler of backup requests.
+
+    ``read_metadata`` returns the newest metadata with its index, in the format of a snapshot file. It raises ApiError.
+    """
 
     def __init__(
         self,
@@ -129,7 +131,7 @@ class BackupApi:
         self._read_metadata = read_metadata
 
     async def handle(self, request: BackupRequest) -> tuple[BackupResponse, list[bytes]]:
-        """Answer a request. Raises ApiError."""
+        """Handle a request. Raises ApiError."""
         match request:
             case ReadLogRequest():
                 return await read_log(self._manager, request)
@@ -167,7 +169,7 @@ class BackupApi:
         return HeldForBackup(kept, commits_waited, ending is not None, ending or ())
 
     def _ending(self) -> tuple[ProducerId, ...] | None:
-        """Return the producers of transactions that are committed, but not all partitions know it.
+        """Return the producers of committed transactions whose markers have not reached all partitions.
 
         None: some are not loaded yet, or their commit may still fail.
         """

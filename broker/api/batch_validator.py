@@ -1,10 +1,12 @@
 """Validates the records of produced batches, and encodes them as their topic demands, before they are appended.
 
-Every batch is validated if it must be compressed anew, or if its topic has a rule for records: compaction needs keys,
-and some topics a schema or recent timestamps. batch_validator.py chooses among the other batches.
+Every batch is validated if it must be recompressed, or if its topic has a rule for records: compaction needs keys, and
+some topics a schema or recent timestamps. RecordSampler selects among the other batches.
 
 A large batch would block the event loop, so it is handled in an executor, one at a time for each partition. Later
 batches of the partition wait behind it, because a partition's batches are appended in the order in which they arrive.
+
+TransactionVerifier then holds back a transactional batch until its partition is in the transaction.
 """
 
 import asyncio
@@ -88,7 +90,7 @@ class BatchSource:
 
 
 class RecordSampler:
-    """The choice of one node. ``now_s`` is a monotonic clock."""
+    """Selects the batches that this node validates. ``now_s`` is a monotonic clock."""
 
     def __init__(self, now_s: Callable[[], float], *, validates_all: bool = False) -> None:
         self._now_s = now_s
@@ -127,7 +129,7 @@ class RecordSampler:
             del self._faulty[next(iter(self._faulty))]
 
 
-# --- batch gate -------------------------------------------------------------------------------------------------------
+# --- batch validation -------------------------------------------------------------------------------------------------
 
 ON_LOOP_BYTES_MAX = 32 << 10
 """Records of this size, after decompression, are validated and compressed in about a millisecond."""
@@ -167,7 +169,7 @@ class _QueuedBatch(NamedTuple):
 
 
 class BatchValidator:
-    """The validation of one node. ``counts`` has the number of batches by result, for the metrics.
+    """Validates the produced batches of one node. ``counts`` has the number of batches by result, for the metrics.
 
     No stored batch has more than ``batch_bytes_max``, because followers could not fetch it.
     """
@@ -315,11 +317,11 @@ class BatchValidator:
         return _Prepared(stored, schemas, checked is not batch.buffer)
 
 
-# --- transaction gate -------------------------------------------------------------------------------------------------
-# Lets batches of transactions pass once the coordinator has their partition in the transaction.
+# --- transaction verification -----------------------------------------------------------------------------------------
+# Admits transactional batches once the coordinator has their partition in the transaction (KIP-890).
 #
-# The coordinator is asked at most once for each partition of a transaction. Later batches of the producer wait behind
-# the first one, and those of other producers do not.
+# At most one request goes to the coordinator for each partition of a transaction. Later batches of the producer wait
+# behind the first one, and those of other producers do not.
 
 _LOW_ATTRIBUTES = 22  # position of the byte with the flags of a batch
 
@@ -333,7 +335,7 @@ class _PendingVerification(NamedTuple):
 
 
 class TransactionVerifier:
-    """Admits the batches of a broker's partitions."""
+    """Verifies the transactional batches for this broker's partitions."""
 
     def __init__(self, join: AddPartitions) -> None:
         self._join = join
@@ -377,7 +379,7 @@ class TransactionVerifier:
             while queue:
                 refused = await self._admit(replica, producer, queue[0])
                 queue.popleft().then(refused)
-        finally:  # when the node stops too, every waiting producer gets an answer
+        finally:  # when the node stops too, every waiting producer gets a response
             del self._queues[replica, producer]
             for waiting in queue:
                 waiting.then(

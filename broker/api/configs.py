@@ -40,8 +40,8 @@ from ..replication.replica_manager import ReplicaManager
 from ..settings import Settings, setting_name
 from .controller_client import ControllerClient
 
-# --- setting places ---------------------------------------------------------------------------------------------------
-# Finds the right place for a setting that was given in a wrong one: a topic, the cluster, or a node at its start.
+# --- misplaced configs ------------------------------------------------------------------------------------------------
+# Finds the right scope for a setting that was given in a wrong one: topic, cluster, or a node's start-up settings.
 
 
 def misplaced_topic_config(names: Iterable[str], tables: ConfigTables = NEWEST_TABLES) -> str | None:
@@ -82,25 +82,25 @@ def _where_else(name: str, tables: ConfigTables) -> str | None:
     return None
 
 
-# --- setting values ---------------------------------------------------------------------------------------------------
-# Other spellings of a setting's value that Kafka accepts.
+# --- normalization of values ------------------------------------------------------------------------------------------
 
 BOOLEANS = ("true", "false")
 
 
 def normalized_value(value: str, level: int) -> str:
-    """Return a boolean in small letters: Python and Ansible write ``False``.
+    """Return a boolean in lower case, as Kafka accepts: Python and Ansible write ``False``.
 
-    Only level 2 needs this. At level 1 the quorum answers as the first release, and from level 3 on it parses values.
+    Only feature level 2 needs this. At level 1 the quorum responds like the first release, and from level 3 on it
+    parses values.
     """
     plain = value.strip().lower()
     return plain if level == CONFIG_TABLES_LEVEL and plain in BOOLEANS else value
 
 
-# --- later settings ---------------------------------------------------------------------------------------------------
-# Adds to a refusal how to get the settings that only a later level of the cluster knows.
+# --- configs of later feature levels ----------------------------------------------------------------------------------
+# Adds to an error message how to enable configs that need a higher feature level.
 #
-# The quorum cannot say this: below that level, it answers word for word as the release before.
+# The quorum cannot add this: below that level, its messages must equal those of the previous release.
 
 ConfigResourceType = Literal["topic", "broker", "group"]
 _OF_VALUES = (ErrorCode.INVALID_CONFIG, ErrorCode.INVALID_REQUEST)  # the second for a value that is too long
@@ -108,7 +108,7 @@ _OF_VALUES = (ErrorCode.INVALID_CONFIG, ErrorCode.INVALID_REQUEST)  # the second
 
 @contextmanager
 def hint_at_level(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> Iterator[None]:
-    """Complete a refusal of these new values if it is only due to the cluster's level."""
+    """Add a hint to the error for these new values if its only cause is the cluster's feature level."""
     try:
         yield
     except ApiError as refused:
@@ -134,7 +134,7 @@ def _accepts(level: int, what: ConfigResourceType, name: str, value: str) -> boo
     return rule.validation_error(value if what == "group" else normalized_value(value, level)) is None
 
 
-# --- configs ----------------------------------------------------------------------------------------------------------
+# --- request handler --------------------------------------------------------------------------------------------------
 
 _REPLICATION_FACTORS = (
     "default_replication_factor",

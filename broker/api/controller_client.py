@@ -23,8 +23,8 @@ _REQUESTER_BYTES = 300
 class ControllerClient:
     """Executes metadata commands for request handlers.
 
-    ``wait_applied`` raises TimeoutError. ``changed`` is told of each command that was executed, with its result and the
-    metadata from before.
+    ``wait_applied`` raises TimeoutError. ``changed`` is called for each command that was executed, with its result and
+    the metadata from before.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class ControllerClient:
 
     @property
     def level(self) -> int:
-        """The level whose commands this node may propose."""
+        """The feature level whose commands this node may propose."""
         return level_to_use(self._manager.image)
 
     async def decide(self, body: Body, change_id: str, *, validate_only: bool = False) -> tuple[CommandResult, int]:
@@ -99,7 +99,7 @@ class ControllerClient:
         except TimeoutError:
             raise ApiError(
                 ErrorCode.REQUEST_TIMED_OUT,
-                "the metadata quorum does not answer, so this node's list of topics may be out of date",
+                "the metadata quorum does not respond, so this node's list of topics may be out of date",
             ) from None
 
 

@@ -90,11 +90,11 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 ApiResponse = tuple[Response, Sequence[Content]]
-_SIZE = itemgetter(-1)  # the size is the last field of a Found
+_SIZE = itemgetter(-1)  # the size is the last field of a FastFetchResult
 
 
 class Api:
-    """All requests of clients."""
+    """The request API that all listeners share: the counterpart of Kafka's KafkaApis."""
 
     def __init__(
         self,
@@ -128,7 +128,7 @@ class Api:
         self._producer_ids = producer_ids
         self._groups = groups
         self.transactions = transactions
-        self.kafka_metrics: Callable[[bool], Awaitable[KafkaMetricsResponse]]  # set once all parts exist
+        self.kafka_metrics: Callable[[bool], Awaitable[KafkaMetricsResponse]]  # set once all components exist
         self.schemas: Callable[[SchemasRequest], Awaitable[SchemasResponse]]  # the same
         self.history: MetricsHistory  # the same
         self.client_metrics: ClientTelemetry | None = None  # until a client reports its own
@@ -161,7 +161,7 @@ class Api:
         self.polls = LongPolls()  # for listeners without their own LongPolls
 
     def begin(self, request: Request, body: memoryview, *, packed: bool = False) -> Awaitable[ApiResponse]:
-        """Answer any request except Produce. Raises BadFrame if the frame contains batches.
+        """Handle any request except Produce. Raises BadFrame if the frame contains batches.
 
         ``packed`` is for a caller that only encodes the response; see ``MetadataApi.metadata``.
         """
@@ -208,7 +208,7 @@ class Api:
     def begin_fast_produce(
         self, request: ProduceRequest, batch: memoryview, source: BatchSource, *, may_be_forgotten: bool
     ) -> DelayedProduce | None:
-        """Do the same as ``begin_produce`` if the request is usual. Otherwise do nothing, and return None."""
+        """Do the same as ``begin_produce`` if the request qualifies for the fast path. Otherwise return None."""
         fast = begin_fast(self._manager, self._validator, request, batch, source, may_be_forgotten)
         if fast is not None:
             self._metrics.bytes_in += len(batch)
@@ -232,7 +232,7 @@ class Api:
     def read_fast(
         self, topic_id: TopicId, wanted: Iterable[FastFetchPartition], max_bytes: int, min_bytes: int, committed: bool
     ) -> list[FastFetchResult] | None:
-        """Answer a usual fetch at once. Otherwise do nothing, and return None."""
+        """Handle a fetch at once if it qualifies for the fast path. Otherwise return None."""
         if self._pacer.is_busy:
             return None
         found = read_fast(self._manager, topic_id, wanted, min(max_bytes, RESPONSE_BYTES_MAX), min_bytes, committed)

@@ -1,4 +1,4 @@
-"""The cluster's level, and nodes that are gone for good: the requests behind `ottla upgrade finalize`."""
+"""The requests behind `ottla upgrade finalize`: raising the feature level, and removing nodes permanently."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -21,7 +21,10 @@ from .controller_client import ControllerClient
 
 
 class FeatureLevelsApi:
-    """``directory`` is the node's data directory, and ``term`` returns the quorum's term."""
+    """The handler of feature level requests.
+
+    ``directory`` is the node's data directory, and ``term`` returns the quorum's term.
+    """
 
     def __init__(
         self,
@@ -67,10 +70,10 @@ class FeatureLevelsApi:
         return await self._run_blocking(lambda: encode_snapshot(meta, *image_pieces(image)))
 
     async def set_level(self, request: SetLevelRequest) -> ConfigsAltered:
-        """Raise the cluster's level. The controller decides whether all members know it.
+        """Raise the cluster's feature level. The controller decides whether all members support it.
 
-        Only the node that runs the controller can answer, because an older one would not understand the command. Raises
-        Refused: NOT_CONTROLLER, UNSUPPORTED_VERSION, INVALID_REQUEST, REQUEST_TIMED_OUT.
+        Only the node that runs the controller can handle this, because an older one would not understand the command.
+        Raises ApiError: NOT_CONTROLLER, UNSUPPORTED_VERSION, INVALID_REQUEST, REQUEST_TIMED_OUT.
         """
         submitted = await self._controller.submit(Command(0, None, SetLevel(request.level, request.without)))
         if submitted.outcome is SubmitOutcome.NOT_CONTROLLER:

@@ -1,4 +1,25 @@
-"""The request Fetch of consumers: whole batches that are committed. Waits for data if too little is available."""
+"""The request Fetch of consumers: it returns whole batches that are committed, and waits if too little is available.
+
+This corresponds to Kafka's ReplicaManager.fetchMessages and DelayedFetch, and serves both protocols. Followers do not
+use it; they replicate over streams of their own.
+
+A fetch first reads all its partitions. It is complete if ``min_bytes`` are available, or if a partition has an error, a
+diverging epoch or a preferred read replica. Otherwise it becomes a long poll: it watches its replicas, and reads all
+partitions again whenever one has new data or a new role. It ends when it is complete, after ``max_wait_ms`` (at most
+WAIT_S_MAX), or when its listener stops or permissions change. Then it returns what is available.
+
+``read_fast`` is the fast path for one topic on its leader. It returns a complete result at once, or None. The general
+path then handles errors, waits, followers and aborted transactions.
+
+Invariants:
+
+* No record at or above the high watermark is returned, nor with read_committed at or above the last stable offset.
+* The first batch of a response may exceed the byte limits, so that a consumer always makes progress (KIP-74). Later
+  batches must fit into ``max_bytes``.
+* Bytes count as traffic once, for the read that is returned.
+* The general path yields to the event loop every TURN partitions, and FetchPacer limits its work in one pass of the
+  loop. So consumers cannot delay the heartbeats of the quorum for long.
+"""
 
 import asyncio
 from collections import deque
@@ -23,7 +44,7 @@ from .new_partitions import NewPartitionWaiter
 # --- fetch pacer ------------------------------------------------------------------------------------------------------
 # Limits the work for consumers in one pass of the event loop, and the size of their responses.
 #
-# A fetch of some megabytes takes milliseconds. If hundreds were answered in the same pass, the node would miss the
+# A fetch of some megabytes takes milliseconds. If hundreds were handled in the same pass, the node would miss the
 # heartbeats of the quorum. Work is counted in bytes, not in time, so that no clock is read and simulations repeat.
 
 PASS_BYTES = 16 << 20
@@ -68,7 +89,7 @@ class FetchPacer:
             asyncio.get_running_loop().call_soon(self._next_pass)
 
 
-# --- fetch ------------------------------------------------------------------------------------------------------------
+# --- general path -----------------------------------------------------------------------------------------------------
 
 FetchOutput = tuple[FetchResponse, list[Content]]
 
@@ -84,27 +105,27 @@ class _LongPoll:
 
     def __init__(self) -> None:
         self.wakeup = asyncio.Event()
-        self.is_over = False  # the fetch is answered without waiting any longer
+        self.is_over = False  # the fetch completes without waiting any longer
 
     def readable(self, replica: Replica) -> None:
         self.wakeup.set()
 
 
 class LongPolls:
-    """The waiting fetches of one listener. At a shutdown they are all answered."""
+    """The waiting fetches of one listener, like Kafka's fetch purgatory. At a shutdown they all complete."""
 
     def __init__(self) -> None:
         self.ended = False
         self._waiting: dict[_LongPoll, None] = {}  # in order, so that simulations repeat
 
     def end(self) -> None:
-        """Answer all waiting fetches, and all later ones, without waiting."""
+        """Complete all waiting fetches, and all later ones, without waiting."""
         self.ended = True
         for poll in self._waiting:
             poll.wakeup.set()
 
     def respond_now(self) -> None:
-        """Answer all waiting fetches with what there is."""
+        """Complete all waiting fetches with the data that is available."""
         for poll in self._waiting:
             poll.is_over = True
             poll.wakeup.set()
@@ -125,7 +146,7 @@ async def fetch(
     new_partitions: NewPartitionWaiter | None = None,
     pacer: FetchPacer | None = None,
 ) -> FetchOutput:
-    """Answer a consumer's fetch.
+    """Handle a consumer's fetch.
 
     The response is sent at once if ``min_bytes`` are available, or if it has an error. Otherwise the fetch waits for
     ``max_wait_ms``, or until ``polls`` is ended, and then returns the data available. A response without data also
@@ -278,10 +299,8 @@ def _is_available(
     return False
 
 
-# --- usual fetch ------------------------------------------------------------------------------------------------------
-# The short path of the usual Fetch request: a consumer reads from the leader, and enough records are there.
-#
-# This path answers at once or not at all. fetch.py handles errors, waits, followers and aborted transactions.
+# --- fast path --------------------------------------------------------------------------------------------------------
+# A consumer reads from the leader, and enough records are available.
 
 FastFetchPartition: TypeAlias = tuple[int, int, Offset, int, int, int]
 """Partition, leader epoch, offset, last fetched epoch, log start offset and byte limit, as in Kafka's protocol.
@@ -302,7 +321,7 @@ def read_fast(
 ) -> list[FastFetchResult] | None:
     """Read and count the committed batches of some partitions of a topic, up to ``budget`` bytes or one larger batch.
 
-    Returns None if the request is not usual, or if there are fewer than ``min_bytes``. Then nothing was counted.
+    Returns None if the request does not qualify, or if there are fewer than ``min_bytes``. Then nothing was counted.
     """
     found: list[FastFetchResult] = []
     total = 0

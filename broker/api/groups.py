@@ -83,7 +83,7 @@ from ..peers.controller_channel import ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
 
 # --- committed offsets ------------------------------------------------------------------------------------------------
-# Answers a request for many committed offsets in steps, so that other tasks run in between.
+# A request for many committed offsets is handled in steps, so that other tasks run in between.
 
 STEP = 1_000
 """Partitions that are looked up at once, which takes a few milliseconds."""
@@ -94,7 +94,7 @@ async def fetch_in_steps(
     offsets: OffsetMetadataManager,
     reply: Callable[[OffsetFetchRequest], Awaitable[GroupResponse]],
 ) -> GroupResponse:
-    """Return the committed offsets that the request asks for, or the first error.
+    """Return the committed offsets that the request names, or the first error.
 
     ``reply`` handles a request with few partitions. Commits between the steps may be seen by the later ones.
     """
@@ -126,7 +126,7 @@ def _sorted(held: Iterable[tuple[str, int]]) -> Iterator[OffsetPartition]:
     return (OffsetPartition(topic, number) for topic in sorted(topics) for number in sorted(topics[topic]))
 
 
-# --- groups -----------------------------------------------------------------------------------------------------------
+# --- request handler --------------------------------------------------------------------------------------------------
 
 BARRIER_S = 5.0
 """How long an OffsetFetch waits for the confirmation that this broker is still the coordinator."""
@@ -136,11 +136,12 @@ T = TypeVar("T")
 
 
 class GroupsApi:
-    """Answers all requests about consumer groups.
+    """The handler of all requests about consumer groups.
 
     ``barrier`` returns a metadata index that covers everything committed before, and ``wait_applied`` waits until this
-    node has applied it. ``join`` asks the coordinator of a transaction. ``create_topic`` creates the internal topics of
-    streams groups. ``prepare_queue`` is called before a group is made ready for workers, and raises ApiError.
+    node has applied it. ``join`` sends a request to the coordinator of a transaction. ``create_topic`` creates the
+    internal topics of streams groups. ``prepare_queue`` is called before a group is initialized for workers, and raises
+    ApiError.
     """
 
     def __init__(
@@ -164,7 +165,7 @@ class GroupsApi:
         self._share = ShareService(coordinator, lambda: level_to_use(manager.image), self._still_coordinator)
 
     async def handle(self, request: GroupRequest) -> GroupResponse:
-        """Answer a group request. Errors are part of the response."""
+        """Handle a group request. Errors are part of the response."""
         match request:
             case FindCoordinatorRequest():
                 return await self._find(request)
@@ -265,7 +266,7 @@ class GroupsApi:
             if isinstance(request, OffsetFetchRequest):
                 await shard.until_stable(request)
             elif isinstance(request, OffsetCommitRequest) and request.transaction is not None:
-                # No other task may run between this and the append in ``shard.answer``.
+                # No other task may run between this and the append in ``shard.handle``.
                 retry = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
                 await join_transaction(self._join, shard.replica, request.transaction, retry=retry)
         except ApiError as refused:

@@ -1,6 +1,6 @@
 """The request ListOffsets: a partition's earliest and latest offset, or the offset for a time.
 
-Only its leader answers.
+Only its leader handles it.
 """
 
 import asyncio
@@ -122,7 +122,7 @@ async def _search(
     return await run_blocking(search)
 
 
-# --- list offsets -----------------------------------------------------------------------------------------------------
+# --- request handler --------------------------------------------------------------------------------------------------
 
 TURN = 256
 
@@ -140,7 +140,7 @@ async def list_offsets(manager: ReplicaManager, request: ListOffsetsRequest) -> 
 async def list_offsets_when_open(
     manager: ReplicaManager, request: ListOffsetsRequest, new_partitions: NewPartitionWaiter
 ) -> ListOffsetsResponse:
-    """Answer each query as soon as its own log is open.
+    """Handle each query as soon as its own log is open.
 
     While a query waited for the logs of the others, its partition could take its first records. A consumer that begins
     at the latest offset would miss them.

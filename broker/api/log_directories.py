@@ -110,7 +110,7 @@ class LogDirectoriesApi:
         manager, topic = self._manager, self._manager.image.topics.get(requested.topic)
         state = None if topic is None else manager.image.partition(topic.topic_id, requested.partition)
         if topic is None or state is None:
-            # Kafka's tool repeats the request after this code, while the broker has not heard of the partition yet.
+            # Kafka's tool repeats the request after this code, while the broker does not know the partition yet.
             raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"node {manager.local} knows no such partition")
         key = TopicIdPartition(topic.topic_id, requested.partition)
         if (replica := manager.find(key)) is not None:

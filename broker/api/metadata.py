@@ -16,15 +16,15 @@ from ..peers.controller_channel import ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
 from .topics import TopicsApi
 
-# --- packed topics ----------------------------------------------------------------------------------------------------
-# Topics in metadata responses, encoded once for all clients.
+# --- encoded topics ---------------------------------------------------------------------------------------------------
+# Topics in metadata responses are encoded once for all clients.
 
 PACKED_BYTES_MAX = 8 << 20
 """Limit of the kept bytes. A partition takes about 20, so they suffice for more than a cluster may have."""
 
 
 class EncodedTopicCache:
-    """The bytes of each topic, made anew only after the topic has changed."""
+    """A cache of encoded topics. A topic is encoded again only after it has changed."""
 
     def __init__(self) -> None:
         self._kept: dict[str, tuple[Topic, msgspec.Raw]] = {}
@@ -71,14 +71,14 @@ def describe_topic(topic: Topic) -> TopicMetadata:
     )
 
 
-# --- metadata ---------------------------------------------------------------------------------------------------------
+# --- request handler --------------------------------------------------------------------------------------------------
 
 INDEX_WAIT_S = 5.0
 """How long a request waits until this node has applied the metadata index that it names."""
 
 
 class MetadataApi:
-    """Answers Metadata requests.
+    """Handles Metadata requests.
 
     ``quorum`` returns the quorum leader's node id (or None) and the term. ``wait_applied`` raises TimeoutError.
     ``barrier`` is ``ControllerChannel.read_index``.

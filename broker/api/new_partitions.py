@@ -1,8 +1,8 @@
-"""Waits for partitions that were created a moment ago.
+"""Waits for partitions that have just been created.
 
-A client that learns of a new topic from one node may ask its leader before that one has applied the metadata or opened
-the log. An error would do harm: some clients do not retry it, and a consumer that asks again for the end of the log may
-find it behind the first records.
+A client that learns of a new topic from one node may send a request to its leader before the leader has applied the
+metadata or opened the log. An error would do harm: some clients do not retry it, and a consumer that repeats
+ListOffsets may get a log end offset after the first records.
 """
 
 import asyncio
@@ -19,7 +19,8 @@ from ..replication.replica_manager import ReplicaManager
 WAIT_S = 1.0
 """How long a produce request waits for a topic that this broker does not know."""
 READ_WAIT_S = 0.25
-"""The same for other requests. It is shorter, because the topic may have been deleted while they go on."""
+"""The same for other requests. It is shorter, because the topic may have been deleted while clients keep sending them.
+"""
 OPEN_WAIT_S = 10.0
 """How long a request waits for a log that is being opened."""
 
@@ -41,12 +42,12 @@ class NewPartitionWaiter:
         self._changed: asyncio.Future[None] | None = None
 
     def may_come(self, result: ProduceResult) -> bool:
-        """Return whether this broker may lead the partition in a moment, although it has refused a batch."""
+        """Return whether this broker may lead the partition soon, although it has refused a batch."""
         named = result.error is ErrorCode.NOT_LEADER_OR_FOLLOWER and result.leader == self._manager.local
         return named or (result.error in _UNKNOWN and result.partition >= 0)
 
     def roles_changed(self) -> None:
-        """Look at the metadata again, because it has changed."""
+        """Check the metadata again, because it has changed."""
         if self._changed is not None:
             self._changed.set_result(None)
             self._changed = None

@@ -53,7 +53,10 @@ from .controller_client import ControllerClient
 
 
 class PartitionsApi:
-    """Answers once the quorum has committed the change. ``describe`` and the metadata show its progress."""
+    """The handler of these requests. It responds once the quorum has committed the change.
+
+    ``describe`` and the metadata show the progress of a change.
+    """
 
     def __init__(self, *, manager: ReplicaManager, controller: ControllerClient) -> None:
         self._manager = manager
@@ -147,7 +150,7 @@ def _described(replica: Replica, leader: PartitionLeader) -> ReplicasResult:
 def replicas_response(
     manager: ReplicaManager, request: OffsetForLeaderEpochRequest | DescribeProducersRequest
 ) -> ReplicaResponse:
-    """Answer the request, with one result per partition in order."""
+    """Handle the request, with one result per partition in order."""
     if isinstance(request, OffsetForLeaderEpochRequest):
         return OffsetForLeaderEpochResponse(tuple(_epoch_end(manager, query) for query in request.partitions))
     return DescribeProducersResponse(
@@ -238,7 +241,7 @@ class _Trim:
         self._changed.set()
 
     def refuse(self, error: ErrorCode, message: str) -> None:
-        """Answer with this error, unless there is one already."""
+        """Respond with this error, unless there is one already."""
         if self.wanted is not None:
             self.wanted, self._result = None, self._refusal(error, message)
 

@@ -1,4 +1,25 @@
-"""The request Produce: the leader appends each batch at once, then waits for the requested acknowledgements."""
+"""The request Produce: the leader appends each batch at once, then waits for the requested acknowledgements.
+
+This corresponds to Kafka's ReplicaManager.appendRecords and DelayedProduce, and serves both protocols. There is no
+purgatory: a request registers with its replicas, which call ``committed`` or ``lost``, and has one deadline.
+
+Each batch goes through these states:
+
+    deferred   it waits for the BatchValidator's executor, or for the TransactionVerifier; most batches skip this
+    appended   it waits for the high watermark (acks=all), or for the leader's flush (acks=1 with flush=ack)
+    done       it has a result: its offset, a refusal, a leader change, or the timeout
+
+Otherwise an appended batch is done at once. The response is complete when all batches are done. PendingProduce handles
+any request. FastPathProduce handles one batch with acks=all and without a transaction, with the same checks.
+
+Invariants:
+
+* Partitions succeed or fail independently, and the response has one result for each, in the request's order.
+* ``on_done`` is called at most once, and never after ``forget``.
+* A timeout, a leader change or ``forget`` undoes nothing: an appended batch may still be committed, and a deferred one
+  may still be appended. Only an idempotent producer can retry without the risk of duplicates.
+* A deferred batch is authorized again just before it is appended.
+"""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -25,8 +46,7 @@ from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from .batch_validator import BatchSource, BatchValidator, TransactionVerifier
 
-# --- produce wait -----------------------------------------------------------------------------------------------------
-# The base class of Produce requests that wait for their responses, on the short and on the general path.
+# --- base class of both paths -----------------------------------------------------------------------------------------
 
 WAIT_S_MAX = 300.0
 """Limit of the time that a request can wait for its commit."""
@@ -39,14 +59,16 @@ _WITH_LOG_START = frozenset(
         ErrorCode.UNKNOWN_PRODUCER_ID,
     }
 )
-"""Errors that come with the log start offset, as in Kafka. It tells a producer if retention has deleted its batches."""
+"""Errors that come with the log start offset, as in Kafka. It shows a producer whether retention has deleted its
+batches.
+"""
 
 
 class DelayedProduce(ABC):
-    """A Produce request whose batches have been appended, or wait at a gate."""
+    """A Produce request whose batches have been appended, or wait for validation or transaction verification."""
 
-    has_refused = False  # a partition was refused before its batch reached a gate or a log
-    deferred = 0  # batches that wait at a gate
+    has_refused = False  # a partition was refused before its batch reached the validator or a log
+    deferred = 0  # batches that wait for validation or transaction verification
     _manager: ReplicaManager
     _request: ProduceRequest
 
@@ -108,7 +130,7 @@ class DelayedProduce(ABC):
         )
 
 
-# --- produce ----------------------------------------------------------------------------------------------------------
+# --- general path -----------------------------------------------------------------------------------------------------
 
 
 class PendingProduce(DelayedProduce):
@@ -146,7 +168,7 @@ class PendingProduce(DelayedProduce):
         self._deadline = 0
 
     def append(self, batches: Sequence[memoryview], indexes: Sequence[int] | None = None) -> None:
-        """Append all batches in the request's order. Only the gate can delay one.
+        """Append all batches in the request's order. Only validation or transaction verification can delay one.
 
         ``indexes`` are those of the batches' partitions, if there is not one batch for each.
         """
@@ -168,7 +190,7 @@ class PendingProduce(DelayedProduce):
         self._has_waited = True
 
     def defer(self, replica: Replica, batch: memoryview) -> None:
-        """Append the request's only batch later. The fast path has found that it must wait at the gate."""
+        """Append the request's only batch later. The fast path has found that it must wait for validation."""
         self.deferred += 1
         self._has_waited = True
         self._validator.defer(
@@ -207,10 +229,10 @@ class PendingProduce(DelayedProduce):
         return replica
 
     def _passed(self, index: int, target: ProducePartition, replica: Replica, outcome: memoryview | ApiError) -> None:
-        """Append a batch that the gate let through, or note why it was refused.
+        """Append a batch that has passed validation, or record why it was refused.
 
-        A batch of a transaction must pass a second gate. This may happen after the request has timed out. The batch is
-        stored then too.
+        A transactional batch must also pass the TransactionVerifier. This may happen after the request has timed out.
+        The batch is stored then too.
         """
         if self._transactions is not None and isinstance(outcome, memoryview) and self._transactions.concerns(outcome):
             then = partial(self._settle, index, target, replica, outcome)
@@ -237,7 +259,7 @@ class PendingProduce(DelayedProduce):
             self._finish()
 
     def _authorize(self, replica: Replica, batch: memoryview) -> None:
-        """Raise Refused if the client has lost a permission while its batch waited to be appended."""
+        """Raise ApiError if the client has lost a permission while its batch waited to be appended."""
         name, may = self._request.transactional_id, self._source.is_permitted
         in_transaction = name and self._transactions is not None and self._transactions.concerns(batch)
         if in_transaction and not may("write", "transactional-id", name):
@@ -308,7 +330,7 @@ class PendingProduce(DelayedProduce):
             on_done(ProduceResponse(tuple([result for result in self._results if result is not None])))
 
     def _on_timeout(self) -> None:
-        """Answer after the timeout. Batches that are not committed yet may still be committed later."""
+        """Respond after the timeout. Batches that are not committed yet may still be committed later."""
         for replica, index in self._waiting.items():
             self._results[index] = self._uncommitted(self._request.partitions[index], replica)
         for index, target in enumerate(self._request.partitions):
@@ -318,11 +340,11 @@ class PendingProduce(DelayedProduce):
         self._finish()
 
 
-# --- usual produce ----------------------------------------------------------------------------------------------------
-# The short path of the usual Produce request: one batch for one partition, with acks=all, and without a transaction.
+# --- fast path --------------------------------------------------------------------------------------------------------
+# One batch for one partition, with acks=all, and without a transaction.
 #
 # The batch gets the same checks as in any request. This path only saves the bookkeeping for several partitions and for
-# transactions. produce.py handles all other requests.
+# transactions.
 
 _NO_ERROR = ErrorCode.NONE
 _WAIT_MS_MAX = WAIT_S_MAX * 1000
@@ -337,7 +359,7 @@ def begin_fast(
     source: BatchSource,
     may_be_forgotten: bool,
 ) -> DelayedProduce | None:
-    """Append the batch of a request with one partition. Returns None if it is not usual; then nothing was written."""
+    """Append the batch of a request with one partition. Returns None, and writes nothing, if it does not qualify."""
     target = request.partitions[0]
     replica = manager.replicas.get(new_tuple(TopicIdPartition, (target.topic_id, target.partition)))
     if (
@@ -369,8 +391,8 @@ class FastPathProduce(DelayedProduce):
     ) -> None:
         self._manager = manager
         self._request = request
-        self._waits_at: Replica | None = replica  # None once the result counts
-        self._listener: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # by ``when_done``
+        self._waits_at: Replica | None = replica  # None once the result is final
+        self._listener: tuple[Callable[[ProduceResponse], None], Deadlines, int] | None = None  # set by ``when_done``
         replica.traffic.batches += 1
         try:
             if isinstance(batch, ApiError):

@@ -73,7 +73,7 @@ def _named(data: bytes, headers: tuple[tuple[str, bytes | None], ...], header: s
 
 
 class SchemaValidator:
-    """``send`` sends a request to the registry, and ``now_s`` is the time of a clock that never goes back."""
+    """The schema check of one node. ``send`` sends a request to the registry, and ``now_s`` is a monotonic clock."""
 
     def __init__(self, send: SendSchemasRequest, now_s: Callable[[], float]) -> None:
         self._send = send
@@ -81,7 +81,7 @@ class SchemaValidator:
         self._valid: dict[tuple[str, RecordPart, int | UUID], float] = {}
 
     def knows(self, replica: Replica, named: list[SchemaIdentifier]) -> bool:
-        """Return whether all these schemas were found for the topic a moment ago."""
+        """Return whether all these schemas were found for the topic recently."""
         now_s = self._now_s()
         return all(
             each.schema is not None and self._valid.get((replica.topic_id, each.what, each.schema), 0.0) > now_s
@@ -98,7 +98,7 @@ class SchemaValidator:
                 continue
             subjects = await self._subjects(each.schema)
             if subjects is None:
-                return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name}: the schema registry does not answer")
+                return ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name}: the schema registry does not respond")
             strategy = getattr(replica.log.config, f"confluent_{each.what}_subject_name_strategy")
             if not any(_fits(subject, replica.name.topic, each.what, strategy) for subject in subjects):
                 return _refused(replica, each, f"{where} has the schema {each.schema}, which {_missing(subjects)}")
@@ -108,7 +108,7 @@ class SchemaValidator:
         return None
 
     async def _subjects(self, schema: int | UUID) -> list[str] | None:
-        """Return the subjects in which a schema is registered, or None if the registry does not answer."""
+        """Return the subjects in which a schema is registered, or None if the registry does not respond."""
         found: list[str] = []
         async for number in self._numbers(schema):
             response = None if number is None else await self._get("schemas", "ids", str(number), "subjects")
@@ -128,7 +128,7 @@ class SchemaValidator:
             yield each["id"]
 
     async def _get(self, *path: str) -> list[Any] | None:
-        """Return the document; an empty list if there is no such schema, and None without an answer."""
+        """Return the document; an empty list if there is no such schema, and None without a response."""
         response = await self._send(SchemasRequest("GET", path, {}, b""))
         if response.status == 404:
             return []

@@ -1,4 +1,4 @@
-"""The requests of workers about the jobs of a queue."""
+"""The SDK's requests about share groups: workers acquire and acknowledge the jobs of a queue."""
 
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
@@ -42,14 +42,14 @@ HELD_SHOWN = 100
 
 
 class ShareApi:
-    """Translates between workers and the queues of this broker."""
+    """The handler of workers' requests, on top of this broker's share partitions."""
 
     def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
         self._manager = manager
         self.queues = queues
 
     async def handle(self, request: JobRequest, bytes_max: int = RESPONSE_BYTES_MAX) -> tuple[JobResponse, list[bytes]]:
-        """Answer a request. Raises ApiError if the whole request is refused."""
+        """Handle a request. Raises ApiError if the whole request is refused."""
         if level_to_use(self._manager.image) < SHARE_GROUPS_LEVEL:
             raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
@@ -72,7 +72,7 @@ class ShareApi:
             case ReviveJobsRequest():
                 return ReviveJobsResponse(tuple([await self._revive(request, job) for job in request.jobs])), []
 
-    # --- taking ------------------------------------------------------------------------------------------------------
+    # --- acquisition --------------------------------------------------------------------------------------------------
 
     async def _take(self, request: TakeJobsRequest, bytes_max: int) -> tuple[TakeJobsResponse, list[bytes]]:
         fetch = ShareFetch(
@@ -174,7 +174,7 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
 
 
 # --- new queues -------------------------------------------------------------------------------------------------------
-# The configs of share groups that are made for workers, not for Kafka's consumers.
+# The configs of share groups that are created for workers, not for Kafka's consumers.
 
 DEAD_LETTERS = "dlq."
 TOPIC_NAME_MAX = 249
@@ -189,7 +189,7 @@ class QueueDefaults:
         self._controller = controller
 
     async def prepare(self, request: OpenQueueRequest) -> None:
-        """Set the configs of a group that does not exist yet. Those that an operator has set stay. Raises Refused."""
+        """Set the configs of a group that does not exist yet. Those that an operator has set stay. Raises ApiError."""
         group = request.group_id
         if not request.topics or self._coordinator.coordinates(group):
             return

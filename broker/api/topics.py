@@ -129,14 +129,14 @@ class TopicsApi:
 
 
 # --- replica limit ----------------------------------------------------------------------------------------------------
-# Refuses new partitions for which this node has no files.
+# Refuses new partitions for which this node has no file descriptors left.
 #
 # A node knows only its own limit. Replicas are spread evenly, so with equal limits this protects the others as well. A
 # node that gets too many replicas nevertheless leaves the last ones closed; see concurrency/file_budget.py.
 
 
 def check_replica_limit(manager: ReplicaManager, files: FileBudget, body: Body, partitions: int) -> None:
-    """Raise Refused if a command that adds at most so many partitions would give this node too many replicas."""
+    """Raise ApiError if a command that adds at most so many partitions would give this node too many replicas."""
     if partitions <= files.free_replicas(manager.assigned_replicas):
         return
     image, local = manager.image, manager.local

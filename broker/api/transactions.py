@@ -48,7 +48,7 @@ from ..replication.replica_manager import ReplicaManager
 
 
 class TransactionsApi:
-    """Answers requests to transaction coordinators. ``send`` asks another broker, and raises LinkLost."""
+    """Handles requests to transaction coordinators. ``send`` sends a request to another broker, and raises LinkLost."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class TransactionsApi:
         self.hanging = HangingTransactions(manager, coordinator, send, self._append, commit_timeout_s)
 
     async def handle(self, request: TransactionRequest) -> TransactionResponse:
-        """Answer a client. Errors are part of the response."""
+        """Handle a client's request. Errors are part of the response."""
         try:
             self._check_level()
         except ApiError as refused:
@@ -100,7 +100,7 @@ class TransactionsApi:
         return AbortHangingResponse(await self.hanging.abort(request))
 
     async def handle_broker_request(self, request: CoordinatorRequest) -> CoordinatorResponse:
-        """Answer another broker, or this one."""
+        """Handle a request of another broker, or of this one."""
         if isinstance(request, ShareRequest):
             return await self.handle_share_request(request)
         if isinstance(request, WriteMarkersRequest):
@@ -128,14 +128,14 @@ class TransactionsApi:
         return Coordinator(transactional_id, ErrorCode.NONE, broker.broker_id, broker.host, broker.port)
 
     async def join(self, request: AddToTransactionRequest) -> TransactionResponse:
-        """Ask the coordinator about a transaction, for a partition that this broker leads. Raises ApiError."""
+        """Send a request to the transaction coordinator, for a partition that this broker leads. Raises ApiError."""
         leader = await self._leader(request.transactional_id)
         try:
             response = await self._send(leader, AddPartitionsRequest(request))
         except LinkLost as lost:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
         if not isinstance(response, AddPartitionsResponse):
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the coordinator answered {response}"[:300])
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the coordinator responded with {response}"[:300])
         return response.response
 
     async def _leader(self, transactional_id: str) -> BrokerId:
@@ -162,7 +162,7 @@ class TransactionsApi:
 
 
 async def _not_yet(request: ShareRequest) -> ShareResponse:
-    """Answer before the node's queues are there."""
+    """Respond to a request that arrives before the node's share coordinator exists."""
     return FindEndResponse(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, "this node is starting")
 
 

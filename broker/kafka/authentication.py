@@ -38,8 +38,9 @@ WARNING_S = 60.0
 class SaslAuthenticator:
     """Logs clients in. ``image`` returns the newest metadata.
 
-    ``secret`` is that of the cluster, so that all nodes make up the same credentials for an unknown user. A session
-    ends after ``session_ms_max``, unless that is 0. ``issued`` checks the tokens of another issuer, if there is one.
+    ``secret`` is that of the cluster, so that all nodes derive the same decoy credentials for an unknown user. A
+    session ends after ``session_ms_max``, unless that is 0. ``issued`` checks the tokens of another issuer, if there is
+    one.
     """
 
     def __init__(
@@ -66,7 +67,7 @@ class SaslAuthenticator:
     # --- what a connection may do ------------------------------------------------------------------------------------
 
     def check(self, caller: KafkaClient, key: ApiKey) -> None:
-        """Raise Hangup if the connection may not send this request now."""
+        """Raise CloseConnection if the connection may not send this request now."""
         sasl = caller.sasl
         if sasl is not None and sasl.reaction(key) is not SaslAction.SERVE:
             raise CloseConnection(f"{key.name} came during a login")
@@ -101,7 +102,7 @@ class SaslAuthenticator:
             return True
         return caller.login is not None and not self._accounts.is_valid(caller.login)
 
-    # --- the two requests --------------------------------------------------------------------------------------------
+    # --- SaslHandshake and SaslAuthenticate ---------------------------------------------------------------------------
 
     def mechanisms(self, caller: KafkaClient) -> tuple[str, ...]:
         """Return the mechanisms with which this client can log in.
@@ -116,7 +117,7 @@ class SaslAuthenticator:
         )
 
     async def handle(self, caller: KafkaClient, header: RequestHeader, frame: memoryview) -> ResponseBuffers:
-        """Answer SaslHandshake or SaslAuthenticate. Raises Malformed, Hangup or FinalResponse."""
+        """Handle SaslHandshake or SaslAuthenticate. Raises Malformed, CloseConnection or FinalResponse."""
         sasl = caller.sasl = caller.sasl or SaslSession()
         match sasl.reaction(header.key):
             case SaslAction.BEGIN:
@@ -167,7 +168,7 @@ class SaslAuthenticator:
         return _handle(header, ErrorCode.NONE, None, step.response, session_ms)
 
     async def _exchange_step(self, caller: KafkaClient, sasl: SaslSession, message: bytes) -> tuple[SaslStep, int]:
-        """Return the answer to a message, and how long the session may be. Raises LoginFailed late."""
+        """Return the response to a SASL message, and the session's lifetime. Raises LoginFailed after a delay."""
         try:
             step = await self._step(sasl, message)
             return step, 0 if step.login is None else self._finish(caller, sasl, step.login)

@@ -1,4 +1,4 @@
-"""Checks the permissions for each request, also for those whose needs depend on what is in them."""
+"""Authorizes Kafka's requests, also those whose required permissions depend on their content."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from .codec import requests
 
 HandleRequest = Callable[[KafkaMessage], Awaitable[HandlerResponse]]
-"""Answers the part of a request that is allowed."""
+"""Handles the part of a request that is allowed."""
 _TRANSACTIONS = 1
 _TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
@@ -37,9 +37,9 @@ async def handle_authorized(
     header: RequestHeader,
     request: KafkaMessage,
 ) -> HandlerResponse:
-    """Have ``handler`` answer the request, after the checks that the cluster's mode asks for. Raises ApiError.
+    """Authorize the request as the security mode demands, and pass it to ``handler``. Raises ApiError.
 
-    A request that loses a permission while it waits begins again, and so gets the response that a new one would get.
+    A request that loses a permission while it waits is restarted, and so gets the response that a new one would get.
     ShareFetch cannot be repeated within its session, so its handler does this itself.
     """
     key, handle = header.key, partial(handler, view, caller, header)
@@ -78,7 +78,7 @@ async def _handle_in_mode(
 async def handle_permitted(
     view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, handle: HandleRequest
 ) -> HandlerResponse:
-    """Have ``handle`` answer what the client may do, and refuse the rest. Raises ApiError if that is everything."""
+    """Pass the allowed part to ``handle``, and refuse the rest. Raises ApiError if nothing is allowed."""
     if key in _RESPONSES:
         return await _RESPONSES[key](view, caller, request, handle)
     needs = PERMISSIONS[key]
@@ -91,11 +91,11 @@ async def handle_permitted(
 
 
 class _Checked(Exception):
-    """Ends a check before the request is answered."""
+    """Ends a check before the request is handled."""
 
 
 async def check_in_trial(view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage) -> None:
-    """Note what mode ``on`` would refuse of the request, in mode ``trial``. Nothing is answered."""
+    """Note what mode ``on`` would refuse of the request, in mode ``trial``. The request is not handled."""
 
     async def stop(request: KafkaMessage) -> HandlerResponse:
         raise _Checked
@@ -104,7 +104,7 @@ async def check_in_trial(view: BrokerView, caller: KafkaClient, key: ApiKey, req
         await handle_permitted(view, caller, key, request, stop)
 
 
-# --- needs that depend on the request --------------------------------------------------------------------------------
+# --- permissions that depend on the request ---------------------------------------------------------------------------
 
 
 def _of_coordinator(
@@ -144,13 +144,13 @@ _MORE_NEEDS: Mapping[ApiKey, Callable[[BrokerView, KafkaClient, KafkaMessage], S
     ApiKey.STREAMS_GROUP_HEARTBEAT: _of_streams_member,
 }
 
-# --- requests that are answered in parts -----------------------------------------------------------------------------
+# --- requests that are authorized element by element ------------------------------------------------------------------
 
 
 async def _add_partitions(
     view: BrokerView, caller: KafkaClient, request: requests.AddPartitionsToTxn, handle: HandleRequest
 ) -> HandlerResponse:
-    """Answer AddPartitionsToTxn: all partitions are added or none."""
+    """Handle AddPartitionsToTxn: all partitions are added or none."""
     key, array = ApiKey.ADD_PARTITIONS_TO_TXN, "results_by_topic_v3_and_below"
     narrow(view, caller, key, request, PERMISSIONS[key])
     topics = request.v3_and_below_topics
@@ -165,7 +165,7 @@ async def _add_partitions(
 async def _describe_partitions(
     view: BrokerView, caller: KafkaClient, request: requests.DescribeTopicPartitions, handle: HandleRequest
 ) -> HandlerResponse:
-    """Answer DescribeTopicPartitions. Without names, it lists the topics that the client may see."""
+    """Handle DescribeTopicPartitions. Without names, it lists the topics that the client may see."""
     refused: dict[str, list[ResponseFields]] = {}
     if request.topics:
         need = PerElement("describe", "topic", "topics", "topics")
@@ -184,7 +184,7 @@ async def _describe_partitions(
 async def _offset_fetch(
     view: BrokerView, caller: KafkaClient, request: requests.OffsetFetch, handle: HandleRequest
 ) -> HandlerResponse:
-    """Answer OffsetFetch. If it names no topics, those that the client may not see are left out."""
+    """Handle OffsetFetch. If it names no topics, those that the client may not see are left out."""
     key, version, many = ApiKey.OFFSET_FETCH, request.__version__, field(request, "groups")
     if not hasattr(request, "groups"):
         require(caller, "describe", "group", request.group_id)
@@ -210,7 +210,7 @@ async def _offset_fetch(
 async def _share_offsets(
     view: BrokerView, caller: KafkaClient, request: requests.DescribeShareGroupOffsets, handle: HandleRequest
 ) -> HandlerResponse:
-    """Answer DescribeShareGroupOffsets. If a group names no topics, those that the client may not see are left out."""
+    """Handle DescribeShareGroupOffsets. If a group names no topics, those that the client may not see are left out."""
     key, path = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, ("groups", "topics")
     request, refused_groups = narrow(view, caller, key, request, PERMISSIONS[key])
     split = [_split(view, caller, group) for group in request.groups]

@@ -1,11 +1,28 @@
-"""One client's connection: reads requests, and sends the responses in the order of the requests.
+"""One connection of a Kafka client: it reads requests, and sends the responses in the order of the requests.
 
-Produce requests are started as they arrive. So a client's batches are appended in order, and wait for their replicas at
-the same time. All other requests wait for the earlier ones, as in Kafka, where a connection has one request at a time:
-a client may rely on a commit being complete before its next request is handled.
+It corresponds to a KafkaChannel and its Processor in Kafka's SocketServer. Kafka mutes a channel while one request is
+in flight. Here requests are read ahead into a queue, and those of Produce are pipelined: each is begun on arrival, so a
+client's batches are appended in order and wait for their replicas at the same time. Any other request waits for all
+earlier ones and blocks all later ones, as in Kafka: a client may rely on a commit being complete before its next
+request is handled. A Produce that waits for a new partition (Postponed) also blocks later ones.
 
-On the general path, a task answers the requests. The usual Fetch and Produce requests use a short path without a task
-(fast_path.py). A request may use the short path only if no request on the general path is before it.
+On the general path, one task handles the front of the queue. Common forms of Fetch and Produce take the fast path
+(fast_path.py), which needs no task: a Fetch if the queue is empty and no response is unread, a Produce if all requests
+in the queue are on the fast path too.
+
+    open       reads requests and sends responses
+    finishing  after ``finish``: discards input, completes the queue, then closes its sending side
+    closing    after a protocol error, a timeout, ``reject`` or a disconnect: sends no more responses
+
+Reading pauses while the queue is at its limit of requests or bytes, while the node lacks memory or its disk is behind,
+and while the client is throttled.
+
+Invariants:
+
+* Only the request at the front of the queue gets a response. A Produce with acks=0 gets none.
+* No response is written while an earlier one fills the transport's buffer.
+* Each queued request counts against the node's memory budget until it leaves the queue.
+* If the client disconnects, its queued requests with acks=0 are still appended. All others are cancelled.
 """
 
 import asyncio
@@ -52,7 +69,7 @@ class ResponseWriter:
     ``unread_bytes`` is the size of a response that has filled the transport's buffer. While ``unread_bytes`` is not 0,
     the connection must write no other response. ``count_unsent`` gets each change of ``unread_bytes``. ``on_stuck`` is
     called if the client reads nothing of such a response for ``timeout_s``, and ``on_drained`` when the transport has
-    room again. What such a response has in memory counts against ``memory``.
+    drained. What such a response has in memory counts against ``memory``.
     """
 
     def __init__(
@@ -95,7 +112,7 @@ class ResponseWriter:
         self._parts.pause()
 
     def resume(self) -> None:
-        """Note that the transport's buffer has room again."""
+        """Note that the transport's buffer has drained."""
         self._parts.resume()
 
     def _drained(self) -> None:
@@ -142,7 +159,7 @@ class RequestProcessor(Protocol):
     def begin_fast_produce(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
     ) -> DelayedProduce | None:
-        """Append the batch of a usual request; ``on_done`` gets the response.
+        """Append the batch of a request that qualifies for the fast path; ``on_done`` gets the response.
 
         Returns None for others. Raises CloseConnection.
         """
@@ -150,7 +167,7 @@ class RequestProcessor(Protocol):
     def handle_fast_fetch(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> ResponseBuffers | None:
-        """Return the response to a usual request that need not wait. Otherwise return None. Raises CloseConnection."""
+        """Return the response to a fetch that qualifies for the fast path, or None. Raises CloseConnection."""
 
     def begin_produce(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
@@ -163,7 +180,7 @@ class RequestProcessor(Protocol):
     def handle(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> Coroutine[None, None, ResponseBuffers]:
-        """Answer any other request. Raises Malformed, Hangup or FinalResponse."""
+        """Handle any other request. Raises Malformed, CloseConnection or FinalResponse."""
 
     def opened(self, connection: "KafkaConnection") -> bool:
         """Register a new connection. Returns False if it must be closed."""
@@ -176,13 +193,13 @@ class RequestProcessor(Protocol):
         """Remove a closed connection."""
 
     def request_received(self, size: int) -> bool:
-        """Count a request of ``size`` bytes. Returns whether there is room for another one."""
+        """Count a request of ``size`` bytes. Returns whether there is capacity for another one."""
 
     def wait_for_capacity(self) -> Coroutine[None, None, None]:
-        """Wait until there is room for another request."""
+        """Wait until there is capacity for another request."""
 
     def request_completed(self, size: int) -> None:
-        """Stop counting a request that has been answered."""
+        """Stop counting a completed request."""
 
     def count_partial(self, change: int) -> None:
         """Count ``change`` more bytes of incomplete requests."""
@@ -202,7 +219,7 @@ class _Request:
         self.is_pipelined = header.key is _PRODUCE
         self.begun = False
         self.response: Awaitable[ResponseBuffers | None] | None = None
-        self.fast_produce: DelayedProduce | None = None  # only the short path sets this field and the next one
+        self.fast_produce: DelayedProduce | None = None  # only the fast path sets this field and the next one
         self.parts: ResponseBuffers | None = None  # the response, once it is known
 
     @property
@@ -239,7 +256,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_appending = False  # while true, no response is sent; see _begin_newest
         self._paused = False
         self._muted: asyncio.TimerHandle | None = None
-        self._finishing = False  # reads no more requests, and answers those it has
+        self._finishing = False  # reads no more requests, and completes those it has
         self._is_output_closed = False
         self._closing = False
         self.caller = KafkaClient("", "", listener)
@@ -282,7 +299,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._drop_queue()  # otherwise _on_task_done does this, since the task may end before its first step
 
     def _keep_unacknowledged(self) -> None:
-        """Go on with the requests with acks=0 that wait, because their client has closed and takes them as stored."""
+        """Continue the queued requests with acks=0, because their client has disconnected and regards them as stored."""
         kept = [each for each in self._queue if each.is_unacknowledged]
         requests = [_Request(each.header, each.frame, each.timing) for each in kept]
         for old, new in zip(kept, requests, strict=True):
@@ -350,7 +367,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def eof_received(self) -> bool:
         """Close the connection: the client reads no more responses."""
-        return False  # the client takes no more answers either: close
+        return False  # no half-open connection
 
     def pause_writing(self) -> None:
         """Stop sending responses, since the client does not read them."""
@@ -444,13 +461,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._is_appending = False
 
     def _on_fast_response(self, request: _Request, parts: ResponseBuffers) -> None:
-        """Send the response to a usual produce request, now or in its turn."""
+        """Send the response to a Produce request on the fast path, now or in its turn."""
         request.parts = parts
         if request.begun:  # otherwise the append is still running
             request.timing.ready_s = self._now_s()
         try:
             self._advance()
-        except Exception:  # an error must not reach the replica, which still has other requests to answer
+        except Exception:  # an error must not reach the replica, which still has other requests to complete
             self._fail()
 
     def _advance(self) -> None:
@@ -471,7 +488,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._serving.add_done_callback(self._on_task_done)
 
     def _begin_produces(self) -> None:
-        """Start the produce requests at the front of the queue, up to the limit of unanswered requests."""
+        """Start the produce requests at the front of the queue, up to the limit of requests in flight."""
         for request in islice(self._queue, self._limits.requests):
             if request.is_pipelined and not request.begun:
                 self._begin_produce(request)
@@ -489,7 +506,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         timing.queue_s, timing.local_s = started_s - timing.received_s, timing.ready_s - started_s
 
     async def _serve(self) -> None:
-        """Answer requests until the queue is empty, or the client does not read."""
+        """Handle requests until the queue is empty, or the client does not read."""
         try:
             while self._queue and not self._closing and not self._writer.unread_bytes:
                 self._begin_produces()
@@ -531,7 +548,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 return None
             if request.is_unacknowledged:
                 request.response = asyncio.ensure_future(request.response)
-                parts = await asyncio.shield(request.response)  # it goes on if the client closes the connection
+                parts = await asyncio.shield(request.response)  # it continues if the client closes the connection
             else:
                 parts = await request.response
             timing.ready_s = self._now_s()
@@ -542,7 +559,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return parts
 
     def _send(self, parts: ResponseBuffers, timing: RequestTiming) -> None:
-        """Write a response and count its errors. The request is finished once the transport has room again."""
+        """Write a response and count its errors. The request is finished once the transport has drained."""
         if type(last := parts[-1]) is WithErrors:
             timing.count_errors(last.errors)
         self._writer.write(parts)
@@ -562,7 +579,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._note_activity()
 
     def _note_activity(self) -> None:
-        """Let the idle time begin anew, unless a request is arriving or the connection is ending."""
+        """Restart the idle timeout, unless a request is arriving or the connection is closing."""
         if self._reader.between_requests and not self._finishing:
             self.deadline_s = self._loop.time() + self._limits.idle_s
 
@@ -623,10 +640,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         log.warning("kafka.stuck", client=self.caller.client_id, host=self.caller.host)
         self._abort()
 
-    # --- the end -----------------------------------------------------------------------------------------------------
+    # --- closing ------------------------------------------------------------------------------------------------------
 
     def finish(self) -> None:
-        """Read no more requests, answer those that have arrived, then end the connection."""
+        """Read no more requests, complete those that have arrived, then end the connection."""
         if self._finishing or self._closing:
             return
         self._finishing = True
@@ -635,7 +652,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._advance()
 
     def _close_output(self) -> None:
-        """End this side of the connection after the last response. The client reads all of it and then closes."""
+        """Half-close the connection after the last response. The client reads all of it and then closes."""
         if self._transport is None or self._is_output_closed:
             return
         self._is_output_closed = True

@@ -23,7 +23,7 @@ RefusedElements = dict[str, list[ResponseFields]]
 def require(
     caller: KafkaClient, operation: Operation, resource: ResourceType, name: str, *, or_cluster: bool = False
 ) -> None:
-    """Raise Refused if the client lacks the permission."""
+    """Raise ApiError if the client lacks the permission."""
     if not caller.is_permitted(operation, resource, name, or_cluster=or_cluster):
         raise ApiError(ERRORS[resource], f"{caller.principal} may not {operation} this {resource}")
 
@@ -31,7 +31,7 @@ def require(
 def narrow(
     view: BrokerView, caller: KafkaClient, key: ApiKey, request: KafkaMessage, needs: Iterable[KafkaPermission]
 ) -> tuple[KafkaMessage, RefusedElements]:
-    """Return the part of the request that is allowed, and the answers to the rest.
+    """Return the part of the request that is allowed, and the error elements for the rest.
 
     Raises ApiError if the whole request is not allowed.
     """
@@ -62,7 +62,7 @@ def _without_refused(
     need: PerElement,
     refused: RefusedElements,
 ) -> KafkaMessage:
-    """Return the request without the elements that are not allowed, whose answers are added to ``refused``."""
+    """Return the request without the elements that are not allowed, whose errors are added to ``refused``."""
     elements = getattr(request, need.request_array, None)
     if not elements:
         return request
@@ -95,7 +95,7 @@ def _resource(view: BrokerView, element: Any, need: PerElement) -> tuple[Resourc
 def complete(
     caller: KafkaClient, response: HandlerResponse, refused: RefusedElements, needs: Iterable[KafkaPermission]
 ) -> HandlerResponse:
-    """Return the handler's answer with the refused elements, and without those that the client may not see."""
+    """Return the handler's response with the refused elements, and without those that the client may not see."""
     if callable(response):
         build = response
         return (lambda: _joined(build(), refused)) if refused else response

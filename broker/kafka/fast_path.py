@@ -1,8 +1,8 @@
-"""Short paths for the two requests that busy clients send all the time: they need no task and no general decoder.
+"""Fast paths for Produce and Fetch: they need no task and no general decoder.
 
 Each function recognises one form of its request in the flexible versions. It returns None for every other form, and for
 invalid bytes. Nothing has happened then, and the general path handles the request. Both paths send the same bytes.
-produce.py and codec/fetch.py show the fields.
+apis/produce.py and apis/fetch.py show the fields.
 """
 
 import struct

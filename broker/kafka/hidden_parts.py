@@ -1,4 +1,4 @@
-"""Removes from answers what the client may not see, and tells truly what it may do."""
+"""Removes from responses what the client may not see, and fills in its authorized operations."""
 
 from collections.abc import Callable, Iterator, Mapping
 
@@ -16,7 +16,7 @@ _TOPIC_REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
 def without_hidden_parts(caller: KafkaClient, key: ApiKey, response: ResponseFields) -> ResponseFields:
-    """Return the answer for this client."""
+    """Return the response as this client may see it."""
     return _HIDING[key](caller, response) if key in _HIDING else response
 
 

@@ -37,8 +37,8 @@ class PerRequest(NamedTuple):
 class PerElement(NamedTuple):
     """Each element of an array needs the permission. The others are handled.
 
-    ``request_array`` and ``response_array`` are the arrays of the request and the response. ``field`` has the name in an element. Who
-    may do the same with the cluster needs no permission for the element if ``or_cluster`` is set.
+    ``request_array`` and ``response_array`` are the arrays of the request and the response. ``field`` has the name in
+    an element. Who may do the same with the cluster needs no permission for the element if ``or_cluster`` is set.
     """
 
     operation: Operation

@@ -1,4 +1,4 @@
-"""The client behind a request, and the type of responses."""
+"""The context of a Kafka request: the client, the handlers' view of the broker, share sessions, and limits."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
@@ -63,13 +63,13 @@ class KafkaClient(BatchSource):
         self.number = next(_numbers)
         self.share_sessions: dict[Any, Any] = {}  # see ShareSessions
         self.software = ""
-        self.subject: object = None  # the request that a handler has decoded last, until its Timing takes it
+        self.subject: object = None  # the request that a handler has decoded last, until its RequestTiming takes it
         self.sasl: SaslSession | None = None
         self.certified: Authentication | None = None  # the login by certificate, which counts without another one
         self.is_member = False  # it has sent requests of a group's member on this connection
         self.pause_ms = 0  # for so long the connection must not be read, because of the client's quotas
         self.access: AccessControl | None = None  # None: everything is allowed
-        self.granted: set[tuple[Operation, ResourceType, str]] | None = None  # to the request that is being answered
+        self.granted: set[tuple[Operation, ResourceType, str]] | None = None  # to the request that is being handled
 
     @property
     def login(self) -> Authentication | None:
@@ -88,7 +88,7 @@ class KafkaClient(BatchSource):
 
     @property
     def program(self) -> str:
-        """How the client calls itself: its client id, and its software if that is known."""
+        """The client id, and the client's software if that is known."""
         return f"{self.client_id} ({self.software})" if self.software else self.client_id
 
     @property
@@ -103,7 +103,7 @@ class KafkaClient(BatchSource):
 
     @property
     def evaluates_acls(self) -> bool:
-        """Whether permissions are looked at: to refuse requests, or to note what mode ``on`` would refuse."""
+        """Whether ACLs are evaluated: to refuse requests, or to note what mode ``on`` would refuse."""
         return self.access is not None and self.access.mode != "open"
 
     @property
@@ -157,11 +157,11 @@ class CloseConnection(Exception):
     """Close the connection without a response. For some errors, Kafka's protocol has no other signal."""
 
 
-# --- late ends --------------------------------------------------------------------------------------------------------
-# Recognises requests to end a transaction that arrive late, when the client's next transaction is already open.
+# --- late EndTxn requests ---------------------------------------------------------------------------------------------
+# Detects an EndTxn that arrives when the client's next transaction is already open.
 #
-# Clients of the protocol before KIP-890 use one producer epoch for many transactions. If the answer to an EndTxn does
-# not come, such a client closes the connection and asks again over a new one. The first request may still arrive
+# Clients of the protocol before KIP-890 use one producer epoch for many transactions. If the response to an EndTxn does
+# not arrive, such a client closes the connection and retries over a new one. The first request may still arrive
 # afterwards, and would end the next transaction. But that one was begun over a newer connection.
 
 IDS_MAX = 100_000
@@ -186,7 +186,7 @@ class EndTxnFence:
 
 
 # --- share sessions ---------------------------------------------------------------------------------------------------
-# Share sessions: the partitions that a member of a share group fetches on one connection (KIP-932).
+# The partitions that a member of a share group fetches on one connection (KIP-932).
 
 SESSIONS_MAX = 2_000
 EPOCH_MAX = 2**31 - 1
@@ -252,8 +252,7 @@ class ShareSessions:
         return ended
 
 
-# --- view -------------------------------------------------------------------------------------------------------------
-# The broker as the Kafka request handlers see it: metadata image, request API and advertised addresses.
+# --- the handlers' view of the broker ---------------------------------------------------------------------------------
 
 ResponseT = TypeVar("ResponseT", bound=Response)
 
@@ -361,7 +360,7 @@ def advertised_host(caller: KafkaClient, local: BrokerId, broker_id: BrokerId, a
 
 
 def advertised_controller(response: MetadataResponse, addresses: Mapping[BrokerId, AdvertisedAddress]) -> int:
-    """Return the broker that Kafka clients are told as controller.
+    """Return the broker that is advertised to Kafka clients as controller.
 
     That is the quorum's leader if they can reach it. Otherwise it is this node or any other one, because every node
     accepts admin requests, and clients wait with these until they know a controller.
@@ -377,7 +376,7 @@ _decoder = msgspec.msgpack.Decoder(Request)
 
 
 def check_bounds(request: Request) -> None:
-    """Raise Refused if a field exceeds the limits that the decoder of the HTTP streams has."""
+    """Raise ApiError if a field exceeds the limits that the decoder of the HTTP streams has."""
     try:
         _decoder.decode(_encoder.encode(request))
     except msgspec.ValidationError as error:
@@ -389,15 +388,14 @@ def failed(refused: ApiError) -> tuple[ErrorCode, str | None]:
     return refused.error, str(refused) or None
 
 
-# --- limits -----------------------------------------------------------------------------------------------------------
-# Limits of one Kafka connection.
+# --- connection limits ------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class ConnectionLimits:
     """Limits of one connection, and the ``http_port`` that a client who sends HTTP should use. 0 means unknown.
 
-    The connection is not read while ``requests`` or ``request_bytes`` are unanswered. ``first_s`` is the time until the
+    The connection is not read while ``requests`` or ``request_bytes`` are in flight. ``first_s`` is the time until the
     first request. ``frame_timeout_s`` is the time for a request to be complete, and for a client to read on.
     """
 

@@ -23,7 +23,7 @@ PLAIN, OAUTHBEARER = "PLAIN", "OAUTHBEARER"
 class SaslState(Enum):
     """The state of a connection."""
 
-    NEW = auto()  # nobody has logged in
+    NEW = auto()  # the client has not logged in
     EXCHANGE = auto()  # the client and the node exchange the messages of a mechanism
     READY = auto()  # the client has logged in
 
@@ -33,8 +33,8 @@ class SaslAction(Enum):
 
     SERVE = auto()
     BEGIN = auto()  # begin an exchange, if the mechanism is possible
-    CONTINUE = auto()  # answer with the next message of the exchange
-    REFUSE = auto()  # answer with ILLEGAL_SASL_STATE, and close the connection
+    CONTINUE = auto()  # respond with the next message of the exchange
+    REFUSE = auto()  # respond with ILLEGAL_SASL_STATE, and close the connection
 
 
 REACTIONS: Mapping[SaslState, Mapping[ApiKey | None, SaslAction]] = {

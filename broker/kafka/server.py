@@ -1,4 +1,26 @@
-"""The Kafka ports: accepts connections, counts requests in flight, and closes idle or excessive connections."""
+"""The Kafka ports of a node: they accept connections, enforce the common limits, and dispatch requests.
+
+KafkaServer corresponds to Kafka's SocketServer, together with the dispatch of KafkaApis. It has no network or handler
+threads: connections (connection.py) and handlers run on the event loop. One worker thread loads schemas, and decodes
+and encodes large messages. Produce, Fetch, Metadata, ApiVersions and the SASL requests have hand-written codecs and are
+dispatched here. All others go through router.py to a handler in apis/.
+
+    bound      after ``bind``: the ports listen, so that a port in use is noticed early; connections are closed at once
+    serving    after ``serve``: connections are accepted up to ``connections.max`` and the quota of their address
+    finishing  after ``finish``: no new connections or requests; waiting fetches complete at once
+    closed     after ``close``: connections get CLOSE_WAIT_S to end if ``finish`` came first, then they are aborted
+
+Every SWEEP_S, a task closes the connections that are past their deadline or have not logged in in time, unless they are
+busy. So a connection needs no timer of its own for these limits.
+
+Invariants:
+
+* The internal and the external port share all limits. A client gets the addresses of the listener that it uses.
+* Every request except those of SASL passes the check of the login before its handler runs, also on the fast path.
+* The fast path is off while any quota is set, since it measures nothing.
+* When users, tokens or ACLs change, connections whose login has ended are closed, and waiting requests are authorized
+  again.
+"""
 
 import asyncio
 import contextlib
@@ -67,12 +89,12 @@ CLOSE_WAIT_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class KafkaComponents:
-    """The parts of the node that the listener needs to serve clients."""
+    """The components of the node that the listener needs to serve clients."""
 
     view: BrokerView
     has_capacity: Callable[[], bool]
     wait_for_capacity: Callable[[], Awaitable[None]]
-    logins: SaslAuthenticator | None = None  # None: nobody can log in
+    logins: SaslAuthenticator | None = None  # None: logins are not possible
 
 
 class KafkaServer:
@@ -108,7 +130,7 @@ class KafkaServer:
         self._worker = ThreadPoolExecutor(1, "kafka")
         metrics.add_gauges(self)
 
-    # --- life --------------------------------------------------------------------------------------------------------
+    # --- life cycle ---------------------------------------------------------------------------------------------------
 
     async def bind(self, host: str, port: int, listener: str = KAFKA) -> int:
         """Listen on a port. Returns its number, which the system chooses if ``port`` is 0. Raises OSError.
@@ -122,7 +144,7 @@ class KafkaServer:
         return number
 
     def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
-        """Answer TLS at the same ports from now on. ``context`` returns the newest context."""
+        """Accept TLS at the same ports from now on. ``context`` returns the newest context."""
         for port in self._ports:
             port.accept_tls(context)
 
@@ -155,7 +177,7 @@ class KafkaServer:
     def finish(self) -> None:
         """Accept no new connections and read no more requests.
 
-        Waiting fetches are answered at once, and each connection ends with its last response.
+        Waiting fetches complete at once, and each connection ends with its last response.
         """
         self.stop_listening()
         self._polls.end()
@@ -163,7 +185,7 @@ class KafkaServer:
             connection.finish()
 
     async def close(self) -> None:
-        """Close all connections. After ``finish``, they get a moment to end by themselves."""
+        """Close all connections. After ``finish``, they get CLOSE_WAIT_S to end by themselves."""
         self.stop_listening()
         if self._polls.ended:
             await self._until_closed()
@@ -280,20 +302,20 @@ class KafkaServer:
         self._unsent_bytes += change
 
     def request_received(self, size: int) -> bool:
-        """Count a request. Returns whether there is room for another one."""
+        """Count a request. Returns whether there is capacity for another one."""
         self.memory.take(size)
         assert self._components is not None
         return not self.memory.full and self._components.has_capacity()
 
     async def wait_for_capacity(self) -> None:
-        """Wait until there is room for another request."""
+        """Wait until there is capacity for another request."""
         assert self._components is not None
         await self.memory.wait()
         with contextlib.suppress(LogError):  # each produce request reports a failed disk
             await self._components.wait_for_capacity()
 
     def request_completed(self, size: int) -> None:
-        """Stop counting a request that has been answered."""
+        """Stop counting a completed request."""
         self.memory.give(size)
 
     # --- requests ----------------------------------------------------------------------------------------------------
@@ -301,14 +323,14 @@ class KafkaServer:
     def begin_fast_produce(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
     ) -> DelayedProduce | None:
-        """Append the batch of a usual produce request; ``on_done`` gets the response. Returns None for other requests."""
+        """Append the batch of a Produce request on the fast path; ``on_done`` gets the response. Otherwise return None."""
         view = self._view_for_fast_path(caller, header)
         return None if view is None else begin_fast_produce(view, caller, header, frame, on_done)
 
     def handle_fast_fetch(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> ResponseBuffers | None:
-        """Return the response to a usual fetch that need not wait. Returns None for other requests."""
+        """Return the response to a fetch that qualifies for the fast path, or None."""
         view = self._view_for_fast_path(caller, header) if len(frame) <= self._small_bytes_max else None
         return (
             None if view is None else handle_fast_fetch(view, caller, header, frame, self.memory.response_bytes_max())
@@ -349,7 +371,7 @@ class KafkaServer:
     def handle(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview
     ) -> Coroutine[None, None, ResponseBuffers]:
-        """Answer any request except Produce. Raises Malformed, Hangup or FinalResponse."""
+        """Handle any request except Produce. Raises Malformed, CloseConnection or FinalResponse."""
         assert self._components is not None
         caller.client_id = header.client_id or caller.client_id
         response, view = partial(self._handle, caller, header, frame), self._components.view
@@ -381,7 +403,7 @@ class KafkaServer:
             return await handle_too_large(caller, header, frame, reason, self._offload)
 
     def _check(self, caller: KafkaClient, key: ApiKey) -> None:
-        """Raise Hangup if the login does not allow this request."""
+        """Raise CloseConnection if the login does not allow this request."""
         if (self.must_log_in or self._is_trial or caller.sasl is not None) and self._logins is not None:
             self._logins.check(caller, key)
 

@@ -1,7 +1,7 @@
 """Applies quotas to Kafka clients.
 
-As in Kafka, the answer goes at once and tells how long the client must pause. The connection is then not read for so
-long, since most clients only log the time.
+As in Kafka, the response is sent at once and contains the throttle time. The connection is then muted for that time,
+since most clients only log it.
 """
 
 import time
@@ -55,7 +55,7 @@ def charge(view: BrokerView, caller: KafkaClient, name: str, amount: float) -> i
 async def timed(
     view: BrokerView, caller: KafkaClient, response: Callable[[], Coroutine[Any, Any, ResponseBuffers]]
 ) -> ResponseBuffers:
-    """Answer a request, and count the processor's time that this takes."""
+    """Handle a request, and charge its CPU time to the client."""
     charge(view, caller, REQUESTS, 0)
     work = CpuTime(response(), time.thread_time)
     try:
@@ -65,7 +65,7 @@ async def timed(
 
 
 def check_mutations(view: BrokerView, caller: KafkaClient, header: RequestHeader) -> None:
-    """Raise Refused if the client has created and deleted too many partitions, and its version knows the error."""
+    """Raise ApiError if the client has created and deleted too many partitions, and its version knows the error."""
     if charge(view, caller, MUTATIONS, 0) and header.version >= _KNOW_THE_ERROR[header.key]:
         raise ApiError(
             ErrorCode.THROTTLING_QUOTA_EXCEEDED, f"the quota {MUTATIONS} is used up; try again in {caller.pause_ms} ms"

@@ -209,12 +209,12 @@ SINCE_LEVEL_2 = frozenset(
 )
 """Requests about transactions, streams and share groups, users, ACLs, quotas, and moves between log directories.
 
-ApiVersions names them only if the cluster is at level 2.
+ApiVersions names them only if the cluster is at feature level 2.
 """
 
 
 OF_TELEMETRY = frozenset({ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY})
-"""Requests that ApiVersions names only if the node asks clients for their metrics, as in Kafka."""
+"""Requests that ApiVersions names only if the node subscribes to its clients' metrics, as in Kafka."""
 
 
 JOINS_SINCE = {ApiKey.PRODUCE: 12, ApiKey.TXN_OFFSET_COMMIT: 5}

@@ -18,7 +18,7 @@ from ..metrics.logs import port_of
 from ..resources.file_budget import LAST_FILES, OPERATOR_FILES, Budgets, ClientPortLimits, FileBudget
 from ..settings import Settings
 
-# --- first bytes ------------------------------------------------------------------------------------------------------
+# --- protocol detection -----------------------------------------------------------------------------------------------
 # Passes the bytes of a connection to aiohttp in small steps, and notices Kafka clients at the HTTP port.
 
 READ_BYTES = 16 << 10
@@ -72,19 +72,19 @@ class ProtocolDetector(asyncio.BufferedProtocol):
         self._protocol.resume_writing()
 
 
-# --- guard ------------------------------------------------------------------------------------------------------------
+# --- connection limits ------------------------------------------------------------------------------------------------
 # Protects the HTTP port: limits the number of connections, and closes silent ones.
 #
 # A connection belongs to a client as soon as it has sent a client's request, and to a node once that has proved the
-# cluster's secret. Until then it only waits, and must make room for others if there are too many.
+# cluster's secret. Until then it is pending, and is evicted if there are too many connections.
 
 RESERVED_FOR_NODES = 64
 """Connections that are accepted above ``connections.max``, so that clients cannot block the quorum's streams. Those of
 nodes that have proved the secret do not count."""
 EVICTIONS_AT_ONCE = 16
-"""So many waiting connections are closed at once, because looking for them takes a millisecond."""
+"""Number of pending connections that are evicted at once, because finding them takes a millisecond."""
 EXEMPT_PATHS = ("/internal/", "/health/")
-"""Requests that need no place among the clients: a crowd of these must neither stop the quorum nor end the node."""
+"""Requests that do not count as clients: too many clients must neither stop the quorum nor fail health checks."""
 REJECT_DELAY_S = 1.0
 """A refused connection is closed after this time, in which the client can read the reason."""
 
@@ -103,7 +103,7 @@ class ConnectionLimiter:
 
     A connection that has not sent a whole request head within ``handshake_s`` seconds is closed. A client above
     ``connections_max`` gets an error and is closed, and so does one for whose address ``over_quota_s`` returns that it
-    must wait, or for which ``files`` has no room. ``on_kafka`` is called with the address of a client that speaks
+    must wait, or for which ``files`` has no capacity. ``on_kafka`` is called with the address of a client that speaks
     Kafka's protocol.
     """
 
@@ -143,10 +143,10 @@ class ConnectionLimiter:
         _abort(protocol)
 
     def _ensure_capacity(self) -> bool:
-        """Return whether there is room for another connection. If necessary, close some that wait.
+        """Return whether there is capacity for another connection. If necessary, evict pending ones.
 
-        They are the oldest ones of the address that has the most. So a stranger who opens many disturbs no node at
-        another address, and a node at the same address has the time for its proof.
+        They are the oldest ones of the address that has the most. So a client that opens many disturbs no node at
+        another address, and a node at the same address has time to authenticate.
         """
         connections = self._forget_closed()
         if len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES:
@@ -288,7 +288,7 @@ def limiter_middleware(guard: Callable[[], ConnectionLimiter | None]) -> Middlew
     return middleware
 
 
-# --- http listener ----------------------------------------------------------------------------------------------------
+# --- listener ---------------------------------------------------------------------------------------------------------
 
 HEADER_BYTES_MAX = 32 << 10
 """Limit for one header. A token with the 200 groups that Entra puts into one has more than aiohttp's 8 KB."""
@@ -343,7 +343,7 @@ class HttpListener:
         return self.guard()
 
     def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
-        """Answer TLS at the same port from now on. ``context`` returns the newest context."""
+        """Accept TLS at the same port from now on. ``context`` returns the newest context."""
         self._port.accept_tls(context)
 
     def stop(self) -> None:

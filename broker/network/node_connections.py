@@ -32,8 +32,8 @@ from ..replication.replica_session import FollowerStream, ReplicaSession
 log = structlog.get_logger(__name__)
 
 
-# --- answering stream -------------------------------------------------------------------------------------------------
-# A stream on which another broker asks questions. They are answered at the same time, each as soon as possible.
+# --- base class -------------------------------------------------------------------------------------------------------
+# A stream on which another broker sends requests. They are handled concurrently, and responses may be out of order.
 
 RequestT = TypeVar("RequestT")
 
@@ -43,12 +43,15 @@ class NotAllowed(Exception):
 
 
 class RpcServerStream(ABC, Generic[RequestT]):
-    """Answers until the other broker disconnects, sends a message that is not allowed, or reads no answers."""
+    """The server side of such a stream.
+
+    It runs until the other broker disconnects, sends a message that is not allowed, or reads no responses.
+    """
 
     purpose: str
     """Names the stream in the log."""
     requests_max: int
-    """Most questions that are being answered at a time."""
+    """Limit of the requests in flight."""
 
     def __init__(self, stream: WebSocketStream, broker_id: BrokerId) -> None:
         self._stream = stream
@@ -59,11 +62,11 @@ class RpcServerStream(ABC, Generic[RequestT]):
 
     @abstractmethod
     def _decode(self, message: Payload) -> tuple[int, RequestT]:
-        """Return a question with its number. Raises an error of msgspec."""
+        """Return a request with its number. Raises an error of msgspec."""
 
     @abstractmethod
     def _begin(self, number: int, request: RequestT) -> Coroutine[Any, Any, None] | None:
-        """Answer a question now, or return the work that does so. Raises NotAllowed."""
+        """Handle a request now, or return the coroutine that does so. Raises NotAllowed."""
 
     def _on_disconnect(self) -> None:
         """Note that the other broker has disconnected."""
@@ -104,7 +107,7 @@ class RpcServerStream(ABC, Generic[RequestT]):
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error(f"{self.purpose}.request.failed", broker=self._broker_id, exc_info=error)
-            self._over.set()  # the other broker asks again on another stream
+            self._over.set()  # the other broker retries on another stream
 
     async def _send(self, response: bytes) -> None:
         with contextlib.suppress(StreamEnded):
@@ -150,7 +153,7 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
             self._on_disconnect()
             self._controller.stream_opened(self._broker_id, request.beat.broker_epoch)
             self._opened_for = request.beat.broker_epoch
-        with contextlib.suppress(StreamEnded):  # the broker will ask again on another stream
+        with contextlib.suppress(StreamEnded):  # the broker will retry on another stream
             self._stream.send(
                 control.encode(number, control.BrokerHeartbeatResponse(self._controller.heartbeat(request.beat)))
             )
@@ -178,14 +181,14 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
             self._opened_for = None
 
 
-# --- transaction stream -----------------------------------------------------------------------------------------------
-# One stream on which another broker asks about transactions.
+# --- coordinator stream -----------------------------------------------------------------------------------------------
+# One stream on which another broker sends requests to this broker's transaction or share coordinator.
 
 HandleCoordinatorRequest = Callable[[messages.CoordinatorRequest], Awaitable[messages.CoordinatorResponse]]
 
 
 class CoordinatorStream(RpcServerStream[messages.CoordinatorRequest]):
-    """Answers the questions of one broker."""
+    """Serves the coordinator requests of one broker."""
 
     purpose = "transaction"
     requests_max = 10_000
@@ -204,7 +207,7 @@ class CoordinatorStream(RpcServerStream[messages.CoordinatorRequest]):
         await self._send(messages.encode(number, await self._response(request)))
 
 
-# --- internal ---------------------------------------------------------------------------------------------------------
+# --- accepting streams ------------------------------------------------------------------------------------------------
 
 CONTROL_FRAME_MAX = 2 << 20
 
@@ -256,7 +259,7 @@ class InternalStreams:
                 purpose=purpose,
                 directories=self._directories(),
                 admits_others=self._admits_others,
-                # the controller tells a removed node that it was removed
+                # the controller notifies a removed node that it was removed
                 retired=self._manager.image.retired if purpose == "control" else (),
                 cluster_level=self._cluster_level(),
                 certificate=stream.server_certificate,
@@ -314,7 +317,7 @@ class InternalStreams:
     # --- transactions ------------------------------------------------------------------------------------------------
 
     async def transaction(self, request: web.Request) -> web.StreamResponse:
-        """Serve the questions of another broker about transactions."""
+        """Serve the coordinator requests of another broker."""
         response, stream, peer = await self._accept(request, "transaction")
         if peer is not None:
             try:

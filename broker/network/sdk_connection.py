@@ -1,8 +1,25 @@
-"""The WebSocket streams of the SDK: each client sends requests without waiting for earlier responses.
+"""One WebSocket stream of the SDK: the client sends requests without waiting for earlier responses.
 
-Requests are started in the order of their arrival, so batches are appended in this order. Responses are sent as they
-complete. If a stream has too many unanswered requests, or too large ones, the node stops reading it until some are
-answered.
+It is the counterpart of kafka/connection.py for the SDK's protocol. Requests are started in the order of their arrival,
+so batches are appended in this order. Unlike in Kafka's protocol, responses are sent as they complete, and the client
+matches them by correlation id. So a long poll delays no other request. Produce is the hot path: it is begun in the
+stream's callback and completed by another callback, without a task. Each other request gets a task.
+
+    reading   each message starts a request
+    paused    one task waits for whatever has stopped the stream, and then resumes it
+    finished  after ``finish``: reads no more; requests in flight still get responses
+    over      after a disconnect, ``end`` or an undecodable frame: tasks are cancelled, produces forgotten
+
+The stream pauses if its StreamBudget or the node's memory budget is used up, if the client does not read its responses,
+or if the disk is behind. A Produce with acks=0 also pauses it while it is throttled or waits for a new partition,
+because there is no response that could be delayed or carry an error.
+
+Invariants:
+
+* A request that gets a response counts against the StreamBudget until that is sent and the stream is writable.
+* The stream of another node never waits for the memory budget: its HTTP requests already hold a part of a budget.
+* Each request is authorized by the security mode and the ACLs at its start, not by those at the login.
+* A client that reads nothing of a pending response for ``stream.send.timeout.ms`` is disconnected.
 """
 
 import asyncio
@@ -47,10 +64,8 @@ from ..settings import Settings
 log = structlog.get_logger(__name__)
 
 
-# --- client quota -----------------------------------------------------------------------------------------------------
-# Applies quotas to the requests of one SDK client.
-#
-# A request that must wait is answered late, so its stream is read on: heartbeats and pings on it pass.
+# --- quotas -----------------------------------------------------------------------------------------------------------
+# A throttled request gets a delayed response, and its stream is still read, so that heartbeats and pings pass.
 
 PAUSE_S_MAX = 10.0
 """A request waits at most for so long, since the client gives up at some time. The rest is added to the next one."""
@@ -82,11 +97,11 @@ class ClientQuota:
         return min(PAUSE_S_MAX, self._api.meter.use(name, self._user, "", amount, self._api.now_s()))
 
     def produced(self, size: int, cpu_s: float) -> float:
-        """Count a produce request. Returns after how many seconds it should be answered."""
+        """Count a produce request. Returns the seconds by which its response should be delayed."""
         return max(self.use(PRODUCE, size), self.use(REQUESTS, 100 * cpu_s))
 
     async def handle(self, request: Request, begin: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
-        """Wait until the client's quotas allow the request, then answer it."""
+        """Wait until the client's quotas allow the request, then handle it."""
         name = _NAMES.get(type(request))
         wait_s = 0.0 if name is None else self.use(name, 0)
         if type(request) not in _OF_GROUPS:  # a member whose requests wait would lose its partitions
@@ -106,14 +121,11 @@ class ClientQuota:
         return response, parts
 
 
-# --- sdk connection ---------------------------------------------------------------------------------------------------
-
-# --- stream budget ----------------------------------------------------------------------------------------------------
-# Limits the requests that a node is answering for one stream.
+# --- requests in flight -----------------------------------------------------------------------------------------------
 
 
 class StreamBudget:
-    """Counts the unanswered requests of one stream, and their bytes. ``full`` is true if the next one must wait."""
+    """Counts the requests in flight on one stream, and their bytes. ``full`` is true if the next one must wait."""
 
     def __init__(self, requests_max: int, bytes_max: int) -> None:
         self.full = False
@@ -123,7 +135,7 @@ class StreamBudget:
         self._has_capacity.set()
 
     def take(self, size: int) -> None:
-        """Count a request of ``size`` bytes, which is being answered."""
+        """Count a new request of ``size`` bytes."""
         self._requests_left -= 1
         self._bytes_left -= size
         if self._requests_left <= 0 or self._bytes_left <= 0:
@@ -131,7 +143,7 @@ class StreamBudget:
             self._has_capacity.clear()
 
     def give(self, size: int) -> None:
-        """Stop counting a request of ``size`` bytes, which has been answered."""
+        """Stop counting a completed request of ``size`` bytes."""
         self._requests_left += 1
         self._bytes_left += size
         if self.full and self._requests_left > 0 and self._bytes_left > 0:
@@ -139,11 +151,11 @@ class StreamBudget:
             self._has_capacity.set()
 
     async def wait(self) -> None:
-        """Wait until there is room for another request."""
+        """Wait until there is capacity for another request."""
         await self._has_capacity.wait()
 
 
-# --- streams ----------------------------------------------------------------------------------------------------------
+# --- connection -------------------------------------------------------------------------------------------------------
 
 AWAITED_MAX = 20_000
 """Limit of the new partitions that one stream waits for in its life."""
@@ -155,8 +167,10 @@ UNCOUNTED_TASKS, TASK_BYTES = 4, 4 << 10
 
 
 UNREAD_S_MAX = 2.0
-"""A client without answers (acks=0) that is over its quota is not read for so long. Its heartbeats may come the same
-way, and it gives up a stream on which no ping is answered."""
+"""Longest time for which a client with acks=0 is not read when it is over its quota.
+
+Its heartbeats may use the same stream, and it gives up a stream on which pings get no response.
+"""
 
 
 class DiskBackpressure(Protocol):
@@ -211,7 +225,7 @@ class SdkConnection:
         is_node = caller is not None and caller.program == BY_HTTP
         self._metrics = api.request_metrics.node if is_node else api.request_metrics.sdk
         self._now_s = api.request_metrics.now_s
-        self._throttle_timers: set[asyncio.TimerHandle] = set()  # answers that wait because of quotas
+        self._throttle_timers: set[asyncio.TimerHandle] = set()  # of responses that are delayed by quotas
         self._own = StreamBudget(settings.stream_requests_max, settings.stream_inflight_bytes_max)
         self._total = total
         self._is_node = is_node
@@ -226,8 +240,8 @@ class SdkConnection:
         # by their number on this stream; with the correlation id, and the size for this stream and in the total
         self._producing: dict[int, tuple[DelayedProduce, int, int, int]] = {}
         self._pause_s = 0.0  # for so long the stream must not be read, because of quotas
-        self._waiting: asyncio.Task[None] | None = None  # until there is room; meanwhile the stream is not read
-        self._refused: ErrorResponse | None = None  # the last answer
+        self._waiting: asyncio.Task[None] | None = None  # until there is capacity; meanwhile the stream is not read
+        self._refused: ErrorResponse | None = None  # the last response
         # A request with acks=0 that waits for new partitions, since its client would not send it again.
         self._postponed: tuple[list[TopicIdPartition], RequestTiming, Callable[[], None]] | None = None
         self._awaited: set[TopicIdPartition] = set()  # each is waited for once, because it may have been deleted
@@ -236,7 +250,7 @@ class SdkConnection:
         self._is_over = False  # a copy of ``_over`` that is faster to read
 
     async def run(self) -> None:
-        """Answer requests until the client disconnects or sends an invalid frame."""
+        """Handle requests until the client disconnects or sends an invalid frame."""
         self._stream.deliver(self._on_message, self._stop)
         try:
             await self._over.wait()
@@ -253,7 +267,10 @@ class SdkConnection:
             await asyncio.gather(*working, return_exceptions=True)
 
     def end(self, reason: str, error: ErrorCode = ErrorCode.INVALID_REQUEST, kind: type | None = None) -> None:
-        """Tell the client why it is not served any more, and close the stream. ``kind`` is the refused request's."""
+        """Send the client the reason why it is not served any more, and close the stream.
+
+        ``kind`` is the refused request's.
+        """
         if not self._is_over:
             self._metrics[kind].count_errors([error])
         self._refused = ErrorResponse(error, reason, "The node closes this stream. Open another one.")
@@ -264,7 +281,7 @@ class SdkConnection:
         self._over.set()
 
     def finish(self) -> None:
-        """Start no more requests. Those that have been started are answered."""
+        """Start no more requests. Those that have been started still get responses."""
         self._finished = True
         self._stream.pause()
 
@@ -291,7 +308,7 @@ class SdkConnection:
             self._waiting = asyncio.create_task(self._resume_reading())
 
     async def _resume_reading(self) -> None:
-        """Read from the stream again once there is room."""
+        """Read from the stream again once there is capacity."""
         try:
             if self._postponed is not None:
                 (keys, timing, begin), self._postponed = self._postponed, None
@@ -372,7 +389,7 @@ class SdkConnection:
         on_done: Callable[[ProduceResponse], None],
         response: ProduceResponse,
     ) -> None:
-        """Answer after some time. Meanwhile the request does not count in the total, so that others are not stopped."""
+        """Respond after the throttle time. Meanwhile the request does not count in the total, so that others are not stopped."""
         pending, correlation_id, size, total = self._producing[number]
         self._total.give(total)
         self._producing[number] = pending, correlation_id, size, 0
@@ -432,7 +449,7 @@ class SdkConnection:
                 self._begin_produce(correlation_id, request, body, size, timing)
                 return
             if self._checks is not None and not isinstance(request, FetchRequest):
-                acting.set(self._checks.caller)  # for the task that answers
+                acting.set(self._checks.caller)  # for the task that handles the request
             response: Awaitable[ApiResponse]
             mode = "open" if self._checks is None else self._checks.caller.mode
             if self._checks is not None and mode == "trial":

@@ -31,14 +31,14 @@ PING_INTERVAL_S = 30.0
 """Interval of WebSocket pings. A client that disappeared is noticed after one and a half intervals."""
 FIRST_MESSAGE_S = 10.0
 LAST_RESPONSES_S = 0.2
-"""A stream that must end is not read any more. It stays open for so long, for answers to earlier requests."""
+"""A stream that must end is not read any more. It stays open for so long, for responses to earlier requests."""
 AGAIN = "the client must log in again"
 
 _on_behalf = msgspec.msgpack.Decoder(tuple[str, str, frozenset[str]])
 
 
 class SdkComponents(Protocol):
-    """The parts of a node that streams need."""
+    """The components of a node that streams need."""
 
     api: Api
     internal: InternalStreams
@@ -133,16 +133,19 @@ class SdkAcceptor:
         return [PlainClient("http", caller.host, caller.principal) for caller in exposed]
 
     def security_changed(self) -> None:
-        """End the streams of clients who must log in again. Requests that have been started get a moment."""
+        """End the streams of clients who must log in again.
+
+        Requests that have been started get LAST_RESPONSES_S to complete.
+        """
         self._logins.access.in_flight.security_changed()  # also the other requests of the HTTP port
         loop = asyncio.get_running_loop()
         for data, (caller, was_checked, *_) in self._open.items():
             if caller.has_ended or (caller.is_checked and not was_checked):
-                data.finish()  # one of its requests may have changed the users, and needs the answer
+                data.finish()  # one of its requests may have changed the users, and needs its response
                 loop.call_later(LAST_RESPONSES_S, data.end, AGAIN, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
 
     def finish(self) -> None:
-        """Start no more requests. Those that have been started are answered."""
+        """Start no more requests. Those that have been started still get responses."""
         for data in self._open:
             data.finish()
 

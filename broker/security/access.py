@@ -1,4 +1,4 @@
-"""Decides for every request who may do what, by the newest metadata."""
+"""Access control: authorizes every request by the newest metadata, and identifies its sender."""
 
 import hashlib
 from collections.abc import Callable
@@ -36,7 +36,7 @@ class AuthenticatedClient(TrialSender, Protocol):
 
 
 def is_private(host: str, *, has_tls: bool) -> bool:
-    """Return whether nobody else can read a connection from this IP address."""
+    """Return whether a connection from this IP address is safe from eavesdropping."""
     return has_tls or is_loopback(host)
 
 
@@ -57,7 +57,7 @@ class AccessControl:
 
     @property
     def mode(self) -> Mode:
-        """The cluster's mode, by the newest metadata, as people know it."""
+        """The cluster's security mode, by the newest metadata, under the name that users see."""
         return self._security().shown_mode
 
     @property
@@ -118,7 +118,7 @@ class AccessControl:
         if mode == "trial":
             self.log.trial.note(sender, (operation, resource_type, name), roles)
             return True
-        if host:  # otherwise the node notes it that has the client's connection
+        if host:  # otherwise the node that has the client's connection records it
             self.note_refusal(sender, operation, resource_type, name)
         return False
 
@@ -318,7 +318,7 @@ class Caller:
         )
 
 
-# --- remembered mode --------------------------------------------------------------------------------------------------
+# --- stored security mode ---------------------------------------------------------------------------------------------
 # Remembers on disk that the cluster is in mode on. A node that starts knows it before it has read the metadata.
 
 NAME = "login-required"
@@ -326,11 +326,14 @@ _LOCKED = {
     b"ottla secure on\n": Security(mode="on"),
     b"ottla secure on, with TLS\n": Security(mode="on-tls"),
 }
-"""By content of the file. Nobody can log in, because there are no users."""
+"""The security state for each content of the file. No client can log in, because there are no users."""
 
 
 class RememberedMode:
-    """``newest`` returns the metadata's security state, or None until this node has applied what was committed."""
+    """The security mode as stored on disk.
+
+    ``newest`` returns the metadata's security state, or None until this node has applied what was committed.
+    """
 
     def __init__(self, storage: Storage, directory: Path, newest: Callable[[], Security | None]) -> None:
         self._storage = storage

@@ -72,7 +72,7 @@ class SaslStep(NamedTuple):
 
 
 class Accounts:
-    """The users, by the newest metadata. ``key`` is secret, and makes up the credentials of unknown users."""
+    """The users, by the newest metadata. ``key`` is secret, and derives the decoy credentials of unknown users."""
 
     def __init__(self, security: Callable[[], Security], key: bytes) -> None:
         self._security = security
@@ -125,7 +125,7 @@ def check_authzid(authzid: str, user: str) -> None:
 
 
 # --- secret owner -----------------------------------------------------------------------------------------------------
-# The owner of the cluster's secret, who may do everything, so that nobody is locked out.
+# The owner of the cluster's secret, who may do everything, so that administrators cannot be locked out.
 #
 # The secret is the password of a user with the name ``*``, which no other user can have.
 

@@ -1,4 +1,4 @@
-"""Collects what must be known later about logins, permissions and changes. Nobody waits for it."""
+"""Collects the audit log's records about logins, permissions and changes. No request waits for them to be written."""
 
 import asyncio
 from collections import deque
@@ -125,7 +125,7 @@ class Attempt(NamedTuple):
 
 
 class SecurityLog:
-    """Both ports of a node share it."""
+    """A node's record of logins and refusals. Both ports share it."""
 
     def __init__(self, clock: Clock) -> None:
         self.trial = Trial(clock.now_ms)
@@ -152,8 +152,7 @@ class SecurityLog:
             self.trial.forget()
 
 
-# --- acl text ---------------------------------------------------------------------------------------------------------
-# An ACL entry in words, for the audit log.
+# --- ACL entries as text ----------------------------------------------------------------------------------------------
 
 
 def entry_text(entry: AclEntry) -> str:

@@ -1,7 +1,7 @@
 """Logs clients in at the HTTP port: with a password, with a token, or in two requests with SCRAM (RFC 5802).
 
-No state is kept between the two requests. The client repeats its first message, and the node makes the same nonce again
-from this message and the time at which it was sent.
+No state is kept between the two requests. The client repeats its first message, and the node derives the same nonce
+again from this message and the time at which it was sent.
 """
 
 import hmac
@@ -24,7 +24,7 @@ from .scram import ScramExchange
 from .tokens import SessionTokens, Tokens
 
 CHALLENGE_MS = 30_000
-"""A client must answer a challenge within this time."""
+"""A client must respond to a challenge within this time."""
 KEY_BYTES = 32
 YEAR_S = 366 * 86_400.0
 """Timers of the event loop cannot be much longer."""
@@ -34,7 +34,7 @@ HINT = "Send 'Authorization: Bearer TOKEN'; see docs/security.md."
 
 
 class Challenge(NamedTuple):
-    """The server's first message, and when it was made."""
+    """The server's first message, and when it was created."""
 
     text: str
     made_ms: int
@@ -48,7 +48,7 @@ class ScramResult(NamedTuple):
 
 
 class HttpLogins:
-    """Finds out who a client is.
+    """Authenticates the clients of the HTTP port.
 
     ``secret`` is that of the cluster, or None. ``issued`` checks the tokens of another issuer, if there is one.
     """
@@ -180,12 +180,12 @@ class HttpLogins:
     # --- SCRAM -------------------------------------------------------------------------------------------------------
 
     def challenge(self, first: str) -> Challenge:
-        """Answer the client's first message. Raises LoginFailed."""
+        """Respond to the client's first message. Raises LoginFailed."""
         made_ms = self._clock.now_ms()
         return Challenge(self._exchange(first, made_ms).respond(first.encode()).response.decode(), made_ms)
 
     async def prove(self, first: str, made_ms: int, last: str, host: str) -> ScramResult:
-        """Answer the client's last message. Raises LoginFailed or TooManyLogins."""
+        """Respond to the client's last message. Raises LoginFailed or TooManyLogins."""
         now_ms = self._clock.now_ms()
         with self._failed.attempt(host):
             try:

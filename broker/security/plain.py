@@ -91,7 +91,7 @@ class Passwords:
     """Checks passwords.
 
     A good one is remembered as its HMAC with a random ``key`` of this process, until the user changes or five minutes
-    have passed. ``now_s`` is a clock that never goes back. ``hashing`` returns the node's, which both ports share.
+    have passed. ``now_s`` is a monotonic clock. ``hashing`` returns the node's, which both ports share.
     """
 
     def __init__(
@@ -121,22 +121,22 @@ class Passwords:
 
 
 def matches(credential: Credential, password: bytes) -> bool:
-    """Return whether this is the password. Takes some milliseconds of processor time."""
+    """Return whether this is the password. Takes some milliseconds of CPU time."""
     name = HASHES[credential.mechanism]
     salted = hashlib.pbkdf2_hmac(name, password, credential.salt, credential.iterations)
     client_key = hmac.digest(salted, b"Client Key", name)
     return hmac.compare_digest(hashlib.new(name, client_key).digest(), credential.stored_key)
 
 
-# --- failures ---------------------------------------------------------------------------------------------------------
-# Failed logins are answered late, so that nobody can try many passwords. Nobody is locked out.
+# --- failed logins ----------------------------------------------------------------------------------------------------
+# Their responses are delayed, so that passwords cannot be guessed quickly. No user is locked out.
 
 FIRST_DELAY_S, LAST_DELAY_S = 0.1, 2.0
 FORGOTTEN_S = 60.0
 """After this time without a failure, the first delay applies again."""
 FAILED_HOSTS_MAX = 10_000
 DELAYED_MAX = 20
-"""Limit for the logins of one address that wait for their answers."""
+"""Limit for the logins of one address that wait for their responses."""
 
 
 class _Failures(NamedTuple):
@@ -145,8 +145,11 @@ class _Failures(NamedTuple):
 
 
 class FailedLogins:
-    """Delays the answer to a failed login by 100 ms, and by twice as much after each further one for this user from
-    this address, up to two seconds. ``now_s`` is a clock that never goes back."""
+    """Delays the response to a failed login.
+
+    The delay is 100 ms, and doubles with each further failure for this user from this address, up to two seconds.
+    ``now_s`` is a monotonic clock.
+    """
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
@@ -155,9 +158,9 @@ class FailedLogins:
 
     @contextmanager
     def attempt(self, host: str) -> Iterator[None]:
-        """Count a login from this address until it is answered. Raises TooManyLogins if too many others wait."""
+        """Count a login from this address until its response is sent. Raises TooManyLogins if too many others wait."""
         if self._waiting.get(host, 0) >= DELAYED_MAX:
-            raise TooManyLogins("too many logins from this address wait for their answers")
+            raise TooManyLogins("too many logins from this address wait for their responses")
         self._waiting[host] += 1
         try:
             yield
@@ -167,7 +170,7 @@ class FailedLogins:
                 del self._waiting[host]
 
     def next_delay_s(self, host: str, user: str) -> float:
-        """Count a failure, and return how long to wait before it is answered."""
+        """Count a failure, and return the delay of its response."""
         now_s = self._now_s()
         before = self._failures.pop((host, user), None)
         count = 0 if before is None or now_s - before.last_s > FORGOTTEN_S else before.number
@@ -177,7 +180,7 @@ class FailedLogins:
         return exponential_s(count, FIRST_DELAY_S, LAST_DELAY_S)
 
     async def wait(self, host: str, user: str) -> None:
-        """Wait before a failure is answered."""
+        """Wait before the response to a failure is sent."""
         await asyncio.sleep(self.next_delay_s(host, user))
 
     def succeeded(self, host: str, user: str) -> None:

@@ -1,19 +1,18 @@
-"""Counts what all clients of a node use, and tells how long each must pause."""
+"""Client quotas: measures what the clients of a node use, and computes their throttle times."""
 
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ottla.raft.metadata.security.state import ANY, CONNECTIONS, NO_QUOTAS, REQUESTS, QuotaEntity, Quotas
 
-# --- allowance --------------------------------------------------------------------------------------------------------
-# The allowance of one client, which its requests use up and time fills again.
+# --- token bucket -----------------------------------------------------------------------------------------------------
 
 BURST_S = 10.0
 """A client that was idle may at once use as much as it gets in this time, as in Kafka."""
 
 
 class Allowance:
-    """Fills at a rate, which each call gives as ``limit``, and may be overdrawn.
+    """A token bucket. It fills at a rate, which each call gives as ``limit``, and may be overdrawn.
 
     Kafka averages over windows and computes (rate - quota) / quota x window: the time in which the excess fills again.
     That is the time here, but an excess is never forgotten because windows have passed.
@@ -80,7 +79,7 @@ def quota_of_address(quotas: Quotas, name: str, address: str) -> float | None:
     return None
 
 
-# --- meter ------------------------------------------------------------------------------------------------------------
+# --- quota manager ----------------------------------------------------------------------------------------------------
 
 IDLE_S = 3_600.0
 """The allowance of a client that used nothing for so long is forgotten. It is full by then, in all likelihood."""
@@ -101,7 +100,7 @@ class QuotaManager:
         self._found: dict[_Key, AppliedQuota | None] = {}
         self._allowances: dict[_Key, Allowance] = {}  # those that were used last are at the end
         self.is_set = False
-        self.counts_time = False  # a quota limits the processor's time
+        self.counts_time = False  # a quota limits CPU time
 
     def change(self, quotas: Quotas) -> None:
         """Follow the cluster's quotas. After a change, what clients have used before does not count."""
@@ -144,8 +143,7 @@ class QuotaManager:
             del self._allowances[oldest]
 
 
-# --- processor time ---------------------------------------------------------------------------------------------------
-# Measures the processor's time that a coroutine takes.
+# --- CPU time of a coroutine ------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 
@@ -153,7 +151,7 @@ T = TypeVar("T")
 class CpuTime(Generic[T]):
     """Awaits ``work``. Afterwards ``spent_s`` has the time of its steps, without what it has waited for.
 
-    ``now_s`` is the processor's time of this thread.
+    ``now_s`` is CPU time of this thread.
     """
 
     def __init__(self, work: Coroutine[Any, Any, T], now_s: Callable[[], float]) -> None:

@@ -40,7 +40,7 @@ class ScramExchange:
         self._nonces: tuple[bytes, ...] = ()
 
     def respond(self, message: bytes) -> SaslStep:
-        """Return the answer to the client's next message. Raises LoginFailed."""
+        """Return the response to the client's next message. Raises LoginFailed."""
         return self._first(message) if self._credential is None else self._last(message, self._credential)
 
     def _first(self, message: bytes) -> SaslStep:

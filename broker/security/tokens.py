@@ -19,7 +19,7 @@ INVALID_TOKEN = b'{"status":"invalid_token"}'
 
 
 class Tokens:
-    """Finds out whom a token logs in. It is one of this cluster, or of another issuer if ``issued`` checks those.
+    """Maps a token to a login. The token is one of this cluster, or of another issuer if ``issued`` checks those.
 
     ``now_ms`` is the time of day.
     """
@@ -45,14 +45,14 @@ class Tokens:
 
 
 class BearerExchange:
-    """One login. ``login`` finds out whom a token logs in. It raises LoginFailed or TooManyLogins."""
+    """One login. ``login`` maps a token to a login. It raises LoginFailed or TooManyLogins."""
 
     def __init__(self, login: Callable[[bytes], Awaitable[Authentication]]) -> None:
         self._login = login
         self._failed: LoginFailed | None = None
 
     async def respond(self, message: bytes) -> SaslStep:
-        """Return the answer to the client's next message. Raises LoginFailed or TooManyLogins."""
+        """Return the response to the client's next message. Raises LoginFailed or TooManyLogins."""
         if self._failed is not None:
             raise self._failed
         authzid, token = _read(message)
@@ -109,7 +109,7 @@ _FIXED = struct.Struct(">QQ32s")
 
 
 class SessionTokens:
-    """Makes and checks tokens. All nodes have the same ``key``, which they derive from the cluster's secret."""
+    """Creates and checks tokens. All nodes have the same ``key``, which they derive from the cluster's secret."""
 
     def __init__(self, accounts: Accounts, key: bytes, *, of_console: bool = False) -> None:
         self._of_console = of_console

@@ -62,11 +62,11 @@ class Occurrences(NamedTuple):
 
 
 class Trial:
-    """Remembers the refusals until somebody forgets them, or the client logs in. ``now_ms`` is the time of day."""
+    """Remembers the refusals until they are cleared, or the client logs in. ``now_ms`` is the time of day."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
-        # Plain tuples and lists: this is done for each request of a client that has not moved yet.
+        # Plain tuples and lists: this is done for each request of a client that has not been migrated yet.
         self._seen: dict[tuple[str, str, str], dict[tuple[str, str, str], list[int]]] = {}
         self._roles: dict[tuple[str, str, str], frozenset[str]] = {}  # of the clients that have any
         self._distinct = 0

@@ -1,4 +1,4 @@
-"""Lets a client's requests through as far as it has the permissions, before anything is looked up."""
+"""Authorizes the requests of the SDK's protocol, before a handler looks anything up."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -48,7 +48,8 @@ UNKNOWN_ID = "this node does not know a topic with this id"
 NOTHING = memoryview(b"")
 
 _OF_ADMINISTRATORS = frozenset(get_args(SecurityRequest))
-"""Requests with which somebody secures the cluster. They are no clients that have still to move."""
+"""Requests with which an administrator secures the cluster. A trial does not list their senders as clients to migrate.
+"""
 
 
 class AuthorizedProduce(NamedTuple):
@@ -64,7 +65,10 @@ class AuthorizedProduce(NamedTuple):
 
 
 class RequestAuthorizer:
-    """Checks the requests of one client. ``begin`` answers requests that are allowed, and ``image`` is the newest."""
+    """Authorizes the requests of one client.
+
+    ``begin`` handles the allowed ones, and ``image`` returns the newest image.
+    """
 
     def __init__(self, caller: Caller, begin: BeginRequest, image: Callable[[], MetadataImage]) -> None:
         self.caller = caller
@@ -77,12 +81,12 @@ class RequestAuthorizer:
         return self.caller.is_checked
 
     def handles(self, request: Request) -> bool:
-        """Return whether the request must go through ``begin``. For schemas, even a trial needs to ask the registry."""
+        """Return whether the request must go through ``begin``. For schemas, even a trial must query the registry."""
         mode = self.caller.mode
         return mode == "on" or (mode == "trial" and isinstance(request, SchemasRequest))
 
     def check_in_trial(self, request: Request) -> None:
-        """Note what mode ``on`` would refuse of this request, in mode ``trial``. It is answered in full."""
+        """Note what mode ``on`` would refuse of this request, in mode ``trial``. It is handled in full."""
         if type(request) in _OF_ADMINISTRATORS or (isinstance(request, MetadataRequest) and request.topics == ()):
             return
         self.caller.note_login()
@@ -99,7 +103,7 @@ class RequestAuthorizer:
                     if may and request.allow_auto_create and name not in self._image().topics:
                         self.caller.is_permitted("create", "topic", name, or_cluster=True)
             case SchemasRequest():
-                pass  # see ``answers``
+                pass  # see ``handles``
             case _:
                 with suppress(ApiError):  # of an unknown topic id
                     self._require(request)
@@ -111,7 +115,7 @@ class RequestAuthorizer:
     # --- requests that are allowed as a whole or not at all ----------------------------------------------------------
 
     def begin(self, request: Request, body: memoryview) -> Awaitable[AuthorizedResponse]:
-        """Answer any request except Produce. Raises BadFrame if the frame contains batches."""
+        """Handle any request except Produce. Raises BadFrame if the frame contains batches."""
         split_batches(body, ())
         return self._handle(request)
 
@@ -140,7 +144,7 @@ class RequestAuthorizer:
         return (await self._begin(request, NOTHING))[0]
 
     def _is_own(self, request: AddTokenRequest) -> bool:
-        """Return whether users ask for a token of their own. That needs the password: no token makes another one."""
+        """Return whether users request a token of their own. That needs the password: no token can create another one."""
         login = self.caller.login
         return login is not None and login.user == request.user and login.token is None and not login.is_console
 
@@ -158,7 +162,7 @@ class RequestAuthorizer:
         return self.caller.principal != ANONYMOUS and level_to_use(self._image()) >= OWN_PASSWORD_LEVEL
 
     def _require(self, request: Request) -> None:
-        """Raise Refused if the client lacks a permission."""
+        """Raise ApiError if the client lacks a permission."""
         may, image = self.caller.is_permitted, self._image()
         if isinstance(request, InitProducerIdRequest):
             if not self.caller.may_with_any("write", "topic") and not may("idempotent-write", "cluster", CLUSTER):
@@ -172,7 +176,7 @@ class RequestAuthorizer:
         if isinstance(request, AlterUsersRequest) and self._is_own_password(request):
             return
         row = PERMISSIONS.get(type(request))
-        if row is None:  # a bug, which must not open a door
+        if row is None:  # a bug, which must not grant access
             raise self._refusal("all", "cluster", CLUSTER)
         for need in row:
             if isinstance(need, PerName):
@@ -183,7 +187,7 @@ class RequestAuthorizer:
                         raise self._refusal(need.operation, need.resource, name)
 
     def _require_named(self, request: CheckPermissionRequest) -> None:
-        """Raise Refused if the client lacks the permission that it asks for. The error names no hidden topic."""
+        """Raise ApiError if the client lacks the permission that its request names. The error names no hidden topic."""
         operation, resource, name = request.operation, request.resource_type, request.name
         if (resource, name) == ("topic", ALL):
             lacking = (topic for topic in self._image().topics if not self.caller.may(operation, resource, topic))
@@ -202,7 +206,7 @@ class RequestAuthorizer:
         """
         try:
             matches = matching(pattern, self._image().topics)
-        except BadPattern:  # the coordinator says what is wrong with it
+        except BadPattern:  # the coordinator reports what is wrong with it
             return request
         seen = [name for name in matches if self.caller.may("describe", "topic", name)]
         if len(seen) == len(matches) and self.caller.may("describe", "topic", NO_TOPIC):
@@ -227,7 +231,7 @@ class RequestAuthorizer:
     # --- metadata ----------------------------------------------------------------------------------------------------
 
     async def _metadata(self, request: MetadataRequest) -> Response:
-        """Describe the topics that the client may see. The answer to others is the same whether they exist or not."""
+        """Describe the topics that the client may see. The response for others is the same whether they exist or not."""
         may, named = self.caller.may, request.topics
         seen = None
         if named is not None:

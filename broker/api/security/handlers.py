@@ -1,4 +1,4 @@
-"""Passes requests about users and permissions to their handlers."""
+"""Handles the requests about ACLs, tokens, the security mode, quotas and users."""
 
 import asyncio
 import ipaddress
@@ -86,8 +86,7 @@ from ...tls.certificates import Certificates
 from ...tls.contexts import BadCertificate
 from ..controller_client import ControllerClient
 
-# --- acls -------------------------------------------------------------------------------------------------------------
-# Changes ACL entries through the quorum, and lists them.
+# --- ACLs -------------------------------------------------------------------------------------------------------------
 
 
 async def create_acls(controller: ControllerClient, request: CreateAclsRequest) -> ConfigsAltered:
@@ -142,18 +141,17 @@ def client_entry(entry: AclEntry) -> ToldEntry:
     return ToldEntry(*msgspec.structs.astuple(entry))
 
 
-# --- logins -----------------------------------------------------------------------------------------------------------
-# Changes the cluster's tokens through the quorum, and lists them.
+# --- tokens -----------------------------------------------------------------------------------------------------------
 
 
 async def add_token(controller: ControllerClient, request: AddTokenRequest) -> ConfigsAltered:
-    """Add a token. Raises Refused: RESOURCE_NOT_FOUND, INVALID_REQUEST, POLICY_VIOLATION ..."""
+    """Add a token. Raises ApiError: RESOURCE_NOT_FOUND, INVALID_REQUEST, POLICY_VIOLATION ..."""
     _, index = await controller.decide(AddToken(request.digest, request.user, request.expires_at_ms), request.change_id)
     return ConfigsAltered(index)
 
 
 async def remove_tokens(controller: ControllerClient, request: RemoveTokensRequest) -> ConfigsAltered:
-    """Remove tokens. Raises Refused if the quorum cannot decide."""
+    """Remove tokens. Raises ApiError if the quorum cannot decide."""
     _, index = await controller.decide(RemoveTokens(request.digests), request.change_id)
     return ConfigsAltered(index)
 
@@ -164,21 +162,20 @@ def list_tokens(security: Security) -> ListTokensResponse:
     return ListTokensResponse(tuple(sorted(found)))
 
 
-# --- modes ------------------------------------------------------------------------------------------------------------
-# Changes the cluster's mode through the quorum.
+# --- security mode ----------------------------------------------------------------------------------------------------
 
 NO_SECRET = "the nodes of this cluster have no secret, so others could pose as one"
 NO_TLS = "a node cannot answer TLS, which other machines need in mode on"
 NO_SUPER_USER = "there is no super user, who could manage the cluster in mode on"
 READY_S = 45.0
-"""Time limit for the other nodes to answer TLS. On an idle machine they need a second."""
+"""Time limit for the other nodes to accept TLS. On an idle machine they need a second."""
 PAUSE_S = 0.1
 
 
 class SecurityModeHandler:
     """Sets the mode. ``security`` returns the committed users, and the present mode.
 
-    ``without_tls`` returns a problem for each other node that does not answer TLS.
+    ``without_tls`` returns a problem for each other node that does not accept TLS.
     """
 
     def __init__(
@@ -200,7 +197,7 @@ class SecurityModeHandler:
         """Set the mode.
 
         Raises ApiError: INVALID_REQUEST if there is no super user, if the nodes prove no secret, or if one cannot
-        answer TLS, which mode ``on`` demands from other machines.
+        accept TLS, which mode ``on`` demands from other machines.
         """
         if request.mode != "open" and not self._has_secret:
             raise ApiError(ErrorCode.INVALID_REQUEST, NO_SECRET)
@@ -215,7 +212,7 @@ class SecurityModeHandler:
         return ConfigsAltered(index)
 
     async def _until_all_accept_tls(self, certificates: Certificates, present: Mode) -> None:
-        """Wait until all nodes answer TLS. They get certificates in mode ``trial``, which is set first."""
+        """Wait until all nodes accept TLS. They get certificates in mode ``trial``, which is set first."""
         try:
             await certificates.begin()
         except BadCertificate as error:
@@ -230,7 +227,6 @@ class SecurityModeHandler:
 
 
 # --- quotas -----------------------------------------------------------------------------------------------------------
-# Changes quotas through the quorum, and lists them.
 
 
 async def alter_quotas(controller: ControllerClient, request: AlterQuotasRequest) -> QuotasAltered:
@@ -252,7 +248,7 @@ async def alter_quotas(controller: ControllerClient, request: AlterQuotasRequest
 
 
 def _stored_quota_change(requested: AskedChange) -> QuotaChange:
-    """Return the change as the quorum reads it, with addresses in their usual form. Raises ApiError."""
+    """Return the change as the quorum reads it, with addresses in their canonical form. Raises ApiError."""
     types = [kind for kind, _ in requested.entity]
     if len(set(types)) < len(types):
         raise ApiError(ErrorCode.INVALID_REQUEST, "a type of entity is named twice")
@@ -303,7 +299,6 @@ def _is_allowed(authorizer: Authorizer, source: TrialClient, lack: MissingPermis
 
 
 # --- users ------------------------------------------------------------------------------------------------------------
-# Changes users through the quorum, and lists them.
 
 
 async def alter_users(
@@ -358,7 +353,7 @@ def _summary(name: str, user: User) -> UserDescription:
     return UserDescription(name, user.is_super, mechanisms)
 
 
-# --- api --------------------------------------------------------------------------------------------------------------
+# --- request handler --------------------------------------------------------------------------------------------------
 
 
 async def _no_problems() -> list[str]:
@@ -366,9 +361,10 @@ async def _no_problems() -> list[str]:
 
 
 class SecurityApi:
-    """Changes go through the quorum. Lists include everything that was committed before the request.
+    """The handler of security requests.
 
-    ``has_secret`` tells whether nodes prove to each other that they know the cluster's secret.
+    Changes go through the quorum. Lists include everything that was committed before the request. ``has_secret`` is
+    whether nodes prove to each other that they know the cluster's secret.
     """
 
     def __init__(
@@ -391,7 +387,7 @@ class SecurityApi:
         self._indexed = NO_SECURITY
 
     async def handle(self, request: SecurityRequest) -> SecurityResponse | ConfigsAltered:
-        """Answer a request. Raises Refused."""
+        """Handle a request. Raises ApiError."""
         match request:
             case AlterUsersRequest():
                 return await alter_users(self._controller, request, self._password_length_min)

@@ -1,6 +1,6 @@
 """Hides schemas from users who may use no topic or subject with them.
 
-The table of permissions covers requests that name a subject. But consumers ask for a schema by its id, and then for
+The table of permissions covers requests that name a subject. But consumers request a schema by its id, and then for
 the versions that it refers to. Such a request is allowed if one of the schema's *owners* is: a subject that has the
 schema, or one whose schema refers to it, also through others. A hidden id looks like one that does not exist.
 
@@ -10,7 +10,7 @@ schema, or one whose schema refers to it, also through others. A hidden id looks
 | any other subject to which no schema refers | whoever may read some topic |
 | all | whoever may describe ``__schemas`` |
 
-The second row is for subjects that are named after records: nothing says in which topics they are used. A new schema
+The second row is for subjects that are named after records: nothing shows in which topics they are used. A new schema
 may only refer to versions that its author may see, since otherwise a reference would reveal any schema.
 """
 
@@ -49,7 +49,7 @@ NO_SCHEMA = 40403
 
 
 class _Unavailable(Exception):
-    """The registry did not answer a look-up. Its response goes to the client."""
+    """The registry returned an error for a look-up. Its response goes to the client."""
 
     def __init__(self, response: Response) -> None:
         super().__init__()
@@ -57,14 +57,14 @@ class _Unavailable(Exception):
 
 
 def is_version_read(request: SchemasRequest) -> bool:
-    """Return whether this asks for one version of a subject, as a client does that follows a reference."""
+    """Return whether this requests one version of a subject, as a client does that follows a reference."""
     path = split_path(request.path)[1]
     is_version = len(path) >= 4 and (path[0], path[2]) == ("subjects", "versions")
     return request.method == "GET" and is_version and path[4:] in ((), ("schema",))
 
 
 class SchemaAccess:
-    """Answers one client's requests to the registry. ``send`` answers without any check."""
+    """Authorizes one client's requests to the schema registry. ``send`` sends a request without any check."""
 
     def __init__(
         self, caller: Caller, send: Callable[[SchemasRequest], Awaitable[Response]], image: Callable[[], MetadataImage]
@@ -72,10 +72,10 @@ class SchemaAccess:
         self._caller = caller
         self._send = send
         self._image = image
-        self._reads_some: bool | None = None  # since the last wait; finding out takes a look at all ACL entries
+        self._reads_some: bool | None = None  # cached since the last wait, because finding out scans all ACL entries
 
     async def handle(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
-        """Answer a request. ``require`` applies the table of permissions. Raises ApiError."""
+        """Handle a request. ``require`` applies the table of permissions. Raises ApiError."""
         path = split_path(request.path)[1]
         try:
             if request.method == "GET" and path[:2] in (("schemas", "ids"), ("schemas", "guids")) and len(path) > 2:
@@ -133,7 +133,7 @@ class SchemaAccess:
         return response
 
     async def _check_references(self, request: SchemasRequest) -> None:
-        """Raise Refused if the schema in the request refers to a version that the caller may not see."""
+        """Raise ApiError if the schema in the request refers to a version that the caller may not see."""
         if self._describes(SCHEMA_TOPIC):
             return
         from ...coordinator.schemas.records import RegistryError
@@ -159,9 +159,9 @@ class SchemaAccess:
     async def _find(
         self, schema: SchemasRequest, fits: Callable[[SchemaOwner], bool]
     ) -> tuple[list[SchemaOwner], bool]:
-        """Return the owners of the schema that a request asks for, and whether one fits. Raises _Unavailable.
+        """Return the owners of the requested schema, and whether one fits. Raises _Unavailable.
 
-        Nodes cache owners. So before a refusal, the registry's leader is asked for the current ones.
+        Nodes cache owners. So before a refusal, the current ones are read from the registry's leader.
         """
         if level_to_use(self._image()) < SCHEMA_OWNERS_LEVEL:
             owners = await self._direct_owners(schema)
@@ -190,7 +190,7 @@ class SchemaAccess:
         return owners
 
     async def _list(self, request: SchemasRequest) -> list[Any]:
-        """Return the list that the registry answers, which is empty for what does not exist. Raises _Unavailable."""
+        """Return the list that the registry returns, which is empty for what does not exist. Raises _Unavailable."""
         response = await self._send(request)
         self._reads_some = None
         if not isinstance(response, SchemasResponse) or response.status >= 500:

@@ -36,7 +36,7 @@ _DONE: ResponseFields = {"error_code": ErrorCode.NONE, "error_message": None}
 async def describe_acls(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeAcls
 ) -> responses.DescribeAcls:
-    """Answer DescribeAcls: the entries of each pattern together."""
+    """Handle DescribeAcls. Entries are grouped by resource pattern."""
     try:
         found = await view.call(ListAclsRequest(filter_of(request)), ListAclsResponse)
     except ApiError as refused:
@@ -53,7 +53,7 @@ _PATTERN = ("resource_type", "resource_name", "pattern_type")
 async def create_acls(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.CreateAcls
 ) -> responses.CreateAcls:
-    """Answer CreateAcls. An entry that is not valid prevents no other."""
+    """Handle CreateAcls. An invalid entry does not affect the others."""
     results: list[ResponseFields] = [_DONE] * len(request.creations)
     valid: list[tuple[int, AclEntry]] = []
     async for number, creation in in_turns(enumerate(request.creations)):
@@ -73,7 +73,7 @@ async def create_acls(
 async def delete_acls(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteAcls
 ) -> responses.DeleteAcls:
-    """Answer DeleteAcls. An entry that several filters select is in the result of each."""
+    """Handle DeleteAcls. An entry that several filters select is in the result of each."""
     results: list[Any] = [None] * len(request.filters)
     valid: list[tuple[int, AclFilter]] = []
     for number, requested in enumerate(request.filters):

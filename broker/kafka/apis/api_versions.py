@@ -39,7 +39,7 @@ log = structlog.get_logger(__name__)
 NAME_CHARS_MAX = 100
 TELEMETRY = "telemetry.clients"
 UNKNOWN_VERSION = 0
-"""The response version for clients that ask in an unsupported version. Every client can read it."""
+"""The response version for clients that use an unsupported version. Every client can read it."""
 FEATURES = {
     "metadata.version": (1, 25),
     "group.version": (0, 1),
@@ -54,9 +54,9 @@ producer add partitions to its transaction by themselves, and each transaction h
 1 of streams.version is the streams protocol (KIP-1071), and level 1 of share.version are share groups (KIP-932).
 """
 LATER_FEATURES = frozenset({"transaction.version", "streams.version", "share.version"})
-"""The features that a cluster has from level 2 on."""
+"""The features that a cluster has from feature level 2 on."""
 FEATURES_FROM_ZERO_SINCE = 4
-"""Java clients before 3.9 ask in version 3 and fail on a feature whose lowest level is 0 (KAFKA-17011)."""
+"""Java clients before 3.9 send version 3 and fail on a feature whose lowest level is 0 (KAFKA-17011)."""
 _KEY = struct.Struct(">hhh")
 
 
@@ -75,7 +75,7 @@ def handle_api_versions(
 
 
 def wants_telemetry(image: MetadataImage, node: BrokerId) -> bool:
-    """Return whether a node asks its clients for their metrics (KIP-714)."""
+    """Return whether a node subscribes to its clients' metrics (KIP-714)."""
     configs = image.broker_configs
     return configs.get(str(node), {}).get(TELEMETRY, configs.get(ALL_BROKERS, {}).get(TELEMETRY)) == "on"
 
@@ -111,7 +111,7 @@ def encode_api_versions(
 
 @cache
 def _keys(flexible: bool, at_level_2: bool, left_out: frozenset[ApiKey]) -> bytes:
-    """Encode the served requests with their versions. Each new connection asks for them."""
+    """Encode the supported requests with their versions. Each new connection requests them."""
     tags = NO_TAGS if flexible else b""
     supported = [key for key in SUPPORTED_VERSIONS if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
     keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in supported)

@@ -33,7 +33,7 @@ _TYPES = ("user", "client-id", "ip")
 async def describe_quotas(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeClientQuotas
 ) -> responses.DescribeClientQuotas:
-    """Answer DescribeClientQuotas. A strict filter selects only entities with exactly the named types."""
+    """Handle DescribeClientQuotas. A strict filter selects only entities with exactly the named types."""
     try:
         wanted = _filter_of(request.components)
         found = await view.call(ListQuotasRequest(), ListQuotasResponse)
@@ -78,7 +78,7 @@ def _entity(entity: tuple[tuple[str, str], ...]) -> list[ResponseFields]:
 async def alter_quotas(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterClientQuotas
 ) -> responses.AlterClientQuotas:
-    """Answer AlterClientQuotas."""
+    """Handle AlterClientQuotas."""
     entities = [tuple((each.entity_type, each.entity_name) for each in entry.entity) for entry in request.entries]
     twice = repeated(frozenset(entity) for entity in entities)
     outcomes: list[tuple[ErrorCode, str | None]] = [(ErrorCode.NONE, None)] * len(entities)

@@ -125,8 +125,7 @@ def _listeners(addresses: Mapping[str, str]) -> str:
     return ",".join(f"{name}://{address}" for name, address in addresses.items())
 
 
-# --- sources ----------------------------------------------------------------------------------------------------------
-# Kafka's numbers for the sources and types of configs, and for the resources that have them.
+# --- Kafka's numbers for config sources, config types and resource types ----------------------------------------------
 
 TOPIC, BROKER, GROUP = 2, 4, 32
 """Kafka's resource types for topics, brokers and groups."""
@@ -164,7 +163,7 @@ def config_type(kind: str) -> int:
     return _TYPES.get(kind, _UNKNOWN_TYPE)
 
 
-# --- configs ----------------------------------------------------------------------------------------------------------
+# --- handlers ---------------------------------------------------------------------------------------------------------
 
 _OPERATIONS = ("set", "delete", "append", "subtract")
 
@@ -194,7 +193,7 @@ class _Resource:
 async def describe_configs(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeConfigs
 ) -> responses.DescribeConfigs:
-    """Answer DescribeConfigs.
+    """Handle DescribeConfigs.
 
     Repeated resources are described once, so that a short request cannot cause a huge response.
     """
@@ -271,14 +270,14 @@ def _config(config: ConfigEntry, synonyms: Sequence[Synonym], request: requests.
 async def incremental_alter_configs(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.IncrementalAlterConfigs
 ) -> responses.IncrementalAlterConfigs:
-    """Answer IncrementalAlterConfigs."""
+    """Handle IncrementalAlterConfigs."""
     return await _alter(view, request, replace=False)
 
 
 async def alter_configs(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterConfigs
 ) -> responses.AlterConfigs:
-    """Answer AlterConfigs, the older request: configs that it does not name are reset to their defaults."""
+    """Handle AlterConfigs, the older request: configs that it does not name are reset to their defaults."""
     return await _alter(view, request, replace=True)
 
 
@@ -345,7 +344,7 @@ def _is_no_op(change: ConfigOp, target: _Resource, level: int) -> bool:
 async def list_config_resources(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListConfigResources
 ) -> responses.ListConfigResources:
-    """Answer ListConfigResources (KIP-1142). Version 0 asks only for client metrics, and there are none."""
+    """Handle ListConfigResources (KIP-1142). Version 0 requests only client metrics, and there are none."""
     wanted = set(field(request, "resource_types", ())) if header.version else {0}
     everything = not wanted
     image = view.image

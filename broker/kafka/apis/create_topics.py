@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 async def create_topics(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.CreateTopics
 ) -> responses.CreateTopics:
-    """Answer CreateTopics."""
+    """Handle CreateTopics."""
     twice: set[str] = repeated(topic.name for topic in request.topics)
     results = []
     for topic in request.topics:
@@ -53,7 +53,7 @@ async def create_topics(
 
 
 def _refuse_name(name: str, topics: Mapping[str, object]) -> None:
-    """Raise Refused for a name that only Kafka refuses.
+    """Raise ApiError for a name that only Kafka refuses.
 
     Kafka's metrics have "_" for "." in names, so a cluster with both ``a.b`` and ``a_b`` cannot be copied to Kafka.
     """
@@ -150,7 +150,7 @@ def _not_created(name: str, refused: ApiError) -> ResponseFields:
 async def delete_topics(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteTopics
 ) -> responses.DeleteTopics:
-    """Answer DeleteTopics. Topics are named or, from version 6 on, given by id."""
+    """Handle DeleteTopics. Topics are named or, from version 6 on, given by id."""
     references: list[tuple[str | None, UUID | None]]
     if hasattr(request, "topic_names"):
         references = [(name, None) for name in request.topic_names]
@@ -192,7 +192,7 @@ def _deleted(name: str | None, uuid: object, error: ErrorCode, message: str | No
 async def create_partitions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.CreatePartitions
 ) -> responses.CreatePartitions:
-    """Answer CreatePartitions."""
+    """Handle CreatePartitions."""
     twice: set[str] = repeated(topic.name for topic in request.topics)
     results: list[ResponseFields] = []
     for topic in request.topics:

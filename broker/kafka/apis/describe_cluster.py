@@ -31,11 +31,11 @@ PAGE_PARTITIONS_MAX = 2_000
 async def describe_cluster(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeCluster
 ) -> responses.DescribeCluster:
-    """Answer DescribeCluster. Fenced brokers are included only on request."""
+    """Handle DescribeCluster. Fenced brokers are included only on request."""
     response = await view.call(MetadataRequest(()), MetadataResponse)
     if (endpoint_type := field(request, "endpoint_type", _BROKERS)) != _BROKERS:
         error = MISMATCHED_ENDPOINT_TYPE if endpoint_type == _CONTROLLERS else UNSUPPORTED_ENDPOINT_TYPE
-        return _cluster(error, "the brokers are the controllers: ask for brokers", response, [], -1)
+        return _cluster(error, "the brokers are the controllers: request the brokers", response, [], -1)
     addresses = view.addresses(caller)
     brokers: list[ResponseFields] = [
         {"broker_id": number, "host": host, "port": port, "rack": view.image.brokers[number].rack, "is_fenced": False}
@@ -76,7 +76,7 @@ def _cluster(
 async def describe_quorum(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeQuorum
 ) -> responses.DescribeQuorum:
-    """Answer DescribeQuorum (KIP-595). Of the voters' progress, this node knows only the commit index."""
+    """Handle DescribeQuorum (KIP-595). Of the voters' progress, this node knows only the commit index."""
     node = await view.call(DescribeNodeRequest(), DescribeNodeResponse)
     topics = [
         {
@@ -146,7 +146,7 @@ def _state(number: int, node: DescribeNodeResponse) -> ResponseFields:
 async def describe_topic_partitions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeTopicPartitions
 ) -> responses.DescribeTopicPartitions:
-    """Answer DescribeTopicPartitions: topics sorted by name, in pages of limited size (KIP-966)."""
+    """Handle DescribeTopicPartitions: topics sorted by name, in pages of limited size (KIP-966)."""
     names = sorted({topic.name for topic in request.topics} or view.image.topics.keys())
     limit = min(max(1, request.response_partition_limit), PAGE_PARTITIONS_MAX)
     first, skipped = ("", 0) if request.cursor is None else (request.cursor.topic_name, request.cursor.partition_index)

@@ -39,7 +39,7 @@ UNKNOWN_OPERATIONS = -(2**31)
 async def list_groups(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListGroups
 ) -> responses.ListGroups:
-    """Answer ListGroups."""
+    """Handle ListGroups."""
     listing = ListGroupsRequest(field(request, "states_filter", ()), field(request, "types_filter", ()))
     try:
         response = await view.call(listing, ListGroupsResponse, checked=True)
@@ -60,7 +60,7 @@ async def list_groups(
 async def describe_groups(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeGroups
 ) -> responses.DescribeGroups:
-    """Answer DescribeGroups."""
+    """Handle DescribeGroups."""
     groups: list[DescribedGroup] = []
     for some in pieces(request.groups, FEW_MAX):
         try:
@@ -110,7 +110,7 @@ def _classic(group: DescribedGroup, version: int, operations: int) -> ResponseFi
 async def delete_groups(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteGroups
 ) -> responses.DeleteGroups:
-    """Answer DeleteGroups."""
+    """Handle DeleteGroups."""
     deleted: list[DeletedGroup] = []
     for some in pieces(request.groups_names, FEW_MAX):
         try:
@@ -123,7 +123,7 @@ async def delete_groups(
 async def consumer_group_describe(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ConsumerGroupDescribe
 ) -> responses.ConsumerGroupDescribe:
-    """Answer ConsumerGroupDescribe (KIP-848)."""
+    """Handle ConsumerGroupDescribe (KIP-848)."""
     groups: list[DescribedConsumerGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:

@@ -170,7 +170,7 @@ def _rack(cursor: BoundedCursor, version: int, flexible: bool) -> str:
     return cursor.string(flexible) or ""
 
 
-# --- fetch ------------------------------------------------------------------------------------------------------------
+# --- handler and response ---------------------------------------------------------------------------------------------
 
 _FETCH_SESSION_ID_NOT_FOUND = 70
 _NULL_ARRAY = {False: INT32.pack(-1), True: b"\x00"}
@@ -188,7 +188,7 @@ async def fetch(
     run_in_executor: RunInExecutor,
     polls: LongPolls,
 ) -> ResponseBuffers:
-    """Answer a consumer's fetch. Followers do not use this protocol. Raises Malformed."""
+    """Handle a consumer's fetch. Followers do not use this protocol. Raises Malformed."""
     key, version, correlation_id, _, body_at, _ = header
     read = partial(decode_fetch, frame, body_at, version, view.image.topics, RESPONSE_BYTES_MAX)
     is_large = len(frame) > LARGE_REQUEST_BYTES
@@ -235,7 +235,7 @@ async def _fetch_permitted(
     allowed = [index for index, label in enumerate(decoded.labels) if label not in refused]
     request = replace(decoded.request, partitions=tuple(wanted[index] for index in allowed))
     if len(allowed) < len(wanted):
-        request = replace(request, max_wait_ms=0)  # errors are answered at once
+        request = replace(request, max_wait_ms=0)  # errors are returned at once
     response, data = await view.api.fetch(request, polls)
     results = [FetchResult(each.topic_id, each.partition, ErrorCode.TOPIC_AUTHORIZATION_FAILED) for each in wanted]
     parts: list[Content] = [b""] * len(wanted)

@@ -1,4 +1,7 @@
-"""The requests of group members, in the classic and the consumer protocol (KIP-345, KIP-394, KIP-848)."""
+"""The requests FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup and ConsumerGroupHeartbeat.
+
+Group members send them, in the classic and the consumer protocol (KIP-345, KIP-394, KIP-848).
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,7 @@ PROTOCOL_REQUIRED_SINCE = 5
 async def find_coordinator(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.FindCoordinator
 ) -> responses.FindCoordinator:
-    """Answer FindCoordinator for one key or, from version 4 on, for several (KIP-699)."""
+    """Handle FindCoordinator for one key or, from version 4 on, for several (KIP-699)."""
     keys: Sequence[str] = (request.key,) if hasattr(request, "key") else request.coordinator_keys
     try:
         key_type = field(request, "key_type", _OF_GROUPS)
@@ -88,7 +91,7 @@ def _coordinator(
 async def join_group(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.JoinGroup
 ) -> responses.JoinGroup:
-    """Answer JoinGroup. Clients below version 4 do not expect to get a member id before they join."""
+    """Handle JoinGroup. Clients below version 4 do not expect to get a member id before they join."""
     session_timeout_ms = milliseconds(request.session_timeout)
     rebalance = field(request, "rebalance_timeout")
     join = JoinGroupRequest(
@@ -127,7 +130,7 @@ async def join_group(
 async def sync_group(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.SyncGroup
 ) -> responses.SyncGroup:
-    """Answer SyncGroup."""
+    """Handle SyncGroup."""
     sync = SyncGroupRequest(
         group_id=request.group_id,
         generation_id=request.generation_id,
@@ -156,7 +159,7 @@ async def sync_group(
 async def heartbeat(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.Heartbeat
 ) -> responses.Heartbeat:
-    """Answer Heartbeat."""
+    """Handle Heartbeat."""
     beat = HeartbeatRequest(
         request.group_id, request.generation_id, request.member_id, field(request, "group_instance_id")
     )
@@ -169,7 +172,7 @@ async def heartbeat(
 async def leave_group(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.LeaveGroup
 ) -> responses.LeaveGroup:
-    """Answer LeaveGroup for one member or, from version 3 on, for several (KIP-345)."""
+    """Handle LeaveGroup for one member or, from version 3 on, for several (KIP-345)."""
     is_single = hasattr(request, "member_id")
     leaving = (
         (LeavingMember(request.member_id),)
@@ -198,7 +201,7 @@ async def leave_group(
 async def consumer_group_heartbeat(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ConsumerGroupHeartbeat
 ) -> responses.ConsumerGroupHeartbeat:
-    """Answer ConsumerGroupHeartbeat. A missing pattern means no change, and an empty one means no pattern."""
+    """Handle ConsumerGroupHeartbeat. A missing pattern means no change, and an empty one means no pattern."""
     timeout_ms = milliseconds(request.rebalance_timeout)
     owned = request.topic_partitions
     beat = ConsumerGroupHeartbeatRequest(

@@ -1,4 +1,4 @@
-"""The requests ListOffsets, OffsetForLeaderEpoch and DeleteRecords, which only a partition's leader can answer."""
+"""The requests ListOffsets, OffsetForLeaderEpoch and DeleteRecords, which only a partition's leader can handle."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ _POSITIONS = {_LATEST: LATEST, _EARLIEST: EARLIEST, _MAX_TIME: MAX_TIME, _EARLIE
 async def list_offsets(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListOffsets
 ) -> responses.ListOffsets:
-    """Answer ListOffsets."""
+    """Handle ListOffsets."""
     if len(view.image.brokers) > 1:  # the client may know a new partition from another node
         named = [(topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions]
         await view.api.new_partitions.wait_for_metadata(named)
@@ -121,7 +121,7 @@ def by_name(error: ErrorCode) -> ErrorCode:
 async def offset_for_leader_epoch(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.OffsetForLeaderEpoch
 ) -> responses.OffsetForLeaderEpoch:
-    """Answer OffsetForLeaderEpoch with the end offset of each epoch (KIP-320)."""
+    """Handle OffsetForLeaderEpoch with the end offset of each epoch (KIP-320)."""
     queries = []
     for topic in request.topics:
         known = view.image.topics.get(topic.topic)
@@ -162,7 +162,7 @@ def _epoch_end(partition: requests.OffsetForLeaderPartition, result: EpochEnd) -
 async def delete_records(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteRecords
 ) -> responses.DeleteRecords:
-    """Answer DeleteRecords (KIP-107). Offset -1 means the high watermark."""
+    """Handle DeleteRecords (KIP-107). Offset -1 means the high watermark."""
     targets: list[DeleteRecordsPartition] = []
     for topic in request.topics:
         known = view.image.topics.get(topic.name)

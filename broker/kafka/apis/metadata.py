@@ -63,7 +63,7 @@ class RequestedTopic(NamedTuple):
 class DecodedMetadata(NamedTuple):
     """A decoded Metadata request. ``topics`` is None for all topics.
 
-    ``topic_operations`` and ``cluster_operations`` tell whether the client asks for its authorized operations.
+    ``topic_operations`` and ``cluster_operations`` are whether the client requests its authorized operations.
     """
 
     topics: list[RequestedTopic] | None
@@ -98,12 +98,12 @@ def _read_topic(cursor: BoundedCursor, version: int, flexible: bool) -> Requeste
     return RequestedTopic(name, topic_id)
 
 
-# --- hidden topics ----------------------------------------------------------------------------------------------------
-# The topics of a SchemaMetadata request that the client may not see. They look alike, whether they exist or not.
+# --- unauthorized topics ----------------------------------------------------------------------------------------------
+# Requested topics that the client may not describe get the same error, whether they exist or not.
 
 
 class UnauthorizedTopics(NamedTuple):
-    """Topics that the client may not see, by name or by id, as it has asked for them."""
+    """Topics that the client may not see, by name or by id, as it has requested them."""
 
     names: tuple[str, ...] = ()
     ids: tuple[bytes, ...] = ()
@@ -115,7 +115,7 @@ NOTHING_HIDDEN = UnauthorizedTopics()
 def permitted_topics(
     image: MetadataImage, caller: KafkaClient, decoded: DecodedMetadata
 ) -> tuple[tuple[str, ...], UnauthorizedTopics]:
-    """Return the names of the topics to describe, and the hidden ones that the client has asked for.
+    """Return the names of the topics to describe, and the hidden ones that the client has requested.
 
     A missing topic is only created for a client that may do this.
     """
@@ -142,12 +142,12 @@ def permitted_topics(
 
 
 def with_hidden_topics(response: MetadataResponse, hidden: UnauthorizedTopics) -> MetadataResponse:
-    """Add an error for each hidden topic that the client has asked for by name."""
+    """Add an error for each hidden topic that the client has requested by name."""
     refused = (TopicMetadata(ErrorCode.TOPIC_AUTHORIZATION_FAILED, name, None) for name in hidden.names)
     return replace(response, topics=(*response.topics, *refused))
 
 
-# --- metadata ---------------------------------------------------------------------------------------------------------
+# --- handler and response ---------------------------------------------------------------------------------------------
 
 CACHE_BYTES_MAX = 8 << 20
 """Limit of the cache: the responses and the requests that are their keys."""
@@ -177,7 +177,7 @@ class _Key(NamedTuple):
 
 
 class MetadataHandler:
-    """Answers the SchemaMetadata requests of the Kafka listener, from a cache if possible."""
+    """Handles the Metadata requests of the Kafka listener, from a cache if possible."""
 
     def __init__(self, view: BrokerView) -> None:
         self._view = view
@@ -251,7 +251,7 @@ class MetadataHandler:
 
 
 class AuthorizedOperations(NamedTuple):
-    """The subjects for which the client asks for its authorized operations."""
+    """The resources for which the client requests its authorized operations."""
 
     topics: bool
     cluster: bool
@@ -380,7 +380,7 @@ def _partition(
 
 
 def _nameless_topic(version: int, topic_id: bytes, error: ErrorCode) -> bytes:
-    """Encode an error for a topic id. Only flexible versions can ask for ids."""
+    """Encode an error for a topic id. Only flexible versions can name ids."""
     name = nullable_string(None, True) if version >= 12 else string("", True)
     head = INT16.pack(error) + name + topic_id
     return head + b"\x00" + count(0, True) + INT32.pack(UNKNOWN_OPERATIONS) + NO_TAGS

@@ -1,4 +1,4 @@
-"""The requests OffsetCommit, OffsetFetch and OffsetDelete."""
+"""The requests OffsetCommit, OffsetFetch, OffsetDelete, AddOffsetsToTxn and TxnOffsetCommit."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ NO_GROUP_SINCE = 9
 """First version of OffsetCommit whose clients know GROUP_ID_NOT_FOUND."""
 
 NAMED_MAX = 1_000
-"""If a client asks for more partitions, all offsets of the group are fetched. Usually there are fewer."""
+"""If a client names more partitions, all offsets of the group are fetched. Usually there are fewer."""
 
 CommitErrors = dict[tuple[str, int], ErrorCode]
 """Outcomes by topic and partition."""
@@ -70,7 +70,7 @@ def _resolve_topic(view: BrokerView, topic: requests.OffsetsTopic) -> _ResolvedT
 async def offset_commit(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.OffsetCommit
 ) -> responses.OffsetCommit:
-    """Answer OffsetCommit."""
+    """Handle OffsetCommit."""
     generation = request.generation_id_or_member_epoch
     commit = OffsetCommitRequest(
         group_id=request.group_id,
@@ -189,7 +189,7 @@ def _outcomes(
 async def offset_fetch(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.OffsetFetch
 ) -> Callable[[], responses.OffsetFetch]:
-    """Answer OffsetFetch for one group or, from version 8 on, for several (KIP-709).
+    """Handle OffsetFetch for one group or, from version 8 on, for several (KIP-709).
 
     Without topics, it returns all offsets.
     """
@@ -223,7 +223,7 @@ async def _fetched(
     epoch: int,
     stable: bool,
 ) -> Callable[[], responses.OffsetFetch]:
-    """Fetch a group's offsets. The result builds the answer, which takes long for many partitions."""
+    """Fetch a group's offsets. The returned function builds the response, which takes long for many partitions."""
     resolved_topics = [_resolve_topic(view, topic) for topic in requested or ()]
     wanted = None if requested is None else _wanted(resolved_topics, requested)
     fetch = OffsetFetchRequest(
@@ -248,7 +248,7 @@ async def _fetched(
 def _wanted(
     resolved_topics: Sequence[_ResolvedTopic], topics: Sequence[requests.OffsetFetchTopic]
 ) -> tuple[OffsetPartition, ...] | None:
-    """Return the partitions to ask for, or None for all offsets of the group if the client names very many."""
+    """Return the partitions to fetch, or None for all offsets of the group if the client names very many."""
     if sum(len(topic.partition_indexes) for topic in topics) > NAMED_MAX:
         return None
     return tuple(
@@ -306,7 +306,7 @@ def _offset(found: FetchedOffset) -> ResponseFields:
 async def offset_delete(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.OffsetDelete
 ) -> responses.OffsetDelete:
-    """Answer OffsetDelete (KIP-496)."""
+    """Handle OffsetDelete (KIP-496)."""
     resolved_topics = [_resolve_topic(view, topic) for topic in request.topics]
     named = [OffsetPartition(t.name, p.partition_index) for t in request.topics for p in t.partitions]
     partitions = tuple(each for each in named if _exists(view, each))
@@ -326,8 +326,7 @@ def _exists(view: BrokerView, partition: OffsetPartition) -> bool:
     return topic is not None and 0 <= partition.partition < len(topic.partitions)
 
 
-# --- transaction offsets ----------------------------------------------------------------------------------------------
-# The requests with which a producer commits a group's offsets in its transaction (KIP-98, KIP-447).
+# --- offsets in transactions (KIP-98, KIP-447) ------------------------------------------------------------------------
 
 LOADING_SINCE = 2
 """First version of TxnOffsetCommit whose clients know COORDINATOR_LOAD_IN_PROGRESS."""
@@ -338,7 +337,7 @@ ABORTABLE_SINCE = 4
 async def add_offsets_to_txn(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AddOffsetsToTxn
 ) -> responses.AddOffsetsToTxn:
-    """Answer AddOffsetsToTxn: add the partition that stores the group's offsets to the transaction."""
+    """Handle AddOffsetsToTxn: add the partition that stores the group's offsets to the transaction."""
     find = FindCoordinatorRequest((request.group_id,))  # creates the internal topic if needed
     [found] = (await view.call(find, FindCoordinatorResponse, checked=True)).coordinators
     if found.error is not ErrorCode.NONE:
@@ -359,7 +358,7 @@ async def add_offsets_to_txn(
 async def txn_offset_commit(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.TxnOffsetCommit
 ) -> responses.TxnOffsetCommit:
-    """Answer TxnOffsetCommit. Before version 3, producers do not name their group's member."""
+    """Handle TxnOffsetCommit. Before version 3, producers do not name their group's member."""
     generation = field(request, "generation_id", -1)
     commit = OffsetCommitRequest(
         group_id=request.group_id,
@@ -378,7 +377,7 @@ async def txn_offset_commit(
 
 
 def _known(error: ErrorCode, version: int) -> ErrorCode:
-    """Return an error with which the client does what is right. It does not know those of consumer groups."""
+    """Return an error that a transactional producer handles correctly. It does not know those of consumer groups."""
     if error in (ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND):
         return ErrorCode.ILLEGAL_GENERATION
     if error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and version < LOADING_SINCE:

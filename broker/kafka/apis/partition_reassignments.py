@@ -1,4 +1,7 @@
-"""The requests for reassignments, elections and log directories."""
+"""The requests AlterPartitionReassignments, ListPartitionReassignments and ElectLeaders.
+
+Also those about log directories: AlterReplicaLogDirs and DescribeLogDirs.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ PartitionErrors = dict[tuple[str, int], tuple[ErrorCode, str | None]]
 async def alter_partition_reassignments(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterPartitionReassignments
 ) -> responses.AlterPartitionReassignments:
-    """Answer AlterPartitionReassignments (KIP-455)."""
+    """Handle AlterPartitionReassignments (KIP-455)."""
     outcome: PartitionErrors = {}
     moves = []
     for topic in request.topics:
@@ -74,7 +77,7 @@ async def alter_partition_reassignments(
 async def list_partition_reassignments(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListPartitionReassignments
 ) -> responses.ListPartitionReassignments:
-    """Answer ListPartitionReassignments with the reassignments in progress."""
+    """Handle ListPartitionReassignments with the reassignments in progress."""
     image = view.image
     requested: dict[str, set[int]] | None = (
         None if request.topics is None else {topic.name: set(topic.partition_indexes) for topic in request.topics}
@@ -101,7 +104,7 @@ async def list_partition_reassignments(
 async def elect_leaders(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ElectLeaders
 ) -> responses.ElectLeaders:
-    """Answer ElectLeaders (KIP-460).
+    """Handle ElectLeaders (KIP-460).
 
     Null means all partitions. Those that need no election are then left out of the response.
     """
@@ -170,7 +173,7 @@ def _result(key: str, outcome: PartitionErrors, name: str, number: int) -> Respo
 async def alter_replica_log_dirs(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterReplicaLogDirs
 ) -> responses.AlterReplicaLogDirs:
-    """Answer AlterReplicaLogDirs for this broker (KIP-113). Of two directories for a replica, the last one counts."""
+    """Handle AlterReplicaLogDirs for this broker (KIP-113). Of two directories for a replica, the last one counts."""
     wanted = {
         (topic.name, number): directory.path
         for directory in request.dirs
@@ -194,7 +197,7 @@ async def alter_replica_log_dirs(
 async def describe_log_dirs(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeLogDirs
 ) -> responses.DescribeLogDirs:
-    """Answer DescribeLogDirs for this broker (KIP-113)."""
+    """Handle DescribeLogDirs for this broker (KIP-113)."""
     response = await view.call(DescribeLogDirsRequest(), DescribeLogDirsResponse)
     requested: dict[str, set[int]] | None = (
         None if request.topics is None else {topic.topic: set(topic.partitions) for topic in request.topics}

@@ -26,10 +26,12 @@ if TYPE_CHECKING:
 # --- otlp -------------------------------------------------------------------------------------------------------------
 # Reads the metrics that clients push: OpenTelemetry's MetricsData in protobuf, as far as clients use it (KIP-714).
 #
-# MetricsData        | 1 resource metrics | ResourceMetrics    | 2 scope metrics | ScopeMetrics       | 2 metric |
-# Metric             | 1 name: string | 5 gauge or 7 sum, each with | 1 point | | NumberDataPoint    | 4 value: double
-# or 6 value: i64 | 7 attribute | KeyValue           | 1 key: string | 2 value, with | 1 string | 2 bool: varint | 3
-# i64: varint | 4 double | |
+# MetricsData        | 1 resource metrics |
+# ResourceMetrics    | 2 scope metrics |
+# ScopeMetrics       | 2 metric |
+# Metric             | 1 name: string | 5 gauge or 7 sum, each with | 1 point | |
+# NumberDataPoint    | 4 value: double or 6 value: i64 | 7 attribute |
+# KeyValue           | 1 key: string | 2 value, with | 1 string | 2 bool: varint | 3 i64: varint | 4 double | |
 #
 # A field begins with a varint of its number and its type. Other fields are skipped.
 
@@ -45,7 +47,7 @@ ProtobufValue = int | memoryview
 
 
 class _Reader:
-    """Reads fields. The limit is for all messages inside each other together."""
+    """A reader of protobuf fields. The limit applies to a message and all nested ones together."""
 
     def __init__(self) -> None:
         self._left = FIELDS_MAX
@@ -157,12 +159,12 @@ def _number(kind: struct.Struct, value: ProtobufValue) -> float:
     return float(kind.unpack(value)[0])
 
 
-# --- telemetry --------------------------------------------------------------------------------------------------------
+# --- handlers ---------------------------------------------------------------------------------------------------------
 
 BYTES_MAX = 1 << 20
 PUSH_MS = 30_000
 RESUBSCRIBE_MS = 300_000
-"""After this time a client asks again whether its metrics are wanted."""
+"""After this time a client without a subscription sends GetTelemetrySubscriptions again."""
 NOTHING, EVERYTHING = 0, 1
 """The ids of the two subscriptions that there are."""
 UNCOMPRESSED = 0
@@ -171,7 +173,7 @@ UNCOMPRESSED = 0
 async def get_subscriptions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.GetTelemetrySubscriptions
 ) -> responses.GetTelemetrySubscriptions:
-    """Answer GetTelemetrySubscriptions: all metrics without compression, or none."""
+    """Handle GetTelemetrySubscriptions: all metrics without compression, or none."""
     wanted = wants_telemetry(view.image, view.local)
     return {
         "error_code": ErrorCode.NONE,
@@ -188,13 +190,13 @@ async def get_subscriptions(
 async def push(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.PushTelemetry
 ) -> responses.PushTelemetry:
-    """Answer PushTelemetry."""
+    """Handle PushTelemetry."""
     return {"error_code": await _push(view, caller, request)}
 
 
 async def _push(view: BrokerView, caller: KafkaClient, request: requests.PushTelemetry) -> ErrorCode:
     if not wants_telemetry(view.image, view.local) or request.subscription_id != EVERYTHING:
-        return ErrorCode.UNKNOWN_SUBSCRIPTION_ID  # the client asks again
+        return ErrorCode.UNKNOWN_SUBSCRIPTION_ID  # the client requests its subscription again
     if request.client_instance_id is None:
         return ErrorCode.INVALID_REQUEST
     if request.compression_type != UNCOMPRESSED:

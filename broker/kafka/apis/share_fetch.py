@@ -1,4 +1,4 @@
-"""The requests ShareFetch and ShareAcknowledge: Kafka's consumers take jobs from queues and settle them (KIP-932)."""
+"""The requests ShareFetch and ShareAcknowledge: share consumers acquire and acknowledge records (KIP-932)."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ _ACKNOWLEDGE_TYPES = {
 _HIDDEN = frozenset(
     {ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.CORRUPT_MESSAGE}
 )
-"""Errors of a partition that pass, and that Java's client does not expect. It gets no records instead."""
+"""Transient errors of a partition that the Java client does not expect. It gets no records instead."""
 
 
 class PartitionAcknowledgements(NamedTuple):
-    """A member's words about one partition. ``error`` is that of a list that makes no sense."""
+    """A member's acknowledgements for one partition. ``error`` is set if they are invalid."""
 
     key: SharePartitionKey
     acknowledgements: list[AcknowledgementBatch]
@@ -56,7 +56,7 @@ class PartitionAcknowledgements(NamedTuple):
 async def share_fetch(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareFetch
 ) -> responses.ShareFetch:
-    """Answer ShareFetch."""
+    """Handle ShareFetch."""
     group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
     renews = field(request, "is_renew_ack", False)
     try:
@@ -133,7 +133,7 @@ async def _acquire_while_authorized(
 async def share_acknowledge(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareAcknowledge
 ) -> responses.ShareAcknowledge:
-    """Answer ShareAcknowledge."""
+    """Handle ShareAcknowledge."""
     group, member, epoch = request.group_id or "", request.member_id or "", request.share_session_epoch
     try:
         _check(group, member)
@@ -181,7 +181,7 @@ def _update(session: ShareSession, request: requests.ShareFetch) -> None:
 
 
 def _keys(group: str, session: ShareSession) -> tuple[SharePartitionKey, ...]:
-    """Return the session's partitions. Another one is the first each time, so that none starves."""
+    """Return the session's partitions, rotated with each request so that none starves."""
     partitions = list(session.partitions)
     turn = session.next_epoch % len(partitions) if partitions else 0
     return tuple(SharePartitionKey(group, *each) for each in partitions[turn:] + partitions[:turn])
@@ -193,7 +193,7 @@ def _keys(group: str, session: ShareSession) -> tuple[SharePartitionKey, ...]:
 def _acks(
     group: str, member: str, topics: Sequence[requests.ShareTopic], *, renews: bool
 ) -> list[PartitionAcknowledgements]:
-    """Return what a request says of jobs, for each partition of which it says something."""
+    """Return a request's acknowledgements, for each partition that has any."""
     found = []
     for topic in topics:
         for partition in topic.partitions:
@@ -213,7 +213,7 @@ def _acks(
 def _acknowledgements(
     key: SharePartitionKey, member: str, batches: Sequence[requests.ShareAcknowledgementBatch], *, renews: bool
 ) -> Iterator[AcknowledgementBatch]:
-    """Return what a member says of the jobs of a partition. Raises ValueError if the list makes no sense."""
+    """Convert a member's acknowledgements for a partition. Raises ValueError if they are invalid."""
     before = -1
     for batch in batches:
         first, last, types = batch.first_offset, batch.last_offset, batch.acknowledge_types
@@ -233,7 +233,7 @@ def _acknowledgements(
 def _ack_errors(
     acks: Sequence[PartitionAcknowledgements], errors: Sequence[ErrorCode]
 ) -> dict[SharePartitionKey, ErrorCode]:
-    """Return the result for each partition: the first error of what was said of its jobs."""
+    """Return the result for each partition: the first error of its acknowledgements."""
     left = iter(errors)
     found = {}
     for ack in acks:
@@ -242,7 +242,7 @@ def _ack_errors(
     return found
 
 
-# --- answers ---------------------------------------------------------------------------------------------------------
+# --- responses --------------------------------------------------------------------------------------------------------
 
 
 def _refusal(refused: ApiError) -> responses.ShareFetch:
@@ -263,7 +263,7 @@ def _fetch_response(
     refused: Mapping[SharePartitionKey, ApiError],
     acknowledged: Mapping[SharePartitionKey, ErrorCode],
 ) -> responses.ShareFetch:
-    """Return the response with the partitions of which there is something to say."""
+    """Return the response with the partitions that have records, an error or acknowledgements."""
     image = view.image
     partitions = {}
     for key in dict.fromkeys((*records, *refused, *acknowledged)):
@@ -310,7 +310,7 @@ def _leader(image: MetadataImage, key: SharePartitionKey) -> dict[str, int]:
 def _endpoints(
     view: BrokerView, caller: KafkaClient, refused: Mapping[SharePartitionKey, ApiError]
 ) -> list[ResponseFields]:
-    """Return the addresses of leaders that the client should ask instead."""
+    """Return the addresses of the leaders to which the client should send its requests instead."""
     leaders: dict[BrokerId, None] = {}
     for key, error in refused.items():
         leader = _leader(view.image, key)["leader_id"]

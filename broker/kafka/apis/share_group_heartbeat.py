@@ -1,4 +1,7 @@
-"""The requests about share groups: members, descriptions and offsets (KIP-932, KIP-1226)."""
+"""The requests ShareGroupHeartbeat and ShareGroupDescribe (KIP-932, KIP-1226).
+
+Also those about offsets: DescribeShareGroupOffsets, AlterShareGroupOffsets and DeleteShareGroupOffsets.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ if TYPE_CHECKING:
 async def share_group_heartbeat(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareGroupHeartbeat
 ) -> responses.ShareGroupHeartbeat:
-    """Answer ShareGroupHeartbeat."""
+    """Handle ShareGroupHeartbeat."""
     beat = ShareGroupHeartbeatRequest(
         group_id=request.group_id,
         member_id=request.member_id,
@@ -74,7 +77,7 @@ async def share_group_heartbeat(
 async def share_group_describe(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ShareGroupDescribe
 ) -> responses.ShareGroupDescribe:
-    """Answer ShareGroupDescribe."""
+    """Handle ShareGroupDescribe."""
     groups: list[DescribedShareGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:
@@ -123,7 +126,7 @@ def _member(member: DescribedShareMember) -> ResponseFields:
 async def describe_share_group_offsets(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeShareGroupOffsets
 ) -> responses.DescribeShareGroupOffsets:
-    """Answer DescribeShareGroupOffsets. Without topics, it is about all in which the group has progress."""
+    """Handle DescribeShareGroupOffsets. Without topics, it covers all for which the group has state."""
     return {"groups": [await _described(view, group) for group in request.groups]}
 
 
@@ -147,7 +150,7 @@ async def _described(view: BrokerView, group: requests.DescribeShareGroupOffsets
 async def alter_share_group_offsets(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterShareGroupOffsets
 ) -> responses.AlterShareGroupOffsets:
-    """Answer AlterShareGroupOffsets."""
+    """Handle AlterShareGroupOffsets."""
     starts = tuple(
         ShareStart(topic.topic_name, each.partition_index, each.start_offset)
         for topic in request.topics
@@ -188,7 +191,7 @@ def _by_topic(view: BrokerView, offsets: Iterable[ShareOffset]) -> list[Response
 async def delete_share_group_offsets(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DeleteShareGroupOffsets
 ) -> responses.DeleteShareGroupOffsets:
-    """Answer DeleteShareGroupOffsets."""
+    """Handle DeleteShareGroupOffsets."""
     try:
         internal_request = DeleteShareOffsetsRequest(
             request.group_id, tuple(topic.topic_name for topic in request.topics)

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 async def streams_group_heartbeat(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.StreamsGroupHeartbeat
 ) -> responses.StreamsGroupHeartbeat:
-    """Answer StreamsGroupHeartbeat. What Kafka 4.2 does not support either is refused as it does."""
+    """Handle StreamsGroupHeartbeat. Features that Kafka 4.2 does not support either get the same errors as there."""
     timeout_ms = milliseconds(request.rebalance_timeout)
     endpoint, tags = request.user_endpoint, request.client_tags
     try:
@@ -148,7 +148,7 @@ def _numbers(topics: tuple[TopicNumbers, ...]) -> list[ResponseFields]:
 async def streams_group_describe(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.StreamsGroupDescribe
 ) -> responses.StreamsGroupDescribe:
-    """Answer StreamsGroupDescribe."""
+    """Handle StreamsGroupDescribe."""
     groups: list[DescribedStreamsGroup] = []
     for some in pieces(request.group_ids, FEW_MAX):
         try:

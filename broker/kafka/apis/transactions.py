@@ -1,4 +1,8 @@
-"""The requests of transactional producers (KIP-98). FindCoordinator and InitProducerId are beside those of others."""
+"""The requests InitProducerId, AddPartitionsToTxn and EndTxn of transactional producers (KIP-98).
+
+Also those of administrators (KIP-664): DescribeTransactions, ListTransactions, DescribeProducers and WriteTxnMarkers.
+offset_commit.py handles the requests for offsets in transactions.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,7 @@ async def call_coordinator(view: BrokerView, header: RequestHeader, request: Tra
 async def add_partitions_to_txn(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AddPartitionsToTxn
 ) -> responses.AddPartitionsToTxn:
-    """Answer AddPartitionsToTxn. If one partition does not exist, none is added."""
+    """Handle AddPartitionsToTxn. If one partition does not exist, none is added."""
     topics = request.v3_and_below_topics
     image = view.image
     named = [(topic.name, number) for topic in topics for number in topic.partitions]
@@ -99,7 +103,7 @@ async def add_partitions_to_txn(
 async def end_txn(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.EndTxn
 ) -> responses.EndTxn:
-    """Answer EndTxn. Since version 5, it raises the producer's epoch, and the answer has the new one (KIP-890)."""
+    """Handle EndTxn. Since version 5, it raises the producer's epoch, and the response has the new one (KIP-890)."""
     raises_epoch = header.version >= RAISES_EPOCH_SINCE
     if not raises_epoch and view.end_txn_fence.is_late(request.transactional_id, caller):
         raise CloseConnection(
@@ -125,7 +129,7 @@ async def end_txn(
 async def describe_transactions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeTransactions
 ) -> responses.DescribeTransactions:
-    """Answer DescribeTransactions for the ids that this broker coordinates (KIP-664)."""
+    """Handle DescribeTransactions for the ids that this broker coordinates (KIP-664)."""
     listed = await view.call(ListTransactionsRequest(), ListTransactionsResponse)
     known = {each.transactional_id: each for each in listed.transactions}
     described = []
@@ -163,7 +167,7 @@ def _described(found: ListedTransaction) -> dict[str, Any]:
 async def list_transactions(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.ListTransactions
 ) -> responses.ListTransactions:
-    """Answer ListTransactions for the ids that this broker coordinates (KIP-664, KIP-994)."""
+    """Handle ListTransactions for the ids that this broker coordinates (KIP-664, KIP-994)."""
     listed = await view.call(ListTransactionsRequest(), ListTransactionsResponse)
     states, producers = set(request.state_filters), set(map(ProducerId, request.producer_id_filters))
     older_ms = field(request, "duration_filter", -1)
@@ -203,7 +207,7 @@ async def list_transactions(
 async def init_producer_id(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.InitProducerId
 ) -> responses.InitProducerId:
-    """Answer InitProducerId with a new id and epoch 0.
+    """Handle InitProducerId with a new id and epoch 0.
 
     Producers without transactions raise the epoch of a known id themselves (KIP-360).
     """
@@ -239,7 +243,7 @@ def _identity(error: ErrorCode, producer_id: int, epoch: int) -> responses.InitP
 async def describe_producers(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeProducers
 ) -> responses.DescribeProducers:
-    """Answer DescribeProducers (KIP-664)."""
+    """Handle DescribeProducers (KIP-664)."""
     partitions: list[tuple[TopicId, int]] = []
     for topic in request.topics:
         known = view.image.topics.get(topic.name)
@@ -282,7 +286,7 @@ def _producers(result: PartitionProducers) -> ResponseFields:
 async def write_txn_markers(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.WriteTxnMarkers
 ) -> responses.WriteTxnMarkers:
-    """Abort hanging transactions. Anything else is refused."""
+    """Handle WriteTxnMarkers: abort hanging transactions. A commit marker is refused."""
     markers = []
     for marker in request.markers:
         topics = [

@@ -36,7 +36,7 @@ _NUMBERS = {mechanism: number for number, mechanism in _MECHANISMS.items()}
 async def describe_credentials(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.DescribeUserScramCredentials
 ) -> responses.DescribeUserScramCredentials:
-    """Answer DescribeUserScramCredentials: mechanisms and iterations, but no keys."""
+    """Handle DescribeUserScramCredentials: mechanisms and iterations, but no keys."""
     requested = Counter(user.name for user in request.users or ())
     try:
         found = await view.call(ListUsersRequest(tuple(requested) or None), ListUsersResponse, checked=True)
@@ -62,7 +62,7 @@ def _described(name: str, mechanisms: tuple[tuple[Mechanism, int], ...] | None, 
 async def alter_credentials(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.AlterUserScramCredentials
 ) -> responses.AlterUserScramCredentials:
-    """Answer AlterUserScramCredentials. The salted passwords end here: the quorum gets the keys made from them."""
+    """Handle AlterUserScramCredentials. The quorum gets only the keys derived from the salted passwords."""
     changes: dict[str, UserChange] = {}
     results: dict[str, ResponseFields] = {}
     requested: list[requests.ScramCredentialChange] = [*request.deletions, *request.upsertions]

@@ -19,8 +19,7 @@ SHARED_BYTES = 256 << 10
 GROWN_FROM_BYTES = 64 << 10
 """First size of the buffer for a large request of which little has arrived."""
 HEADSTART = 8
-"""The first buffer has room for this many times the bytes received. So a request that arrives quickly is copied
-once."""
+"""The first buffer holds this many times the bytes received. So a request that arrives quickly is copied once."""
 SPARE_HEADSTART = 32
 """A request may get the spare buffer if it is at most this many times as large as the bytes received."""
 UNRESERVED_BYTES_MAX = 16 << 10
@@ -153,11 +152,9 @@ class RequestFrameReader:
         raise Malformed(f"a request has {length} bytes, not {self.bytes_min} to {self.bytes_max}")
 
 
-# --- header -----------------------------------------------------------------------------------------------------------
-# Decodes request headers and encodes response headers.
-#
-# request   | api key: i16 | api version: i16 | correlation id: i32 | client id: string or null | tags where flexible |
-# response  | correlation id: i32 | tags where flexible, but never before ApiVersions (KIP-511) |
+# --- headers ----------------------------------------------------------------------------------------------------------
+# request    | api key: i16 | api version: i16 | correlation id: i32 | client id: string or null | tags (flexible) |
+# response   | correlation id: i32 | tags (flexible, but never in ApiVersions: KIP-511) |
 
 CLIENT_ID_MAX = 255
 """Limit of the characters of a client id that are kept."""
@@ -190,8 +187,8 @@ class RequestHeader(NamedTuple):
 def read_header(frame: memoryview) -> RequestHeader:
     """Decode a request's header. Raises Malformed if the request is not supported.
 
-    ApiVersions is accepted in every version: its response tells the client which ones are supported (KIP-511). Produce
-    is accepted in every advertised version, and refuses the unsupported ones itself.
+    ApiVersions is accepted in every version: its response lists the supported ones (KIP-511). Produce is accepted in
+    every advertised version, and refuses the unsupported ones itself.
     """
     if (header := _read_fast(frame)) is not None:
         return header

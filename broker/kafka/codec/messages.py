@@ -1,7 +1,8 @@
 """Decodes and encodes less frequent requests by the classes of kio, which are generated from Kafka's schemas.
 
-A handler reads requests of all versions with ``field``. It returns one mapping with every field of the newest version;
-fields that an older version lacks are left out here. Schemas are loaded at first use, in a thread.
+One handler serves all versions of a request, and reads fields that some versions lack with ``field``. It returns one
+mapping with every field of the newest version; fields that an older version lacks are left out here. requests.py and
+responses.py have the types. Schemas are loaded at first use, in a thread.
 """
 
 import asyncio
@@ -59,7 +60,7 @@ def load(key: ApiKey, version: int) -> None:
 
 
 def decode(key: ApiKey, version: int, body: memoryview, elements_max: int | None = None) -> KafkaMessage:
-    """Decode a request's body. ``elements_max`` is the limit of its elements, or None for the usual one.
+    """Decode a request's body. ``elements_max`` is the limit of its elements, or None for the default.
 
     Extra bytes after it are ignored, as in Kafka, since some clients send them. Raises Malformed.
     """
@@ -139,8 +140,8 @@ def _writer(key: ApiKey, version: int) -> FieldWriter:
     return writer_of(load_response_schema(key, version))
 
 
-# --- aside ------------------------------------------------------------------------------------------------------------
-# Decides which requests and responses are so large that a thread decodes or encodes them.
+# --- large messages ---------------------------------------------------------------------------------------------------
+# A thread decodes or encodes them, so that they do not block the event loop.
 
 LARGE_REQUEST_BYTES = 8 << 10
 LARGE_RESPONSE_ELEMENTS = 500

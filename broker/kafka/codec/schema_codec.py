@@ -1,4 +1,4 @@
-"""Reads requests according to kio's schemas, with limits for the number of elements.
+"""Reads requests and writes responses according to kio's schemas, with limits for the number of elements.
 
 kio's own reader is native and fast, but trusts the lengths in a request: a count of four billion elements in ten bytes
 ends the process. Here a request has at most ``ELEMENTS_MAX`` elements. Reading these takes a tenth of a second, in

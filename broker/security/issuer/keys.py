@@ -24,7 +24,7 @@ UNKNOWN_S = 30.0
 RETRY_S = 5.0
 """After a failure, the keys are read again after this time."""
 KEPT_S = 86_400.0
-"""Old keys serve so long while the issuer does not answer."""
+"""Old keys stay in use for this time while the issuer does not respond."""
 RESPONSE_TIMEOUT_S = 5.0
 SKEW_S = 30
 """The clocks of issuer and node may differ so much."""
@@ -52,7 +52,7 @@ def read_from(source: str) -> ReadKeySet:
     """Return the function that reads the key set from this file or URL. It raises OSError, TimeoutError or others."""
 
     async def read_url() -> bytes:
-        # Made anew, so that a changed SSL_CERT_FILE of the machine counts. It takes some milliseconds.
+        # Created each time, so that a changed SSL_CERT_FILE of the machine counts. It takes some milliseconds.
         context = await asyncio.to_thread(ssl.create_default_context)
         timeout = aiohttp.ClientTimeout(total=RESPONSE_TIMEOUT_S)
         async with (
@@ -60,7 +60,7 @@ def read_from(source: str) -> ReadKeySet:
             session.get(source, ssl=context, allow_redirects=False) as response,
         ):
             if response.status != 200:
-                raise OSError(f"the answer has the HTTP status {response.status}")
+                raise OSError(f"the response has the HTTP status {response.status}")
             return await read_body(response.content, BYTES_MAX)
 
     async def read_file() -> bytes:
@@ -79,7 +79,7 @@ def usable_keys(document: bytes) -> KeySet:
 
 
 class IssuerKeys:
-    """The newest keys. ``now_s`` is a clock that never goes back."""
+    """The newest keys. ``now_s`` is a monotonic clock."""
 
     def __init__(self, read: ReadKeySet, now_s: Callable[[], float]) -> None:
         self._read = read
@@ -95,7 +95,7 @@ class IssuerKeys:
         """Return the keys, which are read first if they are old. Raises NoKeys."""
         if self._now_s() >= self._next_s:
             reading = self._begin()
-            if not (self._is_failing and self._found):  # otherwise nobody waits for an issuer that does not answer
+            if not (self._is_failing and self._found):  # otherwise no login waits for an issuer that does not respond
                 await asyncio.shield(reading)
         if self._now_s() - self._found_at_s >= KEPT_S:
             raise NoKeys("", "the keys of the tokens' issuer cannot be read")

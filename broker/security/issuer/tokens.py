@@ -1,4 +1,4 @@
-"""Finds out whom a JSON Web Token logs in, as the settings ``oauth.*`` say."""
+"""Maps a JSON Web Token to a login, according to the settings ``oauth.*``."""
 
 import hashlib
 import importlib.util
@@ -69,7 +69,7 @@ class IssuedTokens:
         self._known: dict[bytes, _Known] = {}
 
     def close(self) -> None:
-        """Stop asking for keys."""
+        """Stop fetching keys."""
         self._keys.close()
 
     async def login(self, token: str) -> Authentication:
