@@ -72,7 +72,8 @@ class LogDirectoriesApi:
         if level_to_use(self._manager.image) < DIRECTORY_MOVES_LEVEL:
             raise ApiError(
                 ErrorCode.UNSUPPORTED_VERSION,
-                f"moves between log directories need a cluster of level {DIRECTORY_MOVES_LEVEL}: ottla upgrade finalize",
+                f"moves between log directories need a cluster of level {DIRECTORY_MOVES_LEVEL}: "
+                "ottla upgrade finalize",
             )
         results = []
         async for some in in_turns(request.replicas):

@@ -299,7 +299,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._drop_queue()  # otherwise _on_task_done does this, since the task may end before its first step
 
     def _keep_unacknowledged(self) -> None:
-        """Continue the queued requests with acks=0, because their client has disconnected and regards them as stored."""
+        """Continue the queued requests with acks=0: their client has disconnected and regards them as stored."""
         kept = [each for each in self._queue if each.is_unacknowledged]
         requests = [_Request(each.header, each.frame, each.timing) for each in kept]
         for old, new in zip(kept, requests, strict=True):

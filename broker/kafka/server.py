@@ -323,7 +323,7 @@ class KafkaServer:
     def begin_fast_produce(
         self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Callable[[ResponseBuffers], None]
     ) -> DelayedProduce | None:
-        """Append the batch of a Produce request on the fast path; ``on_done`` gets the response. Otherwise return None."""
+        """Append the batch on the fast path, or return None if it does not qualify. ``on_done`` gets the response."""
         view = self._view_for_fast_path(caller, header)
         return None if view is None else begin_fast_produce(view, caller, header, frame, on_done)
 

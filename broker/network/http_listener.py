@@ -297,7 +297,7 @@ UNREAD_BODY_BYTES = 8 << 10
 
 
 class HttpListener:
-    """One port. ``guard`` is None until it is open. ``on_kafka`` and ``over_quota_s`` are those of ConnectionLimiter."""
+    """One port. ``guard`` is None until it is open. ``on_kafka`` and ``over_quota_s`` are as in ConnectionLimiter."""
 
     def __init__(
         self,

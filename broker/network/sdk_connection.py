@@ -389,7 +389,7 @@ class SdkConnection:
         on_done: Callable[[ProduceResponse], None],
         response: ProduceResponse,
     ) -> None:
-        """Respond after the throttle time. Meanwhile the request does not count in the total, so that others are not stopped."""
+        """Respond after the throttle time. Meanwhile the request does not count in the total, so it stops no others."""
         pending, correlation_id, size, total = self._producing[number]
         self._total.give(total)
         self._producing[number] = pending, correlation_id, size, 0

@@ -144,7 +144,7 @@ class RequestAuthorizer:
         return (await self._begin(request, NOTHING))[0]
 
     def _is_own(self, request: AddTokenRequest) -> bool:
-        """Return whether users request a token of their own. That needs the password: no token can create another one."""
+        """Return whether users request a token of their own. That needs the password: no token creates another one."""
         login = self.caller.login
         return login is not None and login.user == request.user and login.token is None and not login.is_console
 
@@ -231,7 +231,7 @@ class RequestAuthorizer:
     # --- metadata ----------------------------------------------------------------------------------------------------
 
     async def _metadata(self, request: MetadataRequest) -> Response:
-        """Describe the topics that the client may see. The response for others is the same whether they exist or not."""
+        """Describe the topics that the client may see. Others get the same error whether they exist or not."""
         may, named = self.caller.may, request.topics
         seen = None
         if named is not None:

@@ -79,7 +79,7 @@ def _has_error(response: ResponseFields) -> bool:
 
 
 def _refused(schema: Any, requested: Any, error: ErrorCode) -> ResponseFields:
-    """Return the fields of one element, with the names and numbers of what was ``requested``, which may be one of them."""
+    """Return the fields of one element, with the names and numbers in ``requested``, which may itself be one."""
     response = {each.name: _nothing(each) for each in fields(schema) if "tag" not in each.metadata}
     if _names_errors(schema):
         response[_error_field(schema)] = error

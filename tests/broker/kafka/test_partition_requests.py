@@ -139,4 +139,4 @@ async def test_the_port_that_is_advertised_is_the_one_that_is_registered() -> No
     opened = await open_kafka(settings, Metrics(), budgets())
     assert opened is not None
     assert (opened.listener.host, opened.listener.port) == ("outside", 9999)
-    await opened.door.close()
+    await opened.server.close()
