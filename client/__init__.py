@@ -163,7 +163,7 @@ _MODULES = {
     "OffsetChange": "ottla.client.administration.group_descriptions",
     "PatternConsumer": "ottla.client.pattern_consumer",
     "GroupOptions": "ottla.client.group.options",
-    "ListedGroup": "ottla.protocol.groups",
+    "ListedGroup": "ottla.protocol.group_admin",
     "LogTruncated": "ottla.client.consume.options",
     "NodeDescription": "ottla.client.admin",
     "NotAssigned": "ottla.client.consume.options",

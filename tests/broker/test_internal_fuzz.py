@@ -67,7 +67,7 @@ def introduction(purpose: StreamPurpose, who: PeerIdentity = A, secret: bytes | 
 def stolen_proofs(purpose: StreamPurpose) -> list[bytes]:
     """Return proofs that were valid once, or somewhere else."""
     recorded = introduction(purpose)
-    replay = recorded.handle(acceptance(purpose).hello(recorded.hello()))
+    replay = recorded.respond(acceptance(purpose).hello(recorded.hello()))
     other: StreamPurpose = "control" if purpose != "control" else "replica"
     elsewhere = introduction(other)
     return [
@@ -259,7 +259,7 @@ async def test_a_forming_request_without_a_proof_learns_and_changes_nothing(
     with open_directory(tmp_path / "data", SystemStorage(), CHANCE) as directory:
         desk = BootstrapHandler(directory, ["a:1", "b:1"], SECRET, CHANCE)
         bare = BootstrapHandler(directory, ["a:1", "b:1"], None, CHANCE)
-        before = desk.handle()
+        before = desk.respond()
         hostile = [b"[" * 60_000, b'{"x":' + b"[" * 60_000, b'{"nonce":"\\ud800"}']
         valid = b'{"nonce":"n","asker":"x"}'
         for number in range(examples(1_000, by_day=300)):
@@ -269,7 +269,7 @@ async def test_a_forming_request_without_a_proof_learns_and_changes_nothing(
             assert (await desk.handle(request)).status == 403
             request = make_mocked_request("POST", BOOTSTRAP_PATH, headers={FORMING_PROOF: ""}, payload=body_of(body))
             assert (await bare.handle(request)).status in (200, 400)
-        assert desk.handle() == before
+        assert desk.respond() == before
         assert not desk.asked.is_set()
 
 

@@ -97,7 +97,7 @@ async def test_a_destination_that_recovers_during_the_search_makes_no_dead_lette
 )
 def test_a_blocked_or_closed_index_is_a_fault_of_the_destination(status, kind, raised):
     with pytest.raises(raised):
-        _check(Record("t", b"{}"), {"status": status, "error": {"type": kind, "reason": "no"}})
+        _check(Record("t", b"{}"), {"status": status, "error": {"type": kind, "reason": "no"}}, "t")
 
 
 def test_each_new_failure_is_logged_at_once(caplog):
@@ -109,7 +109,7 @@ def test_each_new_failure_is_logged_at_once(caplog):
     loop = SimulatedLoop(seed=1)
     with pytest.raises(ConfigError):
         loop.run_until_complete(Supervisor("copy", work).run())
-    loop.write_dead_letters()
+    loop.bury()
     assert caplog.messages == [
         "copy failed, and tries again: ValueError: a",
         "copy failed, and tries again: KeyError: 'b'",

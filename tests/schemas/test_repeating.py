@@ -24,6 +24,6 @@ async def test_only_deletions_are_not_repeated(
     async def handle(request: SchemasRequest) -> SchemasResponse:
         return responses.pop(0)
 
-    parts._registrar = SimpleNamespace(answer=handle)  # type: ignore[assignment]
+    parts._registrar = SimpleNamespace(handle=handle)  # type: ignore[assignment]
     request = SchemasRequest(method, ("subjects", "a", "versions"), {}, b"")
     assert [(await parts.handle(request)).status for _ in statuses] == statuses

@@ -132,7 +132,7 @@ async def test_both_addresses_are_registered() -> None:
     both = await opened(kafka_external_listen="127.0.0.1:0", kafka_external_advertise="outside.example:9999")
     found = [(each.name, each.host, each.port) for each in both.listeners]
     assert found == [(KAFKA, "127.0.0.1", both.port), (KAFKA_EXTERNAL, "outside.example", 9999)]
-    await both.door.close()
+    await both.server.close()
 
 
 async def test_a_taken_external_port_is_named_and_the_first_port_is_free_again() -> None:
@@ -143,4 +143,4 @@ async def test_a_taken_external_port_is_named_and_the_first_port_is_free_again()
             await opened(kafka=f"127.0.0.1:{port}", kafka_external_listen=address)
     assert refused.value.setting == "kafka_external_listen"
     alone = await opened(kafka=f"127.0.0.1:{port}")
-    await alone.door.close()
+    await alone.server.close()

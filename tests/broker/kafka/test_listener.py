@@ -49,7 +49,7 @@ async def test_nobody_is_let_in_before_the_node_is_ready() -> None:
     with contextlib.suppress(ConnectionResetError):
         assert await asyncio.wait_for(reader.read(), 30) == b""
     writer.close()
-    await listener.door.close()
+    await listener.server.close()
 
 
 async def test_a_port_that_another_node_has_taken_is_told_though_that_one_is_not_ready_either() -> None:
@@ -57,7 +57,7 @@ async def test_a_port_that_another_node_has_taken_is_told_though_that_one_is_not
     assert listener is not None
     with pytest.raises(KafkaPortTaken):
         await opened(kafka=f"127.0.0.1:{listener.port}")
-    await listener.door.close()
+    await listener.server.close()
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ async def test_who_would_send_remote_clients_to_themselves_is_warned(flags: dict
         listener = await opened(kafka="0.0.0.0:0", **flags)
     assert listener is not None
     assert any(line["event"] == "kafka.advertised.loopback" for line in logs) == warned
-    await listener.door.close()
+    await listener.server.close()
 
 
 @pytest.fixture(scope="module")

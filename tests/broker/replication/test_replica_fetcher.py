@@ -403,15 +403,15 @@ async def test_a_stream_that_cannot_be_closed_ends_the_node_instead_of_replicati
     assert str(await asyncio.wait_for(world.bugs.get(), 10)) == "a bug of ours"
 
 
-@pytest.mark.parametrize("step", ["_question", "_go_on"])
+@pytest.mark.parametrize("step", ["_request", "_go_on"])
 async def test_a_request_that_cannot_be_made_ends_the_stream(world, monkeypatch, step):
     link = await world.link()
     await link.next()
     fetcher = world.fetchers._fetchers[B]
     with monkeypatch.context() as broken:
-        in_short = {"_question": "_continued"} if world.short else {}
+        in_short = {"_request": "_continued"} if world.short else {}
         broken.setattr(ReplicaFetcher, in_short.get(step, step), lambda *_: 1 / 0)
-        if step == "_question":
+        if step == "_request":
             fetcher.follow(world.broker.replica())
         else:
             link.handle(result(error=ErrorCode.UNKNOWN_TOPIC_ID))  # asked about again later

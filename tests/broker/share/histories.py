@@ -104,7 +104,7 @@ class History:
     def take(self, leader):
         self.look(leader)
         batch_end = self.rng.choice([None, lambda offset: offset // 4 * 4 + 4])
-        taken = leader.jobs.take("member", self.rng.randrange(1, 4), batch_end=batch_end)
+        taken = leader.jobs.acquire("member", self.rng.randrange(1, 4), batch_end=batch_end)
         kept = self.rng.randrange(len(taken) + 1) if self.rng.random() < 0.2 else len(taken)
         leader.jobs.unacquire(taken[kept:])
         for each in taken[:kept]:

@@ -28,7 +28,7 @@ def offsets_of(taken):
 )
 def test_a_repeated_word_is_ok_and_another_one_is_not(said: AcknowledgeType, refused: AcknowledgeType) -> None:
     jobs = jobs_with(3)
-    first, second, _ = offsets_of(jobs.take("worker", 3))
+    first, second, _ = offsets_of(jobs.acquire("worker", 3))
     for job in (second, first):  # behind an unfinished job, and at the beginning
         assert [jobs.settle(job, how, 0.0, 0, acquisition=1) for how in (said, said)] == [True, True]
     assert not jobs.settle(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
@@ -37,9 +37,9 @@ def test_a_repeated_word_is_ok_and_another_one_is_not(said: AcknowledgeType, ref
 def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> None:
     jobs = jobs_with(8, ShareLimits(attempts_max=4))
     for acquisition in (1, 2, 3):
-        taken = offsets_of(jobs.take("worker", 8, careful=True))
+        taken = offsets_of(jobs.acquire("worker", 8, careful=True))
         assert [jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, acquisition=acquisition) for job in taken] == [True] * 8
-    (poisoned,) = offsets_of(jobs.take("worker", 8, careful=True))
+    (poisoned,) = offsets_of(jobs.acquire("worker", 8, careful=True))
     assert jobs.settle(poisoned, AcknowledgeType.RETRY, 0.0, 0, acquisition=4)
     assert (jobs.counts["dead"], jobs.count_waiting(Offset(8))) == (1, 7)
 
@@ -47,7 +47,7 @@ def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> 
 def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone() -> None:
     jobs, sizes = jobs_with(20, ShareLimits(lock_s=1.0, attempts_max=5)), []
     for second in range(0, 50, 10):
-        taken = jobs.take("worker", 20)
+        taken = jobs.acquire("worker", 20)
         sizes.append((len(offsets_of(taken)), taken[0].together))
         jobs.begin_locks(taken, second)
         jobs.expire(second + 5, (second + 5) * 1000)
@@ -57,14 +57,14 @@ def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone()
 
 def test_jobs_that_fail_in_a_living_worker_still_come_together() -> None:
     jobs = jobs_with(8)
-    for job in offsets_of(jobs.take("worker", 8)):
+    for job in offsets_of(jobs.acquire("worker", 8)):
         jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, acquisition=1)
-    assert [each.together for each in jobs.take("worker", 8)] == [0] * 8
+    assert [each.together for each in jobs.acquire("worker", 8)] == [0] * 8
 
 
 def test_locks_end_by_the_time_that_passes_and_not_by_the_clock_on_the_wall() -> None:
     jobs = jobs_with(1)
-    taken = jobs.take("worker", 1)
+    taken = jobs.acquire("worker", 1)
     jobs.begin_locks(taken, 0.0)
     jobs.expire(9.0, DAY_MS)
     assert jobs.held == 1
@@ -82,29 +82,29 @@ def test_records_that_replaced_others_are_new_jobs() -> None:
     )
     jobs.restore(StateResult(ErrorCode.NONE, number=7, jobs=kept), Offset(3), 0.0, 0)
     jobs.found(Offset(8), [Offset(offset) for offset in range(jobs.next_to_look_at, 8)], {}, 0)
-    assert offsets_of(jobs.take("worker", 10)) == [3, 4, 5, 6, 7]
+    assert offsets_of(jobs.acquire("worker", 10)) == [3, 4, 5, 6, 7]
     assert not jobs.dying
 
 
 def test_a_worker_may_get_a_few_more_jobs_that_complete_a_batch() -> None:
     jobs = jobs_with(40, ShareLimits(locks_max=30))
     batch_end = lambda offset: Offset(offset // 10 * 10 + 10)  # noqa: E731
-    assert offsets_of(jobs.take("worker", 8, batch_end=batch_end)) == list(range(10))
-    assert offsets_of(jobs.take("worker", 4, batch_end=batch_end)) == [10, 11, 12, 13], "too many would be missing"
-    assert offsets_of(jobs.take("worker", 15, batch_end=batch_end)) == list(range(14, 30))
-    assert jobs.take("worker", 1) == [], "the group allows 30"
+    assert offsets_of(jobs.acquire("worker", 8, batch_end=batch_end)) == list(range(10))
+    assert offsets_of(jobs.acquire("worker", 4, batch_end=batch_end)) == [10, 11, 12, 13], "too many would be missing"
+    assert offsets_of(jobs.acquire("worker", 15, batch_end=batch_end)) == list(range(14, 30))
+    assert jobs.acquire("worker", 1) == [], "the group allows 30"
 
 
 def test_jobs_taken_together_can_be_settled_in_any_parts() -> None:
     jobs = jobs_with(10, ShareLimits(lock_s=10.0))
-    (taken,) = jobs.take("worker", 10)
+    (taken,) = jobs.acquire("worker", 10)
     jobs.begin_locks([taken], 0.0)
     assert jobs.acknowledge(Offset(4), Offset(5), acquisition=1, member="worker")
     assert not jobs.acknowledge(Offset(3), Offset(6), acquisition=1, member="worker"), "some are done already"
     assert not jobs.acknowledge(Offset(0), Offset(1), acquisition=1, member="another")
     assert jobs.settle(Offset(7), AcknowledgeType.RETRY, 0.0, 0, acquisition=1, delay_ms=0)
     jobs.expire(20.0, 20_000)
-    again = jobs.take("another", 10)
+    again = jobs.acquire("another", 10)
     assert offsets_of(again) == [0, 1, 2, 3, 6, 7, 8, 9]
     assert {each.attempt for each in again} == {2}
     assert [(each.first, each.last, each.state) for each in jobs.write().jobs if each.state is StoredState.DONE] == [
@@ -114,9 +114,9 @@ def test_jobs_taken_together_can_be_settled_in_any_parts() -> None:
 
 def test_retention_takes_jobs_from_workers_and_from_those_that_wait() -> None:
     jobs = jobs_with(10)
-    jobs.take("worker", 6)
+    jobs.acquire("worker", 6)
     jobs.trim(Offset(3))
     assert (jobs.start, jobs.held, len(jobs.new)) == (3, 3, 4)
     jobs.trim(Offset(8))
     assert (jobs.start, jobs.held, len(jobs.new)) == (8, 0, 2)
-    assert offsets_of(jobs.take("worker", 9)) == [8, 9]
+    assert offsets_of(jobs.acquire("worker", 9)) == [8, 9]

@@ -13,10 +13,10 @@ from ottla.client.cluster.bulk_loading import without_collector
 NEVER = {"cryptography", "jwt", "pydantic", "re2", "kio", "tomllib", "sqlite3", "xml"}
 OF_COMMANDS = {"typer", "click", "ottla.cli", "uvloop"}
 OF_PEOPLE = {f"ottla.broker.http.{name}" for name in ("records", "groups", "events")}
-OF_KAFKA = {f"ottla.broker.kafka.{name}" for name in ("door", "connection", "view")}
+OF_KAFKA = {f"ottla.broker.kafka.{name}" for name in ("server", "connection", "request_context")}
 OF_COLD_REQUESTS = {
-    *(f"ottla.broker.kafka.requests.{name}" for name in ("groups", "commits", "topics", "configs")),
-    *(f"ottla.broker.kafka.{name}" for name in ("checked_requests", "enforcement", "permissions")),
+    *(f"ottla.broker.kafka.apis.{name}" for name in ("join_group", "offset_commit", "create_topics", "configs")),
+    *(f"ottla.broker.kafka.{name}" for name in ("authorization", "enforcement", "permissions")),
 }
 OF_CLIENTS = {
     f"ottla.client.{name}"

@@ -65,16 +65,16 @@ def test_a_frozen_worker_repeats_nothing_when_it_wakes(servers: LocalCluster, tm
     with workers(servers, tmp_path, 2) as pair:
         until(lambda: len(set(_slots(servers).values())) == 2)
         assert ottla(servers, "apply", str(configuration(tmp_path, "frozen", topic="frozen")), "--yes") == 0
-        place = until(lambda: running_on(pair[0], "frozen"), pair[0].subscription)["frozen"]
+        place = until(lambda: running_on(pair[0], "frozen"), pair[0].said)["frozen"]
         owner, other = sorted(pair, key=lambda worker: not place.endswith(worker.url.rpartition(":")[2]))
         assert owner.process.pid is not None
         frozen = owner.process.pid, starts(tmp_path, "frozen")[0]
         try:
             for pid in frozen:
                 os.kill(pid, signal.SIGSTOP)
-            until(lambda: (running_on(other, "frozen") or {"frozen": place})["frozen"] != place, other.subscription)
+            until(lambda: (running_on(other, "frozen") or {"frozen": place})["frozen"] != place, other.said)
             write(tmp_path, "three")
-            until(lambda: b"three" in values(servers, "frozen"), other.subscription)
+            until(lambda: b"three" in values(servers, "frozen"), other.said)
         finally:
             for pid in frozen:
                 os.kill(pid, signal.SIGCONT)

@@ -37,7 +37,7 @@ def state_is_plain_json(patch: pytest.MonkeyPatch) -> None:
 
 
 def arguments_are_shared(patch: pytest.MonkeyPatch) -> None:
-    for name in ("state.folds", "windows.step"):
+    for name in ("state.steps", "windows.step"):
         module = importlib.import_module(f"ottla.streams.{name}")
         for function in {"copied", "copied_all"}.intersection(vars(module)):
             patch.setattr(module, function, lambda given: given)
