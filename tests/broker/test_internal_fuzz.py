@@ -72,7 +72,7 @@ def stolen_proofs(purpose: StreamPurpose) -> list[bytes]:
     elsewhere = introduction(other)
     return [
         replay,
-        elsewhere.handle(acceptance(other).hello(elsewhere.hello())),
+        elsewhere.respond(acceptance(other).hello(elsewhere.hello())),
         msgspec.msgpack.encode({"type": "proof", "proof": b""}),
         msgspec.msgpack.encode({"type": "welcome"}),
         msgspec.msgpack.encode({"type": "refused", "code": "x" * 1000, "message": "y" * 2000}),
