@@ -1,5 +1,5 @@
-"""Schemas of records: checks their texts, and compares versions. It knows nothing of the other packages.
+"""Schemas of records: validates their texts, and checks the compatibility of versions. It imports no other package.
 
-``avro`` has one module for each step: schema.py reads a text, text.py writes the stored form, and compare.py finds what
-would break readers. compatibility.py applies that to a history of versions.
+Each format has a package whose module ``schema`` implements formats.Format. compatibility.py applies a compatibility
+level to a history of versions, and jobs.py has the operations of a registry.
 """

@@ -1,4 +1,4 @@
-"""The levels of compatibility: which versions a new one is compared with, and in which direction."""
+"""Compatibility levels: which versions a new one is compared with, and in which direction."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar

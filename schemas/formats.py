@@ -17,7 +17,7 @@ class Format(Protocol):
     ) -> StoredSchema:
         """Return the stored form of a schema. With ``normalize``, it does not depend on the order of its parts.
 
-        Without ``strict``, this accepts some old schemas that today's rules refuse. ``level_2``: see jobs.Store.
+        Without ``strict``, this accepts some old schemas that today's rules refuse. ``level_2``: see jobs.Normalize.
         """
 
     def breaks(self, reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:

@@ -1,4 +1,4 @@
-"""A registry's questions about schemas, as values, so that another process can answer them: see subprocess_runner.py."""
+"""A registry's operations on schemas, as messages that another process can execute: see subprocess_runner.py."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -20,7 +20,7 @@ class RegisteredSchema(NamedTuple):
 class Normalize(msgspec.Struct, tag=True, frozen=True):
     """Return the stored form of a schema. See formats.Format.
 
-    With ``level_2``, return the form that a cluster of level 2 stores, and refuse what its nodes cannot read.
+    With ``level_2``, return the form that a cluster at feature level 2 stores, and refuse what its nodes cannot read.
     """
 
     schema: RegisteredSchema
@@ -30,7 +30,7 @@ class Normalize(msgspec.Struct, tag=True, frozen=True):
 
 
 class Compare(msgspec.Struct, tag=True, frozen=True):
-    """Return what breaks between a schema and numbered versions, the newest last. See levels.compare."""
+    """Return what breaks between a schema and numbered versions, the newest last. See compatibility.compare."""
 
     level: str
     lenient: bool
@@ -46,9 +46,9 @@ class Render(msgspec.Struct, tag=True, frozen=True):
 
 
 class FindEquivalent(msgspec.Struct, tag=True, frozen=True):
-    """Return the newest version that says the same in another text, or None.
+    """Return the newest version that is equivalent but has another text, or None.
 
-    An Avro schema may have its references put in, and with ``normalize`` the order of parts does not matter.
+    An Avro schema may have its references inlined, and with ``normalize`` the order of parts does not matter.
     """
 
     schema: RegisteredSchema
@@ -61,7 +61,7 @@ JobResult = StoredSchema | list[CompatibilityResult] | str | int | None
 
 
 def store(job: Normalize) -> StoredSchema:
-    """See Normalize. Raises InvalidSchema."""
+    """Execute a Normalize job. Raises InvalidSchema."""
     form = format_of(job.schema.kind)
     found = form.stored(job.schema.text, normalize=job.normalize, strict=job.strict, level_2=job.level_2)
     try:
@@ -72,7 +72,7 @@ def store(job: Normalize) -> StoredSchema:
 
 
 def find_breaks(job: Compare) -> list[CompatibilityResult]:
-    """See Compare. Raises InvalidSchema."""
+    """Execute a Compare job. Raises InvalidSchema."""
     return list(compare(job.level, job.new, job.versions, _breaks, job.lenient))
 
 
@@ -84,11 +84,12 @@ def _breaks(reader: RegisteredSchema, writer: RegisteredSchema, direction: Direc
 
 
 def show(job: Render) -> str:
-    """See Render. Raises InvalidSchema."""
+    """Execute a Render job. Raises InvalidSchema."""
     return format_of(job.schema.kind).formatted(job.schema.text, job.form)
 
 
-def find_twin(job: FindEquivalent) -> int | None:
+def find_equivalent(job: FindEquivalent) -> int | None:
+    """Execute a FindEquivalent job."""
     kind, text = job.schema
     sought = {text.schema}
     if job.normalize and kind == "AVRO":  # it may have the normal form of level 2
@@ -112,7 +113,7 @@ def _other_texts(known: RegisteredSchema, sought: SchemaText, normalize: bool) -
 
 
 def run_job(job: SchemaJob) -> JobResult:
-    """Do any job in this process. Raises InvalidSchema."""
+    """Execute any job in this process. Raises InvalidSchema."""
     try:
         match job:
             case Normalize():
@@ -122,6 +123,6 @@ def run_job(job: SchemaJob) -> JobResult:
             case Render():
                 return show(job)
             case FindEquivalent():
-                return find_twin(job)
+                return find_equivalent(job)
     except RecursionError as error:
         raise InvalidSchema("the schema is nested too deeply") from error

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class InvalidSchema(ValueError):
-    """A text is no schema. The message names the place and the cause."""
+    """A text is not a valid schema. The message has the location and the cause."""
 
 
 DEADLINE: ContextVar[Callable[[], None] | None] = ContextVar("deadline", default=None)
@@ -50,7 +50,7 @@ class Direction(NamedTuple):
     lenient: bool = False
 
     def changed(self, reader: str, writer: str) -> str:
-        """Say what something was and what it is now."""
+        """Describe a change from the old value to the new one."""
         old, new = (writer, reader) if self.reads_old else (reader, writer)
         return f"was {old} and is {new} now"
 
@@ -60,7 +60,7 @@ READS_OLD = Direction()
 
 
 class Break(NamedTuple):
-    """Something in a new version that would break programs.
+    """An incompatibility: a change in a new version that would break programs.
 
     ``location`` is a field such as ``Order.price``, ``what`` continues the sentence that it begins, and ``hint`` is the
     remedy.

@@ -1,5 +1,4 @@
-"""Does jobs with large schemas in a short process: ``python -m ottla.schemas.subprocess_runner``, with the job on
-standard input.
+"""Runs jobs with large schemas in a short-lived subprocess, which reads the job from standard input.
 
 Python runs one thread at a time. So a schema that takes a second to check would slow down everything else that this
 process does, even if another thread checked it.
@@ -18,19 +17,19 @@ from .model import DEADLINE, InvalidSchema
 LARGE = 32 << 10
 """Characters. To start a process takes as long as to check an Avro schema of this size."""
 JSON_SLOWER = 10
-"""How much longer each character of a JSON Schema takes that is registered: jsonschema looks at every part of it."""
+"""How much longer each character of a JSON Schema takes that is registered: jsonschema validates every part of it."""
 TIMEOUT_S = 6.0
 
 
 class _Response(msgspec.Struct):
-    """``problem`` is the message of a InvalidSchema."""
+    """The output of the subprocess. ``problem`` is the message of an InvalidSchema."""
 
     done: msgspec.Raw = msgspec.Raw(b"null")
     problem: str | None = None
 
 
 def run_here_or_in_subprocess(job: SchemaJob, response: Any) -> Any:
-    """Do a job, and wait for it. ``response`` is the type of what it returns. Raises InvalidSchema."""
+    """Run a job, and wait for it. ``response`` is the type of what it returns. Raises InvalidSchema."""
     return _do_here(job) if _size(job) < LARGE else _run_in_subprocess(job, response)
 
 
@@ -76,7 +75,7 @@ def _run_in_subprocess(job: SchemaJob, response: Any) -> Any:
 
 
 def main() -> None:
-    """Do the job on standard input."""
+    """Run the job on standard input."""
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=SchemaJob)
     try:
         response = _Response(msgspec.Raw(msgspec.json.encode(run_job(job))))

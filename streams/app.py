@@ -1,4 +1,4 @@
-"""An application: what it reads, does and writes. Describing it starts nothing."""
+"""An application: its topology and settings, as a StreamsBuilder with its configuration. Defining it starts nothing."""
 
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -41,7 +41,7 @@ is_loading: ContextVar[bool] = ContextVar("is_loading", default=False)
 
 
 class _Default(float):
-    """A default that can be told from the same number in a program."""
+    """A default value that can be distinguished from the same number given explicitly."""
 
 
 DEFAULT_IDLE = _Default(MARGIN_MS / 1000)
@@ -57,19 +57,20 @@ class EventTimeOptions(TypedDict, Generic[V], total=False):
 class App(Queries):
     """An application with a name, which is also its consumer group.
 
-    ``on_error`` says what happens to a record for which a function raises an error: "stop" the worker, "skip" it, or
-    send it to the topic ``dlq.streams-NAME`` ("dead_letter"). A function may choose one of these.
+    ``on_error`` determines what happens to a record for which a function raises an error: "stop" the worker, "skip" it,
+    or send it to the topic ``dlq.streams-NAME`` ("dead_letter"). A function may choose one of these.
 
     Windows end when the watermark has passed them. That of a live input partition that is silent for ten seconds
-    follows the wall clock; that of history stands still. With ``idle``, every partition that is silent for so long
-    follows the clock. With ``wall_clock=False`` none does, and ``idle`` lets it follow the newest record of the others.
+    follows the wall clock; that of historical data stands still. With ``idle``, every partition that is silent for so
+    long follows the clock. With ``wall_clock=False`` none does, and ``idle`` lets it follow the newest record of the
+    others.
 
     After a crash, the last records may be handled again if the application has no stores. The ``guarantee``
     "exactly_once" prevents that: outputs and read positions are then committed in transactions, as with stores.
 
     Stores are files, of which each worker keeps about ``memory_bytes`` in memory. With ``store="memory"`` they have no
-    files, and must fit into memory. With ``standbys``, so many other workers copy the stores of each task, so that it
-    goes on without delay if its worker dies.
+    files, and must fit into memory. With ``standbys``, that many other workers keep standby replicas of each task's
+    stores, so that it resumes without delay if its worker dies.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ class App(Queries):
 
     @property
     def dead_letters(self) -> str:
-        """The topic of the records that no function could handle."""
+        """The dead-letter topic, for records that a function could not handle."""
         return f"dlq.streams-{self.name}"
 
     @property

@@ -1,4 +1,4 @@
-"""The names of applications, topics and stores."""
+"""Validation of the DSL's arguments: names of applications, topics and stores, and durations."""
 
 import re
 from datetime import timedelta
@@ -10,13 +10,9 @@ _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 
 def check_name(what: str, given: object) -> None:
-    """Check that a topic can have this name, or one that is made of it. Raises ConfigError."""
+    """Check that this is a valid topic name, or a valid part of one. Raises ConfigError."""
     if not isinstance(given, str) or not _NAME.fullmatch(given) or given in (".", ".."):
         raise ConfigError(f"{what} is {given!r:.100}.", hint="Use letters of ASCII, digits, '.', '_' and '-'.")
-
-
-# --- durations --------------------------------------------------------------------------------------------------------
-# Durations of an application's description, in milliseconds.
 
 
 def duration_ms(name: str, given: Duration) -> int:

@@ -1,4 +1,4 @@
-"""The ways to treat records that an application's functions cannot handle."""
+"""The errors of stream processing, and the policies for records that a function cannot handle."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -27,7 +27,7 @@ class StepFailed(OttlaError):
             f"{step} failed for the record {record.topic}-{record.partition} at offset {record.offset}: "
             f"{type(error).__name__}: {error}".rstrip(".: ")
             + ".",
-            hint='Correct the function, or go on without such records: on_error="skip" or "dead_letter".',
+            hint='Correct the function, or skip such records: on_error="skip" or "dead_letter".',
         )
         self.step, self.topic, self.partition, self.offset = step, record.topic, record.partition, record.offset
 
@@ -45,20 +45,20 @@ class StateTooLarge(ValueError):
 
 
 class StoreUnreadable(OttlaError):
-    """A store has a key or value that its present type cannot decode. The worker stops, whatever ``on_error`` says."""
+    """A store has a key or value that its current type cannot decode. The worker stops, regardless of ``on_error``."""
 
     code = "OTTLA-STORE-UNREADABLE"
 
     def __init__(self, store: str, what: str, error: Exception) -> None:
         super().__init__(
             f"{what} in the store {store} cannot be decoded: {error}".rstrip(".: ") + ".",
-            hint="Go back to the type that wrote it, give the store a new name, or begin anew: ottla streams reset",
+            hint="Go back to the type that wrote it, give the store a new name, or start over: ottla streams reset",
         )
         self.store = store
 
 
 class SharedValueChanged(OttlaError):
-    """In a test, a branch has changed a value in place that other branches get, too, as it cannot be copied."""
+    """In a test, a branch has mutated a value that it shares with other branches because it cannot be copied."""
 
     code = "OTTLA-SHARED-VALUE-CHANGED"
 

@@ -36,7 +36,7 @@ class Window(NamedTuple):
 class Record(NamedTuple, Generic[K, V]):
     """A whole record, for functions that need more than its value.
 
-    ``topic``, ``partition`` and ``offset`` say which input record it was made from.
+    ``topic``, ``partition`` and ``offset`` identify the input record that it derives from.
     """
 
     key: K
@@ -85,7 +85,7 @@ class InputBatch(NamedTuple):
 
     @property
     def topic_partition(self) -> TopicPartitionKey:
-        """The partition of the records."""
+        """The topic and partition of the records."""
         return self.topic, self.partition
 
     def part(self, begin: int, end: int | None = None) -> "InputBatch":
@@ -131,8 +131,8 @@ class TimedBatch(InputBatch):
 class Rows(NamedTuple):
     """Records between two steps, as columns of equal length.
 
-    A step calls its function for a whole column, which takes a fraction of the time of a loop. ``indices`` says from
-    which record of ``batch`` each row was made.
+    A step calls its function for a whole column, which takes a fraction of the time of a loop. ``indices`` has for each
+    row the index of its input record in ``batch``.
     """
 
     keys: Sequence[Any]
@@ -151,19 +151,19 @@ class Rows(NamedTuple):
         return Rows._make((*(column[:count] for column in self[:5]), self.batch))
 
     def part(self, begin: int, end: int) -> "Rows":
-        """Return the rows from one place to another."""
+        """Return the rows from one position to another."""
         keys, values, times, headers, indices, batch = self
         return Rows(keys[begin:end], values[begin:end], times[begin:end], headers[begin:end], indices[begin:end], batch)
 
     def without(self, positions: Sequence[int]) -> "Rows":
-        """Return all rows except those at these places."""
+        """Return all rows except those at these positions."""
         kept = [True] * len(self.values)
         for place in positions:
             kept[place] = False
         return self.only(kept)
 
     def origin(self, position: int) -> InputRecordOrigin:
-        """Return the input record from which a row was made."""
+        """Return the input record from which a row derives."""
         return self.batch.record(self.indices[position])
 
     def records(self) -> list[Record[Any, Any]]:
@@ -192,7 +192,7 @@ def rows_of(batch: InputBatch) -> Rows:
 def synthetic_rows(
     source: str, keys: Sequence[Any], values: Sequence[Any], times: Sequence[int], headers: Sequence[Headers]
 ) -> Rows:
-    """Return rows that were made from no single input record, for example results of windows.
+    """Return rows that derive from no single input record, for example results of windows.
 
     If a later step fails for one of them, the error names ``source`` instead of a topic.
     """

@@ -6,7 +6,7 @@
         world.advance("1m")
         assert world.read("bills") == [("ann", Bill(5))]
 
-Asynchronous functions run, too. Where they sleep, virtual time passes at once; so replace what they ask of the network.
+Asynchronous functions run, too. Where they sleep, virtual time passes at once; so mock their network calls.
 """
 
 import asyncio
@@ -52,11 +52,13 @@ SETTINGS = {
 
 
 class World:
-    """An application with its topics. Use it as a context manager. ``seed`` decides in which order things happen.
+    """A test driver for an application, as Kafka Streams' TopologyTestDriver.
+
+    Use it as a context manager. ``seed`` decides in which order things happen.
 
     Each topic has ``partitions`` partitions, and ``workers`` share the tasks. One read returns up to ``batch`` records.
     The clock begins at ``start``. ``topics`` has settings by topic, of those in SETTINGS; the others are the defaults
-    of a cluster. ``storages`` returns the places for the stores of the tasks. If a step fails, the next call raises
+    of a cluster. ``storages`` returns the storage for the stores of the tasks. If a step fails, the next call raises
     StepFailed.
     """
 

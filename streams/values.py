@@ -138,7 +138,7 @@ def is_same(one: Any, other: Any, fields_set: bool = True) -> bool:
         if fields_set and one.model_fields_set != other.model_fields_set:
             return False
         return all(is_same(getattr(one, name), getattr(other, name), fields_set) for name in MODEL_PARTS[:3])
-    # Objects without an equality of their own, such as a lock that __post_init__ has made, have nothing to compare.
+    # Objects without an equality of their own, such as a lock that __post_init__ has created, have nothing to compare.
     return bool(one == other) or (kind.__eq__ is object.__eq__ and not isinstance(one, enum.Enum))
 
 

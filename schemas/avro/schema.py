@@ -1,4 +1,4 @@
-"""Avro among the other kinds of schemas. formats.Format describes the functions."""
+"""Avro schemas: the parser, the stored text, and schema resolution. The module implements formats.Format."""
 
 import json
 import math
@@ -11,7 +11,6 @@ from typing import Any
 from ..model import READS_OLD, Break, Direction, InvalidSchema, SchemaText, StoredSchema, check_deadline
 
 # --- types ------------------------------------------------------------------------------------------------------------
-# The parts of an Avro schema.
 
 PRIMITIVES = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 NAMED = ("record", "error", "enum", "fixed")
@@ -19,7 +18,7 @@ NAMED = ("record", "error", "enum", "fixed")
 
 @dataclass(slots=True, eq=False)
 class AvroField:
-    """A field of a record. ``has_default`` tells a default of null from none."""
+    """A field of a record. ``has_default`` distinguishes a default of null from none."""
 
     name: str
     type: "Type"
@@ -40,7 +39,7 @@ class Type:
     namespace: str = ""
     doc: str | None = None
     aliases: tuple[str, ...] = ()
-    """Whole names."""
+    """Full names."""
     fields: list[AvroField] = field(default_factory=list)
     symbols: tuple[str, ...] = ()
     default: str | None = None
@@ -56,7 +55,7 @@ class Type:
         return f"{self.namespace}.{self.name}" if self.namespace else self.name or self.kind
 
 
-# --- parse ------------------------------------------------------------------------------------------------------------
+# --- parsing ----------------------------------------------------------------------------------------------------------
 # Reads the text of an Avro schema, with the checks of Avro's Java library.
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\Z", re.ASCII)
@@ -77,7 +76,7 @@ def parse(text: str, references: Iterable[str] = (), *, strict: bool = True) -> 
 
 
 def parse_all(text: str, references: Iterable[str], *, strict: bool = True) -> tuple[Type, frozenset[str]]:
-    """Return the type as ``parse`` does, and the whole names that the references define."""
+    """Return the type as ``parse`` does, and the full names that the references define."""
     try:
         reader = _Reader(strict)
         for reference in references:
@@ -107,7 +106,7 @@ def _json(text: str) -> Any:
 
 
 class _Reader:
-    """Knows the named types that were read so far."""
+    """The parser. It keeps the named types that were read so far."""
 
     def __init__(self, strict: bool) -> None:
         self.known: dict[str, Type] = {}
@@ -279,12 +278,12 @@ def _short(value: Any) -> str:
     return text if len(text) <= 60 else f"{text[:60]}..."
 
 
-# --- text -------------------------------------------------------------------------------------------------------------
+# --- the stored text --------------------------------------------------------------------------------------------------
 # Writes an Avro schema as Java's ``Schema.toString()`` does, since equal texts are one schema with one id.
 
 
 def to_text(kind: Type, defined: Iterable[str] = (), *, normalize: bool = False, nested: bool = True) -> str:
-    """Return the text that a registry stores. Types whose whole names are ``defined`` elsewhere stand in it by name.
+    """Return the text that a registry stores. Types whose full names are ``defined`` elsewhere appear by name only.
 
     With ``normalize``, the attributes that Avro does not know are sorted; with ``nested`` also the objects in them.
     """
@@ -292,7 +291,7 @@ def to_text(kind: Type, defined: Iterable[str] = (), *, normalize: bool = False,
 
 
 class _Writer:
-    """Knows the named types that were written so far: each definition stands in the text once."""
+    """The printer. It keeps the named types that were written so far, so that each is defined once."""
 
     def __init__(self, defined: Iterable[str], normalize: bool, nested: bool) -> None:
         self._written = set(defined)
@@ -354,7 +353,7 @@ class _Writer:
         return dict(sorted(attributes.items())) if self._normalize else attributes
 
 
-# --- compare ----------------------------------------------------------------------------------------------------------
+# --- schema resolution ------------------------------------------------------------------------------------------------
 # Finds what a reader's schema could not read of a writer's, by Avro's rules for schema resolution.
 
 _WIDER = {
@@ -364,7 +363,7 @@ _WIDER = {
     "bytes": ("string",),
     "string": ("bytes",),
 }
-"""The types of a writer that a reader with another type understands."""
+"""Type promotions: the types of a writer that a reader with another type can read."""
 _OTHER_FIELD = "Add a field with another name, and keep this one."
 
 
@@ -455,16 +454,18 @@ class _Comparison:
                 yield Break(location, "was removed, and older programs have no default for it", "Keep it.")
 
 
-# --- schema -----------------------------------------------------------------------------------------------------------
+# --- formats.Format ---------------------------------------------------------------------------------------------------
 
 
 def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
+    """Validate a schema, and return its stored form. Raises InvalidSchema."""
     kind, defined = _parsed(text, strict)
     written = to_text(kind, defined, normalize=normalize, nested=not level_2)
     return StoredSchema(written, written)
 
 
 def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:
+    """Return the incompatibilities that keep ``reader`` from reading what ``writer`` wrote."""
     return type_breaks(_parsed(reader, False)[0], _parsed(writer, False)[0], direction)
 
 

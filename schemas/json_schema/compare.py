@@ -1,6 +1,6 @@
 """Finds values that a writer's schema allows and a reader's schema refuses.
 
-The comparison is careful: if it cannot prove that a reader accepts everything, the schemas do not fit together.
+The comparison is conservative: if it cannot prove that a reader accepts everything, the schemas are incompatible.
 """
 
 import json
@@ -55,7 +55,7 @@ class _Comparison:
 
     def find(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         for part in followed(reader):
-            if part.schema is False:  # reported at every place
+            if part.schema is False:  # reported at every location
                 yield from self._cases(part, writer, location)
             elif not is_alias(part) and not writer.is_impossible and not self._is_among(part, writer):
                 yield from self._once((id(part.schema), writer.key, False), self._cases(part, writer, location))

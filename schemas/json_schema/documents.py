@@ -12,7 +12,7 @@ from urllib.parse import unquote, urljoin
 from ..model import InvalidSchema, SchemaText
 
 META = ("http://json-schema.org/", "https://json-schema.org/")
-"""How the addresses of JSON Schema's own schemas begin. Every schema fits them."""
+"""The URI prefix of JSON Schema's metaschemas. Every schema is valid against them."""
 NO_SCHEMAS = ("enum", "const", "default", "examples")
 OF_SCHEMAS = ("properties", "patternProperties", "definitions", "$defs", "dependencies", "dependentSchemas")
 """Attributes whose values have a schema for each name."""

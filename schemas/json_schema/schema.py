@@ -1,4 +1,4 @@
-"""JSON Schema among the other kinds of schemas. formats.Format describes the functions."""
+"""The implementation of formats.Format for JSON Schema."""
 
 import json
 from functools import lru_cache
@@ -9,6 +9,7 @@ from .documents import SchemaDocument, loaded, read
 
 
 def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
+    """Validate a schema, and return its stored form. Raises InvalidSchema."""
     if strict:
         _read(text, strict)
     written = json.dumps(loaded(text.schema), ensure_ascii=False, separators=(",", ":"), sort_keys=normalize)
@@ -16,6 +17,7 @@ def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, le
 
 
 def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:
+    """Return the incompatibilities that keep ``reader`` from reading what ``writer`` wrote."""
     return breaks_between(_read(reader, False), _read(writer, False), direction)
 
 

@@ -1,4 +1,4 @@
-"""Says whether JSON values fit a JSON Schema. Nothing is fetched from anywhere."""
+"""Validates JSON values against a JSON Schema. Nothing is fetched from anywhere."""
 
 import re
 import sys
@@ -18,7 +18,7 @@ _CATEGORIES = {
 
 
 def value_checker(text: SchemaText) -> Callable[[Any], str]:
-    """Return the function that says what is wrong with a value, or "". Raises SchemaInvalid."""
+    """Return a function that returns the validation error of a value, or "". Raises InvalidSchema."""
     from jsonschema.exceptions import best_match
     from jsonschema.validators import Draft7Validator, validator_for
     from referencing import Registry, Resource

@@ -1,4 +1,4 @@
-"""Statements of a writer's schemas about a value. Several may apply to it at the same time, because of ``allOf``."""
+"""The constraints of a writer's schemas on a value. Several may apply to it at the same time, because of ``allOf``."""
 
 from collections.abc import Iterable, Iterator
 from fractions import Fraction
@@ -11,7 +11,7 @@ from .documents import ANNOTATIONS, SchemaNode
 TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 """``number`` stands for the numbers that are not whole."""
 ALTERNATIVES_MAX = 500
-"""Combinations of alternatives that are told apart, beyond those of the longest list."""
+"""Combinations of alternatives that are distinguished, beyond those of the longest list."""
 PATTERN_BYTES_MAX = 1 << 20
 _OF_VALUES = {type(None): "null", bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}
 
@@ -162,7 +162,7 @@ def rest_of(part: SchemaNode) -> SchemaNode:
 
 
 def item_of(part: SchemaNode, number: int | None) -> SchemaNode:
-    """Return the schema of an item: the one at this place, or that of the others."""
+    """Return the schema of an item: the one at this index, or that of the others."""
     rest = part.schema.get("unevaluatedItems")
     if not isinstance(rest, dict | bool) or part.schema.keys() & {"allOf", "anyOf", "oneOf", "$ref", "if", "contains"}:
         rest = True

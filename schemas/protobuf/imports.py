@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ..model import InvalidSchema
 
-# --- confluent files --------------------------------------------------------------------------------------------------
+# --- Confluent's files ------------------------------------------------------------------------------------------------
 # The files that clients of Confluent's registry import without a reference.
 #
 # The texts are our own. Names and numbers are those of the descriptors that Confluent's Python client has.
@@ -62,7 +62,7 @@ CONFLUENT_FILES = {
 # --- imports ----------------------------------------------------------------------------------------------------------
 
 OF_GOOGLE = {"google/protobuf/": "grpcio-tools", "google/type/": "googleapis-common-protos"}
-"""How the names of Google's files begin, and the distributions that have them."""
+"""The name prefixes of Google's files, and the distributions that have them."""
 TOKEN = re.compile(
     r"""//[^\n]*|/\*.*?\*/|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'|[A-Za-z_][A-Za-z0-9_]*|[^\s]""", re.DOTALL
 )

@@ -1,4 +1,4 @@
-"""Writes a descriptor as the text of a .proto file. protoc makes the same descriptor of it."""
+"""Writes a descriptor as the text of a .proto file. protoc compiles it to the same descriptor."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -27,7 +27,7 @@ from ..model import InvalidSchema
 
 
 class OptionPrinter:
-    """Knows the options that files define. Each of them stands behind those that it imports. Raises InvalidSchema."""
+    """Prints options, also custom ones. Each file comes after those that it imports. Raises InvalidSchema."""
 
     def __init__(self, files: Iterable[FileDescriptorProto]) -> None:
         self._pool = DescriptorPool()
@@ -256,7 +256,7 @@ def _range(first: int, end: int, last: int) -> str:
 
 
 def _visibility(owner: Any) -> str:
-    """Return the word of edition 2024 that says whether other files may use a type."""
+    """Return the keyword of edition 2024 that determines whether other files may use a type."""
     return {1: "local ", 2: "export "}.get(getattr(owner, "visibility", 0), "")
 
 

@@ -1,4 +1,4 @@
-"""Protobuf among the other kinds of schemas. formats.Format describes the functions."""
+"""The implementation of formats.Format for Protobuf."""
 
 import base64
 import re
@@ -30,6 +30,7 @@ def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, le
 
 
 def breaks(reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:
+    """Return the incompatibilities that keep ``reader`` from reading what ``writer`` wrote."""
     return breaks_between(_compiled(reader).files, _compiled(writer).files, direction)
 
 

@@ -1,1 +1,1 @@
-"""The DSL: streams, tables, joins and windows, which describe the graph of an application."""
+"""The DSL: streams, tables, joins and windows, which build the topology of an application."""

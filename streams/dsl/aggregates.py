@@ -1,4 +1,4 @@
-"""The figures that ``agg`` can calculate from the values of a key: numbers of them, sums, extremes and others.
+"""The aggregate functions of ``agg`` over the values of a key: counts, sums, extremes and others.
 
 Each takes a field of the values, or a function of a value: ``Sum("amount")``, ``Max(len)``. The default is the value.
 As in PostgreSQL, Sum, Mean, Min, Max and Top ignore None, and NaN is larger than every number.
@@ -24,7 +24,7 @@ from ..state.tagged import INT_END, Tagged
 from ..values import copied, copied_all, is_immutable
 
 NUMBER_BYTES = 32
-"""The most that a number, or the frame around a figure's state, needs in a store."""
+"""An upper bound for the stored size of a number, or of the framing around an aggregate's state."""
 _NUMBERS = int, float
 _WRITTEN_AS_TEXT = Decimal, date, time, timedelta, UUID, bytes
 
@@ -32,7 +32,7 @@ Field = str | Callable[[Any], Any] | None
 
 
 class Aggregate(ABC):
-    """One figure of an ``agg``. Its methods change neither states nor values in place."""
+    """An aggregate function for ``agg``. Its methods change neither states nor values in place."""
 
     initial: Any = None
 
@@ -42,7 +42,7 @@ class Aggregate(ABC):
         self._field = field
 
     def of(self, value: Any) -> Any:
-        """Return what the figure is calculated from."""
+        """Return the input of the aggregate for a value."""
         field = self._field
         if field is None:
             return value
@@ -59,11 +59,11 @@ class Aggregate(ABC):
         """Return the state for the values of both. ``other`` is the later one."""
 
     def result(self, state: Any) -> Any:
-        """Return the figure."""
+        """Return the aggregate."""
         return state
 
     def packed(self, state: Any) -> Any:
-        """Return a state as the store has it. Lists take less room than tuples."""
+        """Return the stored form of a state. Lists take less space than tuples."""
         return state
 
     def unpacked(self, packed: Any) -> Any:
@@ -172,7 +172,7 @@ class Mean(Aggregate):
 
 
 class _Chosen(Aggregate):
-    """One of the values."""
+    """An aggregate that selects one of the values."""
 
     def add(self, state: Any, value: Any) -> Any:
         found = self.of(value)
@@ -348,7 +348,7 @@ class Top(Aggregate):
         self._ties = ties
 
     def largest(self, ranked: Sequence[tuple[Any, Any]]) -> tuple[tuple[Any, Any], ...]:
-        """Return those pairs of rank and value that the figure keeps. A rank of None is left out."""
+        """Return those pairs of rank and value that the aggregate keeps. A rank of None is left out."""
         found = [pair for pair in ranked if pair[0] is not None]
         found.sort(key=lambda pair: _rank(pair[0]), reverse=True)  # keeps the order of equal ones
         rest = found[self._n :] if self._ties else []
@@ -367,12 +367,12 @@ class Top(Aggregate):
 
 
 def aggregates_fold(aggregates: Mapping[str, Aggregate]) -> Fold:
-    """Return the fold whose results are dictionaries with these figures. Raises ConfigError."""
+    """Return the fold whose results are dictionaries with these aggregates. Raises ConfigError."""
     for name, aggregate in aggregates.items():
         if not isinstance(aggregate, Aggregate):
             raise ConfigError(f"{name} is {aggregate!r:.100}.", hint=f"Write {name}=Count(), for example.")
     if not aggregates:
-        raise ConfigError("agg needs at least one figure.", hint="Write agg(name, n=Count()).")
+        raise ConfigError("agg needs at least one aggregate.", hint="Write agg(name, n=Count()).")
     functions = tuple(aggregates.values())
     start = tuple(function.initial for function in functions)
 

@@ -1,7 +1,7 @@
-"""The description of an application: which steps its records pass. Nothing runs here.
+"""The topology of an application: its steps (Kafka Streams' processors), stores and topics. Nothing runs here.
 
-Topics whose records meet in a store form a unit. A task runs the steps of one unit for one partition number, so all
-topics of a unit have equally many partitions.
+Topics whose records reach a common store form a subtopology. A task runs the steps of one subtopology for one partition
+number, so all topics of a subtopology must be co-partitioned: they have equally many partitions.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -24,14 +24,14 @@ from ..steps.source import SourceStep
 from ..steps.step import Step, TaskContext
 
 REPARTITION_SUFFIX = "-repartition"
-"""Ends the name of a topic that brings records with new keys to the partition of their key."""
+"""The suffix of a repartition topic, which moves records with new keys to the partition of their key."""
 PENDING = "-pending"
-"""Ends the name of the store for those of its records that wait for their turn."""
+"""The suffix of the store that buffers a repartition topic's records until they can be merged in order."""
 
 
 @dataclass(eq=False, slots=True)
 class TopologyNode:
-    """A step of the description. ``make`` creates the step for one task. ``target`` is the topic that it writes to."""
+    """A node of the topology. ``make`` creates its step for one task. ``target`` is the topic that it writes to."""
 
     name: str
     make: Callable[[str, TaskContext], Step]
@@ -47,12 +47,12 @@ class SourceNode(TopologyNode):
 
 
 class Topology:
-    """All steps and stores of an application.
+    """The topology: all steps and stores of an application.
 
-    ``repartition_topics`` are topics that bring records with new keys to the partition of their key. The records of
-    ``tables`` come before others of the same time. ``global_tables`` has the tables of which each worker has all
-    partitions. ``follows_time`` is set if a step depends on event time. ``ordered`` has the passages whose records are
-    merged in the order of event time, each with the store for those that wait.
+    ``repartition_topics`` move records with new keys to the partition of their key. The records of ``tables`` come
+    before others of the same time. ``global_tables`` are read in full by each worker. ``follows_time`` is set if a step
+    depends on event time. ``ordered`` has the repartition topics whose records are merged in event-time order, each
+    with the store that buffers them.
     """
 
     def __init__(self, app: str) -> None:
@@ -61,7 +61,7 @@ class Topology:
         self.repartition_topics: list[str] = []
         self.ordered: dict[str, StoreSpec] = {}
         self.stores: dict[str, StoreSpec] = {}
-        self.changelogs: dict[str, str] = {}  # a topic whose records use a store, by the store's own topic
+        self.changelogs: dict[str, str] = {}  # by changelog: a topic whose records use the store
         self.formats: dict[str, tuple[str, ...]] = {}  # of the keys and values, by internal topic
         self.tables: set[str] = set()
         self.global_tables: dict[str, GlobalTableSpec] = {}
@@ -70,10 +70,10 @@ class Topology:
         self.disorder_ms = 0  # the largest of all inputs
         self._expiries: dict[str, TopologyNode] = {}  # the steps that delete expired entries, by store
         self._names: set[str] = set()
-        self._joined: dict[str, str] = {}  # leads from each topic of a unit but one to another
+        self._joined: dict[str, str] = {}  # union-find: the parent of each topic of a subtopology, except its root
 
     def name(self, wanted: str) -> str:
-        """Return a name for a step that no other has. Errors, metrics and dead letters show it."""
+        """Return a unique name for a step. Errors, metrics and dead letters show it."""
         name, number = wanted, 1
         while name in self._names:
             number += 1
@@ -127,7 +127,7 @@ class Topology:
         return self.stores[name]
 
     def connect_store(self, spec: StoreSpec, topic: str) -> None:
-        """Note that the records of a topic use a store."""
+        """Connect a store to the subtopology of a topic."""
         self.join(self.changelogs.setdefault(spec.changelog, topic), topic)
         if spec.ttl_ms:
             self.connect_store(spec.write_times, topic)
@@ -138,13 +138,13 @@ class Topology:
 
     @property
     def has_state(self) -> bool:
-        """Whether tasks have more than the records that they are handling."""
+        """Whether the topology has stores or global tables."""
         return bool(self.stores or self.global_tables)
 
     # --- event time --------------------------------------------------------------------------------------------------
 
     def order(self, topic: str) -> None:
-        """Note that the order of a topic's records matters, if it is a passage."""
+        """Note that the order of a topic's records matters, if it is a repartition topic."""
         if topic in self.repartition_topics and topic not in self.ordered:
             name = topic.removeprefix(f"{self.app}-").removesuffix(REPARTITION_SUFFIX) + PENDING
             self.ordered[topic] = self.add_store(name, None, None, keeps_times=True, meaning="records that wait")
@@ -163,7 +163,7 @@ class Topology:
 
     @property
     def cyclic(self) -> frozenset[str]:
-        """The passages that get results of the tasks which read them."""
+        """The repartition topics that get results of the tasks which read them."""
         return frozenset(
             topic
             for topic in self.repartition_topics
@@ -180,7 +180,7 @@ class Topology:
 
     @property
     def partners(self) -> dict[str, frozenset[str]]:
-        """For each input whose watermark may hold back others, the inputs whose records meet with its own."""
+        """For each input whose watermark may hold back others, the inputs whose records are combined with its own."""
         subtopologies = self.subtopologies
         groups = [
             {self.subtopology_of(topic), *self._subtopologies_upstream(topic)} for topic in self.repartition_topics
@@ -207,10 +207,10 @@ class Topology:
                     found.setdefault(topic, frozenset({topic}))
         return found
 
-    # --- units -------------------------------------------------------------------------------------------------------
+    # --- subtopologies ------------------------------------------------------------------------------------------------
 
     def join(self, one: str, other: str) -> None:
-        """Put two topics into one unit, because their records meet."""
+        """Put two topics into one subtopology, because their records are joined."""
         first, second = sorted((self.subtopology_of(one), self.subtopology_of(other)))
         if first != second:
             self._joined[second] = first
@@ -218,21 +218,21 @@ class Topology:
             self.order(other)
 
     def subtopology_of(self, topic: str) -> str:
-        """Return the name of a topic's unit, which is its first topic."""
+        """Return the name of a topic's subtopology, which is its first topic."""
         while topic in self._joined:
             topic = self._joined[topic]
         return topic
 
     @property
     def subtopologies(self) -> dict[str, list[str]]:
-        """The topics of each unit, tables first."""
+        """The topics of each subtopology, tables first."""
         found: dict[str, list[str]] = {}
         for topic in sorted(self.topics, key=lambda topic: (topic not in self.tables, topic)):
             found.setdefault(self.subtopology_of(topic), []).append(topic)
         return found
 
     def subtopologies_before(self, topic: str) -> set[str]:
-        """Return the units whose tasks write to a topic."""
+        """Return the subtopologies whose tasks write to a topic."""
         return {
             self.subtopology_of(source.topic)
             for source in self.sources
@@ -246,11 +246,11 @@ class Topology:
 
     @property
     def outputs(self) -> list[str]:
-        """The topics that the application writes to for others."""
+        """The output topics, without internal ones."""
         return sorted({target for subtopology in self.subtopologies for target in self.outputs_of(subtopology)})
 
     def outputs_of(self, subtopology: str) -> set[str]:
-        """Return the topics that the tasks of a unit write to for others."""
+        """Return the output topics of a subtopology, without internal ones."""
         sources = (source for source in self.sources if self.subtopology_of(source.topic) == subtopology)
         return {node.target for source in sources for node in _behind(source) if node.target} - set(
             self.repartition_topics
@@ -259,7 +259,7 @@ class Topology:
     def steps_for(
         self, subtopology: str, context: TaskContext, only: str | None = None
     ) -> tuple[dict[str, list[SourceStep]], list[Step]]:
-        """Create the steps of a unit for one task. Returns the first steps by topic, and all of them.
+        """Create the steps of a subtopology for one task. Returns the first steps by topic, and all of them.
 
         With the name of a step as ``only``, records reach that step and those behind it, but no other branches.
         """
@@ -308,13 +308,15 @@ def _lines(nodes: Iterable[TopologyNode], indent: str) -> Iterator[str]:
 
 
 # --- resources --------------------------------------------------------------------------------------------------------
-# Things that functions of an application share, such as an HTTP session: opened and closed with each worker.
 
 T = TypeVar("T")
 
 
 class Resource(Generic[T]):
-    """One thing that each worker opens. Calling it returns the open one."""
+    """An object that an application's functions share, such as an HTTP session. Each worker opens and closes its own.
+
+    Calling it returns the open object.
+    """
 
     def __init__(self, make: Callable[[], AbstractAsyncContextManager[T]], name: str) -> None:
         self.make = make

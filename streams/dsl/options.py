@@ -116,7 +116,7 @@ class StreamTypes(NamedTuple):
 
 
 class Inferred(NamedTuple):
-    """The codec of the results of a fold. The program has not given it as the type of a stream."""
+    """The codec of a fold's results, which is inferred and not declared by the program."""
 
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]

@@ -77,15 +77,15 @@ U = TypeVar("U")
 
 
 class StoreOf(NamedTuple, Generic[K, V]):
-    """A store in the description of an application. Functions get a Store with its types."""
+    """A typed reference to a store of the topology. Functions get a Store with its types."""
 
     spec: StoreSpec
 
 
 class Stream(Generic[K, V]):
-    """Records on their way from an input topic. Each method describes a next step, and returns its results.
+    """A stream of records, as a KStream. Each method adds a step, and returns the stream of its results.
 
-    Functions get the value, and may be asynchronous. The order of the records always stays.
+    Functions get the value, and may be asynchronous. The order of the records is always preserved.
     """
 
     def __init__(self, graph: Topology, node: TopologyNode, types: StreamTypes) -> None:
@@ -114,7 +114,7 @@ class Stream(Generic[K, V]):
         return self._then(FILTER, function, options, self._types)
 
     def for_each(self, function: Callable[[V], Any], **options: Unpack[StepOptions]) -> "Stream[K, V]":
-        """Call the function for each value, and go on with the same records."""
+        """Call the function for each value, and forward the records unchanged."""
         return self._then(FOR_EACH, function, options, self._types)
 
     def key_by(
@@ -128,7 +128,7 @@ class Stream(Generic[K, V]):
         """Replace each key by the function's result.
 
         A store behind this step needs the types or codecs of the new keys and, except for ``count``, of the values. The
-        records then pass a topic that brings all records of a key to one worker.
+        records then pass a repartition topic, so that all records of a key reach one worker.
         """
         keys = UNKNOWN if key is None else store_codec(key, "key")
         values = self._types.value if value is None else store_codec(value)
@@ -148,10 +148,10 @@ class Stream(Generic[K, V]):
         on_time: Callable[..., Iterable[Any] | None] | None = None,
         **options: Unpack[StepOptions],
     ) -> "Stream[Any, Any]":
-        """Call the function with each whole record, and go on with all that it yields or returns.
+        """Call the function with each whole record, and forward everything that it yields or returns.
 
         A value keeps the record's key, time and headers. A Record replaces them: ``record._replace(value=...)``. The
-        function also gets a Store for each of ``stores``, which ``App.store`` describes. It must be a plain one then.
+        function also gets a Store for each of ``stores``, which ``App.store`` describes. It must be synchronous then.
 
         If the function yields ``record.at("5m")``, the function ``on_time`` gets the record five minutes later.
         """
@@ -209,11 +209,11 @@ class Stream(Generic[K, V]):
     ) -> "Stream[K, W]": ...
 
     def join(self, other: Any, function: Any, **options: Any) -> "Stream[Any, Any]":
-        """Combine each value with its partner in a table, or with those in another stream that are close in time.
+        """Combine each value with its match in a table, or with those in another stream that are close in time.
 
-        A table has the partner of the same key, as it was at the record's time. If the table is everywhere, ``on``
-        returns the partner's key. A stream's partners have the same key, and a time at most ``within`` away, which
-        may be "forever", or in the same tumbling or calendar ``window``. Records without a value are dropped.
+        In a table, the match is the value of the same key as of the record's time. For a global table, ``on`` returns
+        the key to look up. In a stream, matches have the same key, and a time at most ``within`` away, which may be
+        "forever", or in the same tumbling or calendar ``window``. Records without a value are dropped.
 
         ``name`` names the topics and stores of the join. It is only needed if the keys were changed before.
         """
@@ -244,9 +244,9 @@ class Stream(Generic[K, V]):
     ) -> "Stream[K, W]": ...
 
     def left_join(self, other: Any, function: Any, **options: Any) -> "Stream[Any, Any]":
-        """Do the same as ``join``, but keep values without a partner. The function then gets None.
+        """Do the same as ``join``, but keep values without a match. The function then gets None.
 
-        With another stream, their results come once no partner can come any more.
+        With another stream, their results are emitted once no match can arrive any more.
         """
         return join(self, other, function, (True, False), _join_options(options))
 
@@ -308,9 +308,9 @@ class Stream(Generic[K, V]):
     # --- state -------------------------------------------------------------------------------------------------------
 
     def count(self, store: str, *, ttl: Duration | None = None, **options: Unpack[StepOptions]) -> "Stream[K, int]":
-        """Count the records of each key in ``store``, and go on with the new counts.
+        """Count the records of each key in ``store``, and emit each new count.
 
-        With ``ttl``, a key begins anew after so long without a record, in event time. See App.store.
+        With ``ttl``, the count of a key restarts after so long without a record, in event time. See App.store.
         """
         return self._folded(store, counting(), options, ttl, without_values=True)
 
@@ -325,7 +325,7 @@ class Stream(Generic[K, V]):
     ) -> "Stream[K, V]":
         """Combine all values of each key: ``function`` gets the result so far and the next value.
 
-        ``value`` is the type or codec of the results in ``store``. The stream goes on with each new result.
+        ``value`` is the type or codec of the results in ``store``. Each new result is emitted.
         """
         on_error_with_store("reduce", function, options)
         return self._folded(store, reducing(function, value), options, ttl)
@@ -348,9 +348,9 @@ class Stream(Generic[K, V]):
         return self._folded(store, aggregating(initial, function, None, value), options, ttl)
 
     def agg(self, store: str, /, **figures: Aggregate | Duration | None) -> "Stream[K, dict[str, Any]]":
-        """Calculate figures of all values of each key: ``agg("sales", n=Count(), most=Max("amount"))``.
+        """Aggregate all values of each key: ``agg("sales", n=Count(), most=Max("amount"))``.
 
-        ``ttl="1d"`` is the option of ``count``. With a figure as its value, ``ttl`` is a name like any other.
+        ``ttl="1d"`` is the option of ``count``. With an aggregate as its value, ``ttl`` is a name like any other.
         """
         given: dict[str, Any] = figures
         ttl = None if isinstance(given.get("ttl"), Aggregate) else given.pop("ttl", None)
@@ -398,7 +398,7 @@ class Stream(Generic[K, V]):
         return Stream(self._graph, node, types)
 
     def _behind(self, node: TopologyNode, types: StreamTypes) -> "Stream[Any, Any]":
-        """Return the stream behind another step."""
+        """Return the stream of another node's output."""
         return Stream(self._graph, node, types)
 
     def _key_codec(self, store: str) -> Codec[Any] | None:
@@ -421,7 +421,7 @@ class Stream(Generic[K, V]):
     def _partitioned(
         self, specs: Sequence[StoreSpec], *, without_values: bool = False, commutes: bool = False
     ) -> "Stream[Any, Any]":
-        """Return a stream whose records are in the partitions of their keys, for these stores.
+        """Return a stream that is partitioned by key, repartitioning it if needed, and connect these stores.
 
         With ``commutes``, the step's results are the same in any order of the records.
         """
@@ -435,7 +435,7 @@ class Stream(Generic[K, V]):
         return Stream(partitioned._graph, partitioned._node, partitioned._types)
 
     def _repartitioned(self, name: str, *, without_values: bool = False, commutes: bool = False) -> "Stream[Any, Any]":
-        """Send the records through a topic that only this application uses."""
+        """Send the records through a repartition topic."""
         key, value = (self._types.key, None) if without_values else self._codecs(name)
         topic, stream = f"{self._graph.app}-{name}{REPARTITION_SUFFIX}", self
         if without_values:
@@ -482,10 +482,10 @@ def _drop(value: Any) -> None:
 
 
 class Table(Generic[K, V]):
-    """The newest value of each key of a topic, or of what was made of other tables. Streams can look up values in it.
+    """The latest value of each key of a topic, or a table derived from others, as a KTable. Streams can join it.
 
-    ``view`` creates what a task sees of it. ``node`` is the step that passes on its changes; a whole table has none,
-    but the topic ``global_topic``. ``specs`` are the stores behind the view; the first has all of its keys.
+    ``view`` creates a task's view of it. ``node`` is the step that forwards its changes; a global table has none, and
+    has ``global_topic`` instead. ``specs`` are the stores behind the view; the first has all of its keys.
     """
 
     def __init__(
@@ -516,7 +516,7 @@ class Table(Generic[K, V]):
     def _behind(self, make: Callable[[str, TaskContext], Step]) -> "Stream[K, Any]":
         if self.node is None:
             raise ConfigError(
-                f"the table {self.name} is on each worker, so its changes belong to none.",
+                f"the table {self.name} is a global table, so no task owns its changes.",
                 hint=f'Read the topic itself: app.stream("{self.global_topic}").',
             )
         node = TopologyNode(self.graph.name(f"changes of {self.name}"), make)
@@ -571,7 +571,7 @@ class Table(Generic[K, V]):
         return Table(self.graph, name, types, view, node, self.specs, self.global_topic)
 
     def _newest(self) -> "Stream[K, Any]":
-        """Return the changes of the present values, without those of older versions."""
+        """Return the changes of the current values, without those of older versions."""
         make = partial(
             PlainStep, operation=FLAT_MAP, function=lambda change: [change.after] if change.is_newest else []
         )
@@ -585,7 +585,7 @@ class Table(Generic[K, V]):
         value: type[V] | Codec[V] | None = None,
         **options: Unpack[StepOptions],
     ) -> "GroupedTable[L, V]":
-        """Group the present values by the function's result, to count or aggregate each group. None means no group.
+        """Group the current values by the function's result, to count or aggregate each group. None means no group.
 
         ``key`` is the type or codec of the groups, and ``value`` that of the table's values if it is not known yet.
         """
@@ -600,10 +600,10 @@ class Table(Generic[K, V]):
         on: Callable[[V], Any] | None = None,
         on_error: OnError | None = None,
     ) -> "Table[K, W]":
-        """Combine the values that have a partner in another table.
+        """Combine the values that have a match in another table.
 
-        The partner has the same key, or the key that ``on`` returns. In that case the other table must be on each
-        worker: ``app.table(..., global_table=True)``.
+        The match has the same key, or the foreign key that ``on`` returns. In that case the other table must be global:
+        ``app.table(..., global_table=True)``.
         """
         return self._joined(other, function, on, on_error, keeps_all=False)
 
@@ -615,7 +615,7 @@ class Table(Generic[K, V]):
         on: Callable[[V], Any] | None = None,
         on_error: OnError | None = None,
     ) -> "Table[K, W]":
-        """Do the same as ``join``, but keep values without a partner. The function then gets None."""
+        """Do the same as ``join``, but keep values without a match. The function then gets None."""
         return self._joined(other, function, on, on_error, keeps_all=True)
 
     def _joined(
@@ -631,7 +631,7 @@ class Table(Generic[K, V]):
         if on_error is not None:
             check_on_error(on_error)
         if self.node is None:
-            raise ConfigError(f"the table {self.name} is on each worker.", hint="Join the other table with it instead.")
+            raise ConfigError(f"the table {self.name} is a global table.", hint="Join the other table with it instead.")
         name = f"{self.name}-{other.name}"
         first_view, other_view = self.view, other.view
 
@@ -641,7 +641,9 @@ class Table(Generic[K, V]):
         types = self.types._replace(value=UNKNOWN)
         if other.node is None:
             if other.types.value is UNKNOWN:
-                raise ConfigError(f"the join {name} needs the type of the partners.", hint="Give map(..., value=str).")
+                raise ConfigError(
+                    f"the join {name} needs the type of the other table's values.", hint="Give map(..., value=str)."
+                )
             partners = self.graph.add_store(f"{name}-join", self.types.key, other.types.value, meaning="partners")
             self.graph.connect_store(partners, str(self.types.topic))
             make = partial(
@@ -654,7 +656,7 @@ class Table(Generic[K, V]):
             )
             node = TopologyNode(self.graph.name(f"join {name}"), make)
             self.node.outputs.append(node)
-            self.graph.follows_time = True  # the step looks for changes regularly
+            self.graph.follows_time = True  # the step polls for changes
             return Table(self.graph, name, types, view, node, self.specs)
         self.graph.join(str(self.types.topic), str(other.types.topic))
         shared = bool({spec.name for spec in self.specs} & {spec.name for spec in other.specs})
@@ -704,9 +706,9 @@ def keep_table(stream: "Stream[Any, Any]", name: str, history_ms: int, ttl: Dura
 
 
 def read_global_table(graph: Topology, spec: GlobalTableSpec) -> Table[Any, Any]:
-    """Read a table of which each worker has all partitions."""
+    """Add a global table, of which each worker reads all partitions."""
     if spec.topic in graph.global_tables:
-        raise ConfigError(f"there are two tables of the topic {spec.topic} on each worker.", hint="Use the first one.")
+        raise ConfigError(f"there are two global tables of the topic {spec.topic}.", hint="Use the first one.")
     graph.global_tables[spec.topic] = spec
     graph.codecs += [spec.key, spec.value]
     types = StreamTypes(None, for_stores(spec.key, "key"), for_stores(spec.value, "value"))
@@ -718,13 +720,13 @@ def read_global_table(graph: Topology, spec: GlobalTableSpec) -> Table[Any, Any]
 def check_partner(graph: Topology, other: object, on: object) -> None:
     """Check the table to join with. Raises ConfigError."""
     if not isinstance(other, Table) or other.graph is not graph:
-        raise ConfigError(f"{other!r:.100} is not a table of this application.", hint="Make one with app.table.")
+        raise ConfigError(f"{other!r:.100} is not a table of this application.", hint="Create one with app.table.")
     if on is not None and not callable(on):
         raise ConfigError(f"on is {on!r:.100}.", hint="Give a function that returns the key in the other table.")
     if on is not None and other.node is not None:
         raise ConfigError(
-            f"the table {other.name} is divided by its own keys, so its values are found only by them.",
-            hint="Put it on each worker: app.table(..., global_table=True).",
+            f"the table {other.name} is partitioned by its own keys, so it can be joined only by them.",
+            hint="Make it a global table: app.table(..., global_table=True).",
         )
 
 
@@ -856,7 +858,7 @@ def join(
     keeps: tuple[bool, bool],
     given: JoinOptions,
 ) -> "Stream[Any, Any]":
-    """Join a stream with a table or another stream. ``keeps`` says which sides count without a partner.
+    """Join a stream with a table or another stream. ``keeps`` has for each side whether its unmatched records are kept.
 
     Raises ConfigError.
     """
@@ -932,7 +934,7 @@ def _with_stream(
 
 
 def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKind | Calendar | None, int]:
-    """Return which records of two streams are partners, as JoinSpec has it, and the grace. Raises ConfigError."""
+    """Return the join window of two streams, as JoinSpec has it, and the grace period. Raises ConfigError."""
     window, grace_ms = given.window, duration_or_zero_ms("grace", given.grace)
     if window is not None:
         if given.within is not None:
@@ -951,13 +953,13 @@ def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKin
         return duration_ms("within", given.within), grace_ms
     if any(keeps):
         raise ConfigError(
-            'with within="forever", no record is ever known to stay without a partner.', hint="Use join, or a duration."
+            'with within="forever", no record is ever known to stay unmatched.', hint="Use join, or a duration."
         )
     return None, grace_ms
 
 
 def _partitioned(stream: "Stream[Any, Any]", name: str | None, what: str) -> "Stream[Any, Any]":
-    """Return a stream whose records are in the partitions of their keys."""
+    """Return a stream that is partitioned by key, repartitioning it if needed."""
     if stream._types.topic is not None:
         return stream
     if name is None:
@@ -986,7 +988,7 @@ ALL = "all"
 
 
 class Results(Generic[K, V, W]):
-    """The results of windows. Choose when to get them. ``Record.window`` has the window of each result."""
+    """The results of a windowed aggregation. Its methods choose when to emit. ``Record.window`` has their window."""
 
     def __init__(
         self, source: "Stream[K, V]", name: str, spec: WindowSpec, kind: WindowKind, make: Callable[..., Step]
@@ -1062,7 +1064,7 @@ class Results(Generic[K, V, W]):
 
 
 class Windowed(Generic[K, V]):
-    """A stream whose records are collected in windows. Choose what to make of the values of each key."""
+    """A windowed stream. Its methods choose how the values of each key and window are aggregated."""
 
     def __init__(self, stream: "Stream[K, V]", kind: WindowKind) -> None:
         if type(kind) not in STEPS:
@@ -1100,7 +1102,7 @@ class Windowed(Generic[K, V]):
         return self._folded(store, aggregating(initial, function, merge, value), options)
 
     def agg(self, store: str, /, **figures: Aggregate) -> Results[K, V, dict[str, Any]]:
-        """Calculate figures of the values of each key and window: ``agg("trend", n=Count(), mean=Mean("x"))``."""
+        """Aggregate the values of each key and window: ``agg("trend", n=Count(), mean=Mean("x"))``."""
         return self._folded(store, aggregates_fold(figures), {})
 
     def _folded(

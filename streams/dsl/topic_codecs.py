@@ -1,8 +1,8 @@
 """Codecs of topics whose records have schemas: ``app.stream("orders", value=ottla.Avro(Order))``.
 
-The steps of a task never wait. So a worker asks the registry before: for the schemas of what it has read, and at its
-start for those of what it writes. Stores and the topics that only the application uses have the same objects without
-schemas. So do the topics of tests, which have no cluster.
+The steps of a task never wait. So a worker queries the schema registry in advance: for the schemas of what it has read,
+and at its start for those of what it writes. Stores and internal topics have the same objects without schemas. So do
+the topics of tests, which have no cluster.
 """
 
 from collections.abc import Iterable
@@ -34,7 +34,7 @@ class TopicCodec:
         self._bound = self._kind.bound(client.cluster, self.what)
 
     async def learn(self, contents: Iterable[bytes | None]) -> None:
-        """Ask for the schemas of these keys or values. Raises OttlaError."""
+        """Fetch the schemas of these keys or values. Raises OttlaError."""
         if self._bound is not None:
             await self._bound.learn(contents)
 
@@ -63,7 +63,7 @@ def for_stores(codec: Codec[Any] | None, what: str) -> Codec[Any] | None:
 
 
 def opened(codecs: Iterable[Codec[Any] | None], client: Client) -> list[TopicCodec]:
-    """Return those of the codecs that need the registry, which they can ask from now on."""
+    """Connect the codecs that need the schema registry to it, and return them."""
     found = [codec for codec in codecs if isinstance(codec, TopicCodec)]
     for codec in found:
         codec.open(client)
@@ -71,7 +71,7 @@ def opened(codecs: Iterable[Codec[Any] | None], client: Client) -> list[TopicCod
 
 
 async def learn(codecs: Iterable[TopicCodec], batches: Iterable[InputBatch]) -> None:
-    """Ask for the schemas of what was read. Raises OttlaError."""
+    """Fetch the schemas of the records that were read. Raises OttlaError."""
     for batch in batches:
         for codec in codecs:
             if codec.topic == batch.topic:

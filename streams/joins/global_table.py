@@ -1,4 +1,4 @@
-"""Tables that each worker has as a whole, so that any record can find its partner in them."""
+"""Global tables, as Kafka Streams' GlobalKTable: each worker reads all partitions, so any key can be looked up."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from itertools import takewhile
@@ -15,7 +15,7 @@ from ..values import copied
 
 
 class GlobalTableSpec(NamedTuple):
-    """The description of such a table. A codec of None is for bytes."""
+    """The description of a global table. A codec of None is for bytes."""
 
     topic: str
     key: Codec[Any] | None
@@ -23,7 +23,7 @@ class GlobalTableSpec(NamedTuple):
 
 
 Follow = Callable[[str], AsyncIterator[Sequence[InputBatch]]]
-"""Yields all records of a topic, first those that are there, and then nothing once, and then the new ones for ever."""
+"""Yields the existing records of a topic, then one empty result, and then new records for ever."""
 
 
 class GlobalTable:

@@ -1,4 +1,4 @@
-"""Regrouping of a table, as Kafka's ``KTable.groupBy``: aggregates over the present values of each group.
+"""Regrouping of a table, as Kafka's ``KTable.groupBy``: aggregates over the current values of each group.
 
 The task of the table keeps the group of each key. When a value changes, it sends it to that group, and first a removal
 to the old group if that is another one. The task of a group keeps the value that it has added for each member, and
@@ -30,8 +30,8 @@ from ..steps.step import TaskContext
 from .steps import UNKNOWN_VALUE, TableChange
 from .views import LatestView
 
-# --- reversible -------------------------------------------------------------------------------------------------------
-# The figures of grouped tables, from which a value can be subtracted without a trace.
+# --- reversible aggregates --------------------------------------------------------------------------------------------
+# The aggregates of grouped tables, from which a value can be subtracted exactly.
 #
 # A sum is kept as an exact fraction and rounded only for the result. Next to it are the numbers of values of each kind:
 # their type, for a Decimal also its exponent, and infinity and NaN, which are not part of the fraction.
@@ -152,18 +152,18 @@ class ReversibleSum(Aggregate):
 
 
 def reversible(name: str, aggregate: Aggregate) -> ReversibleCount | ReversibleSum:
-    """Return the form of a figure for a grouped table. Raises ConfigError if it has none."""
+    """Return the reversible form of an aggregate. Raises ConfigError if it has none."""
     if type(aggregate) is Count:
         return ReversibleCount()
     if type(aggregate) in (Sum, Mean):
         return ReversibleSum(aggregate)
     raise ConfigError(
-        f"{name}={type(aggregate).__name__} cannot take back a value when the table changes.",
+        f"{name}={type(aggregate).__name__} cannot retract a value when the table changes.",
         hint="Use Count, Sum or Mean, or aggregate with a function that subtracts.",
     )
 
 
-# --- grouping ---------------------------------------------------------------------------------------------------------
+# --- steps ------------------------------------------------------------------------------------------------------------
 
 
 class Grouping(NamedTuple):
@@ -205,7 +205,7 @@ class RegroupStep(PlainStep):
 
 
 class GroupStep(PlainStep):
-    """Keeps the aggregate of each group, and passes on its changes. A group without members has no value."""
+    """Keeps the aggregate of each group, and forwards its changes. A group without members has no value."""
 
     def __init__(self, name: str, context: TaskContext, grouping: Grouping, on_error: OnError | None) -> None:
         super().__init__(name, context, MAP, self._update, on_error)

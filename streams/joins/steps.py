@@ -42,7 +42,7 @@ class TableChange(NamedTuple):
     is_repeat: bool = False
 
     def through(self, function: Callable[[Any], Any]) -> "TableChange":
-        """Return the change of what a function makes of the values. Raises its errors for the new value only."""
+        """Return the change with a function applied to both values. Raises its errors for the new value only."""
         after = function(self.after)
         try:
             before = UNKNOWN_VALUE if self.before is UNKNOWN_VALUE else function(self.before)
@@ -52,10 +52,10 @@ class TableChange(NamedTuple):
 
 
 def _join_change(joined: TableChange, *, may_have_had_value: bool, stays_unmatched: bool) -> TableChange | None:
-    """Return what a join passes on, or None. ``joined.before`` comes from this release's functions, so it may be wrong.
+    """Return what a join forwards, or None. ``joined.before`` comes from this release's functions, so it may be wrong.
 
-    ``may_have_had_value`` says whether any function could have given the key a value. ``stays_unmatched`` is True for
-    an update in an inner join that has no partner before and after it.
+    ``may_have_had_value`` is True if any function could have given the key a value. ``stays_unmatched`` is True for an
+    update in an inner join that has no match before and after it.
     """
     if joined.after is not None:
         return joined._replace(is_repeat=joined.is_repeat or joined.before == joined.after)
@@ -79,12 +79,12 @@ def with_values(step: Step, rows: Rows) -> Rows:
 
 
 def newest_changes(rows: Rows) -> Rows:
-    """Return the changes that give their keys a new present value."""
+    """Return the changes that give their keys a new current value."""
     return rows.only([change.is_newest for change in rows.values])
 
 
 class TableStep(PlainStep):
-    """Keeps the newest value of each key. Passes on changes."""
+    """Keeps the newest value of each key. Forwards changes."""
 
     def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
         super().__init__(name, context, MAP, self._update)
@@ -92,7 +92,7 @@ class TableStep(PlainStep):
 
     def _update(self, row: tuple[Any, Any, int]) -> TableChange:
         if row[0] is None:
-            raise MissingKey("a record without a key has no place in a table")
+            raise MissingKey("a record without a key cannot be added to a table")
         return self._put(*row)
 
     def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
@@ -134,7 +134,7 @@ class VersionedTableStep(TableStep):
 
 
 class ExpiringTableStep(TableStep):
-    """A table with a ttl. It passes on the removal of a key once it and its readers have passed the expiry."""
+    """A table with a ttl. It forwards the removal of a key once it and its readers have passed the expiry."""
 
     def __init__(self, name: str, context: TaskContext, spec: StoreSpec) -> None:
         super().__init__(name, context, spec)
@@ -145,7 +145,7 @@ class ExpiringTableStep(TableStep):
         self._expiry.on_removed = self._removed
 
     def _put(self, key: Any, value: Any, time_ms: int) -> TableChange:
-        with self._context.journal.without_expiry():  # the next steps have the value until its removal is passed on
+        with self._context.journal.without_expiry():  # the next steps have the value until its removal is forwarded
             before = self._store.get(key)
             if value is None:
                 self._store.pop(key, None)
@@ -172,7 +172,7 @@ class ExpiringTableStep(TableStep):
 
 
 class TableMapStep(PlainStep):
-    """Passes on the changes of a table that is filtered or mapped, except those of new keys that get no value.
+    """Forwards the changes of a table that is filtered or mapped, except those of new keys that get no value.
 
     The old result of a key is not known, since an earlier release may have had another function.
     """
@@ -199,7 +199,7 @@ class TableMapStep(PlainStep):
 
 
 class LookupJoinStep(PlainStep):
-    """Combines each row with its partner in a table. ``versioned`` are its stores with history or a ttl."""
+    """A stream-table join: combines each row with its match. ``versioned`` are the stores with history or a ttl."""
 
     store_access = "read"
 
@@ -252,7 +252,7 @@ class LookupJoinStep(PlainStep):
 
 
 class Side(Step):
-    """Passes on the changes of one of two tables that are joined by their keys."""
+    """Forwards the changes of one of two tables that are joined by their keys."""
 
     def __init__(self, name: str, context: TaskContext, is_first: bool) -> None:
         super().__init__(name, context)
@@ -265,7 +265,7 @@ class Side(Step):
 
 
 class TableJoinStep(PlainStep):
-    """Passes on how the join of the newest values of two tables changes. The keys are the same in both.
+    """Forwards how the join of the newest values of two tables changes. The keys are the same in both.
 
     With ``share_a_store``, one record may change both tables at once, so the joined value before it is not known.
     """
@@ -305,7 +305,7 @@ class TableJoinStep(PlainStep):
         joined = change.through(lambda value: combined(value, partner))
         if partner is not None:
             return joined, True
-        with self._context.journal.without_expiry():  # the next steps have a value until its removal is passed on
+        with self._context.journal.without_expiry():  # the next steps have a value until its removal is forwarded
             if has_source(table, key):
                 return joined._replace(before=UNKNOWN_VALUE), True
         return joined, False
@@ -326,11 +326,10 @@ class TableJoinStep(PlainStep):
 
 
 class ForeignKeyStep(PlainStep):
-    """Passes on how the join of a table with the whole table of the topic ``global_topic`` changes, whichever of them
-    changes.
+    """A foreign-key join of a table with the global table of ``global_topic``. Forwards changes caused by either.
 
-    The store has the partner's value of each key as it was joined last. So nothing is missed or repeated, even if the
-    whole table has changed while no worker ran.
+    The store has the matched value of each key as it was joined last. So nothing is missed or repeated, even if the
+    global table has changed while no worker ran.
     """
 
     store_access = "change"
@@ -350,7 +349,7 @@ class ForeignKeyStep(PlainStep):
         self._global_table = context.global_tables[global_topic]
         self._first = context.store(first)
         self._partners = context.store(partners)
-        self._seen = -1  # the number of the whole table's last change that was handled
+        self._seen = -1  # the number of the global table's last change that was handled
 
     def _changed(self, row: tuple[Any, TableChange, bool]) -> TableChange | None:
         key, change, is_record = row
@@ -372,7 +371,7 @@ class ForeignKeyStep(PlainStep):
         self._join(rows, is_record=True)
 
     def _join(self, rows: Rows, *, is_record: bool) -> None:
-        """Handle changes of the first table, or without ``is_record`` its values whose partners may have changed."""
+        """Handle changes of the first table, or without ``is_record`` its values whose matches may have changed."""
         self._counts.records += len(rows.values)
         rows = newest_changes(rows)
         given = [(key, change, is_record) for key, change in zip(rows.keys, rows.values, strict=True)]
@@ -380,7 +379,7 @@ class ForeignKeyStep(PlainStep):
         self.pass_on(_present(rows, results))
 
     def tick(self) -> None:
-        """See Step.tick. Looks for changes of the whole table."""
+        """Poll the global table for changes."""
         if self._global_table.number == self._seen:
             return
         changed = None if self._seen < 0 else set(self._global_table.changed_since(self._seen))
@@ -393,7 +392,7 @@ class ForeignKeyStep(PlainStep):
             self._join(rows, is_record=False)
 
     def _if_affected(self, key: Any, changed: set[Any] | None) -> Any:
-        """Return the value of a key if its partner may be among the changed keys of the whole table, or None."""
+        """Return the value of a key if its match may be among the changed keys of the global table, or None."""
         on = self._view.on
         try:
             value = self._view.first.get(key, END_OF_TIME)

@@ -1,4 +1,4 @@
-"""Joins of two streams: records of one key that are close in time find each other."""
+"""Stream-stream joins: records of one key are matched if they are close in time."""
 
 from bisect import bisect_left, insort
 from collections import defaultdict
@@ -25,10 +25,10 @@ from .views import END_OF_TIME
 
 
 class JoinSpec(NamedTuple):
-    """The description of a join. ``keeps`` says for each side whether its records count without a partner, too.
+    """The description of a join. ``keeps`` has for each side whether its unmatched records are emitted, too.
 
-    ``reach`` is the largest distance of two partners in milliseconds, or the windows that they must share, or None if
-    any two records of a key are partners. ``key`` is the codec of the keys.
+    ``reach`` is the largest distance of two matching records in milliseconds, or the windows that they must share, or
+    None if any two records of a key match. ``key`` is the codec of the keys.
     """
 
     function: Callable[[Any, Any], Any]
@@ -40,7 +40,7 @@ class JoinSpec(NamedTuple):
     on_error: OnError | None
 
     def span(self, time_ms: int) -> tuple[int, int]:
-        """Return the first time of a record's partners, and the first time behind them."""
+        """Return the time range of a record's matches. Its end is exclusive."""
         if self.reach is None:
             return 0, END_OF_TIME
         if isinstance(self.reach, int):
@@ -50,14 +50,14 @@ class JoinSpec(NamedTuple):
 
 
 class BufferedRecord(NamedTuple):
-    """A record that still looks for partners."""
+    """A record that can still be matched."""
 
     value: Any
     is_matched: bool
 
 
 class JoinBuffer:
-    """The records of one side that still look for partners, by time and key. The store has all of one moment."""
+    """The buffered records of one side, by time and key. One store entry has all of a key with the same timestamp."""
 
     def __init__(
         self, store: Store[tuple[int, Any], tuple[BufferedRecord, ...]], encoded: Callable[[Any], bytes]
@@ -76,18 +76,18 @@ class JoinBuffer:
             insort(self._timestamps[self._encoded(key)], time_ms)
 
     def between(self, key: Any, begin_ms: int, end_ms: int) -> list[int]:
-        """Return the moments of a key from one time up to, but without, another one."""
+        """Return the timestamps of a key from one time (inclusive) to another (exclusive)."""
         timestamps = self._timestamps.get(self._encoded(key), [])
         return timestamps[bisect_left(timestamps, begin_ms) : bisect_left(timestamps, end_ms)]
 
     def match(self, time_ms: int, key: Any) -> None:
-        """Note that the records of a moment have found a partner."""
+        """Note that the records of a timestamp have found a match."""
         found = self.store[time_ms, key]
         if not all(waiting.is_matched for waiting in found):
             self.store[time_ms, key] = tuple(BufferedRecord(waiting.value, True) for waiting in found)
 
     def remove(self, time_ms: int, key: Any) -> tuple[BufferedRecord, ...]:
-        """Forget a moment, and return its records."""
+        """Forget a timestamp, and return its records."""
         found = self.store[time_ms, key]
         del self.store[time_ms, key]
         encoded = self._encoded(key)
@@ -98,7 +98,7 @@ class JoinBuffer:
 
 
 class StreamSide(Step):
-    """Passes on the records of one of the two streams."""
+    """Forwards the records of one of the two streams."""
 
     def __init__(self, name: str, context: TaskContext, side: int) -> None:
         super().__init__(name, context)
@@ -113,9 +113,9 @@ class StreamSide(Step):
 class StreamJoinStep(PlainStep):
     """Joins the records of two streams. A result has the later of the two times.
 
-    Once the watermark has passed all possible partners of a record, and the grace, the record is forgotten. If it had
-    no partner and its side keeps such records, its result comes then: in the order of times, encoded keys and sides.
-    A record is late if a partner may already be forgotten. It is counted, and still joined with those that are left.
+    Once the watermark has passed all possible matches of a record, and the grace, the record is forgotten. If it had no
+    match and its side keeps such records, its result comes then: in the order of times, encoded keys and sides. A
+    record is late if a match may already be forgotten. It is counted, and still joined with those that are left.
     """
 
     def __init__(self, name: str, context: TaskContext, spec: JoinSpec) -> None:
@@ -125,7 +125,7 @@ class StreamJoinStep(PlainStep):
         self._order = key_order(spec.key, f"the store {spec.stores[0].name}")
         self._buffers = [JoinBuffer(context.store(store), self._order) for store in spec.stores]
         self._side = 0
-        # A heap of when, moment, encoded key, side, number and key.
+        # A heap of when, timestamp, encoded key, side, number and key.
         self._due: list[tuple[int, int, bytes, int, int, Any]] = []
         self._numbers = count()
         for side, buffer in enumerate(self._buffers):
@@ -154,7 +154,7 @@ class StreamJoinStep(PlainStep):
         self.pass_on(self._operation.combine(results, rows))
 
     def _joined(self, record: Record[Any, Any]) -> list[Any]:
-        """Return the results of a record with all partners that are here."""
+        """Return the results of a record with all matches that are here."""
         key, value, time_ms = record[:3]
         if key is None:
             raise MissingKey("a record without a key has no partner")
@@ -197,7 +197,7 @@ class StreamJoinStep(PlainStep):
         return self._due[0][0] if self._due else None
 
     def on_time(self) -> None:
-        """Forget what can find no partner any more, and pass on the records that count alone."""
+        """Evict the records that can no longer be matched, and emit the unmatched ones of outer joins."""
         alone: list[tuple[Any, Any, int, Headers, int]] = []
         while self._due and self._due[0][0] <= self.time_ms:
             _, time_ms, _, side, _, key = heappop(self._due)
@@ -224,7 +224,7 @@ def _in_window(headers: Headers, start_ms: int, end_ms: int) -> Headers:
 
 
 def waiting_codec(codec: Codec[Any] | None) -> Codec[Any]:
-    """Return the codec of the records of one moment."""
+    """Return the codec of the records of one timestamp."""
 
     def write(value: Any) -> Any:
         return value if codec is None or value is None else codec.encode(value)

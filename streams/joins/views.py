@@ -35,18 +35,18 @@ class Horizon:
 
     @property
     def time_ms(self) -> int:
-        """The present horizon."""
+        """The current horizon."""
         return min((step.time_ms - delay_ms for step, delay_ms in self.delays), default=-1)
 
 
 def horizon_of(context: TaskContext, spec: StoreSpec) -> Horizon:
-    """Return the horizon of a task's part of a table."""
+    """Return the horizon of a task's partition of a table."""
     found: Horizon = context.shared.setdefault(spec.name, Horizon())
     return found
 
 
 class TableView(Protocol):
-    """A table, or what was made of several."""
+    """A view of a stored or derived table."""
 
     def get(self, key: Any, time_ms: int) -> Any:
         """Return the value that a key had at a time, or None."""
@@ -96,7 +96,7 @@ class VersionedView:
         return not versions or versions[-1][0] <= time_ms
 
     def put(self, key: Any, value: Any, time_ms: int) -> None:
-        """Add a version. None says that the key has no value from then on."""
+        """Add a version. None means that the key has no value from then on."""
         versions = self._store.get(key, ())
         index = _behind(versions, time_ms)
         versions = (*versions[:index], *self._store.framed(key, [(time_ms, value)]), *versions[index:])
@@ -114,7 +114,7 @@ def _behind(versions: tuple[tuple[int, Any], ...], time_ms: int) -> int:
 
 
 class JoinedView(NamedTuple):
-    """The table that a function makes of the values of two others.
+    """The view of a table-table join.
 
     ``on`` returns the key in the other table for a value of the first. Without it the keys are the same.
     """
@@ -141,7 +141,7 @@ class JoinedView(NamedTuple):
 
 
 class MappedView(NamedTuple):
-    """The table that a function makes of the values of another one. A result of None means that there is no value."""
+    """The view of a mapped or filtered table. A result of None means that there is no value."""
 
     source: TableView
     function: Callable[[Any], Any]
@@ -150,12 +150,12 @@ class MappedView(NamedTuple):
         return self.of(self.source.get(key, time_ms))
 
     def of(self, value: Any) -> Any:
-        """Return what becomes of a value of the other table, or of None."""
+        """Return the mapped value for a value of the source table, or for None."""
         return None if value is None else self.function(value)
 
 
 def has_source(view: TableView, key: Any) -> bool:
-    """Return whether a key has a present value in the stored table from which a view takes its keys."""
+    """Return whether a key has a current value in the stored table from which a view takes its keys."""
     while isinstance(view, MappedView | JoinedView):
         view = view.source if isinstance(view, MappedView) else view.first
     return view.get(key, END_OF_TIME) is not None

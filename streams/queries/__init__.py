@@ -1,1 +1,1 @@
-"""Queries: what the stores of a running application have, for programs and over HTTP. Only committed state is shown."""
+"""Interactive queries of a running application's stores, in process and over HTTP. They see only committed state."""

@@ -1,4 +1,4 @@
-"""Changes of stores as server-sent events. They come from the changelogs, so every worker can tell all of them."""
+"""Changes of stores as server-sent events. They come from the changelogs, so every worker can serve all of them."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
@@ -70,7 +70,7 @@ class _Reader:
             return b": the store is unreadable\n\n"
 
     def last_block(self) -> bytes:
-        """Return the event that says why the stream ends."""
+        """Return the event with the reason why the stream ends."""
         assert self.error is not None
         return b"event: error\ndata: " + to_json({"code": self.error.code, "detail": str(self.error)}) + b"\n\n"
 
@@ -84,7 +84,7 @@ def _document(spec: StoreSpec, encoded_key: bytes, data: bytes | None) -> dict[s
 
 
 class _Feed:
-    """Reads a changelog from its present end on, for all readers of one store."""
+    """Reads a changelog from its current end on, for all readers of one store."""
 
     def __init__(self, client: Client, changelog: str) -> None:
         self.readers: set[_Reader] = set()

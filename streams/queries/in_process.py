@@ -19,7 +19,7 @@ QueryTime = str | int | datetime
 
 
 class Queries:
-    """An application's answers about its stores, as of the last commit, or a little older while a task moves.
+    """Interactive queries of an application's stores, as of the last commit, or a little older while a task moves.
 
     All methods raise OTTLA-CLOSED if no worker runs in this process, and OTTLA-NOT-FOUND for an unknown store.
     """
@@ -71,7 +71,7 @@ def _encoded(spec: StoreSpec, key: Any) -> bytes:
 
 
 def span_of_time(now_ms: int, at: QueryTime | None, begin: QueryTime | None, end: QueryTime | None) -> tuple[int, int]:
-    """Return the first millisecond, and the first one behind the last. Raises ConfigError."""
+    """Return a time range in milliseconds, with an exclusive end. Raises ConfigError."""
     if at is not None:
         if (begin, end) != (None, None):
             raise ConfigError("a query has either one time, or a begin and an end.")

@@ -17,7 +17,7 @@ from .texts import read_key, shown, spans_between, to_json
 
 LIMIT, LIMIT_MAX = 100, 10_000
 LAG = "ottla-lag-ms"
-"""The header of an answer from a copy, which may be so old."""
+"""The header of a response from a standby replica, with an upper bound for its staleness."""
 
 
 def store_routes(service: QueryService, events: Events) -> Sequence[web.RouteDef]:
@@ -65,7 +65,7 @@ def store_routes(service: QueryService, events: Events) -> Sequence[web.RouteDef
         return await events.send(request, spec, [span], lambda: service.entries_of(spec, key, span))
 
     async def internal(request: web.Request) -> web.StreamResponse:
-        """Answer another worker, without asking others again."""
+        """Handle another worker's query, without forwarding it."""
         spec = service.any_spec(request.match_info["store"])
         query = msgspec.msgpack.decode(await request.read(), type=StoreQuery)
         return web.Response(body=msgspec.msgpack.encode(service.query_local(spec, query)))

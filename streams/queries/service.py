@@ -1,4 +1,4 @@
-"""Finds what the stores of an application have, in this worker and in others."""
+"""Interactive queries: reads an application's stores in this worker, and forwards queries to the other workers."""
 
 import asyncio
 import logging
@@ -28,8 +28,7 @@ from ..state.timers import TIMERS
 log = logging.getLogger("ottla.streams")
 
 
-# --- questions --------------------------------------------------------------------------------------------------------
-# Questions for the entries of a store, as workers ask them each other, and the answers.
+# --- requests and responses between workers ---------------------------------------------------------------------------
 
 Span = tuple[bytes, bytes | None]
 """Encoded keys: from the first one up to, but without, the second one. None means all that follow."""
@@ -38,9 +37,9 @@ StoreEntry = tuple[bytes, bytes]
 
 
 class StoreQuery(msgspec.Struct, frozen=True):
-    """A choice of entries: those of these partitions, with a key in these spans, and only the first ones.
+    """A query for the first entries of these partitions whose keys are in these spans.
 
-    With ``of_copies``, they come from copies of other workers' stores, and may be a little old.
+    With ``of_copies``, they are read from standby replicas, and may be stale.
     """
 
     partitions: frozenset[int]
@@ -50,7 +49,7 @@ class StoreQuery(msgspec.Struct, frozen=True):
 
 
 class QueryResult(msgspec.Struct, frozen=True):
-    """The entries that a worker has, and the partitions in which it has looked. ``lag_ms`` is their age in copies."""
+    """The entries that a worker has found, and the partitions that it has read. ``lag_ms`` is a standby's staleness."""
 
     entries: list[StoreEntry]
     partitions: frozenset[int]
@@ -70,15 +69,15 @@ def in_order(entries: Iterable[StoreEntry], spans: Sequence[Span], limit: int) -
     return found[:limit]
 
 
-# --- answers ----------------------------------------------------------------------------------------------------------
+# --- query service ----------------------------------------------------------------------------------------------------
 
 TIMEOUT_S = 30.0
-"""A query waits this long for a worker that should answer. If it has died, others have its tasks after ten seconds."""
+"""A query waits this long for a worker's response. If it has died, others have its tasks after ten seconds."""
 PAUSE_S = 0.1
 ENTRIES_MAX = 10_000
 """The most windows or timers of a key."""
 Copies = Callable[[str, int, str, Sequence[Span], int], tuple[list[StoreEntry], int] | None]
-"""Returns entries from this worker's copy of another one's store, and their age. See ``Standbys.read``."""
+"""Returns entries from a standby replica in this worker, and their staleness. See ``Standbys.read``."""
 
 
 class LocalTasks(Protocol):
@@ -86,24 +85,24 @@ class LocalTasks(Protocol):
 
     @property
     def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:
-        """The tasks by unit and partition number."""
+        """The tasks by subtopology and partition number."""
 
 
 class RemoteTasks(Protocol):
     """The workers in other processes. See ``OtherWorkers``."""
 
     async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
-        """Return the responses of the workers that have partitions of the question."""
+        """Return the responses of the workers that have partitions of the query."""
 
     def unresponsive(self, subtopology: str, partitions: Iterable[int]) -> WorkerEntry | None:
         """Return a worker that should have responded for one of these partitions."""
 
 
 class QueryService:
-    """Answers queries. ``partitions`` has the number of partitions of each topic that the application reads.
+    """Handles queries. ``partitions`` has the number of partitions of each topic that the application reads.
 
-    A query always gets an answer: while a task moves to another worker, from a copy of its stores, with its age. If
-    there is none, the query waits until the task is there.
+    While a task moves to another worker, a query is served from a standby replica, with its staleness. If there is
+    none, the query waits until the task has moved.
     """
 
     def __init__(
@@ -196,7 +195,7 @@ class QueryService:
         return await self._query(spec, StoreQuery(frozenset(range(count)), tuple(spans), limit))
 
     async def _query(self, spec: StoreSpec, query: StoreQuery) -> QueryResult:
-        """Ask until somebody has each partition: its worker, or else one with a copy."""
+        """Retry until each partition is read: from its active task, or else from a standby."""
         loop = asyncio.get_running_loop()
         moving_s = loop.time()
         subtopology = self._graph.subtopology_of(self._graph.changelogs[spec.changelog])
@@ -216,17 +215,17 @@ class QueryService:
                     return QueryResult(entries, query.partitions, max(result.lag_ms for result in results))
             unresponsive = self._others.unresponsive(subtopology, missing)
             if unresponsive is None:
-                moving_s = loop.time()  # the answer comes as soon as another worker has the stores
+                moving_s = loop.time()  # the query succeeds as soon as another worker has the stores
             elif loop.time() - moving_s > TIMEOUT_S:
                 raise OttlaError(
-                    f"the worker on {unresponsive.host} with the port {unresponsive.address} does not answer.",
+                    f"the worker on {unresponsive.host} with the port {unresponsive.address} does not respond.",
                     code="OTTLA-CONNECT-FAILED",
-                    hint="Look into its log, and whether its port can be reached from here.",
+                    hint="Check its log, and whether its port can be reached from here.",
                 )
             await asyncio.sleep(PAUSE_S)
 
     def query_local(self, spec: StoreSpec, query: StoreQuery) -> QueryResult:
-        """Return what this worker has."""
+        """Return the result from this worker's stores alone."""
         subtopology = self._graph.subtopology_of(self._graph.changelogs[spec.changelog])
         limit, spans = query.limit, query.spans
         if query.of_copies:
@@ -243,8 +242,7 @@ class QueryService:
         return QueryResult(in_order(found, spans, limit), frozenset(stores))
 
 
-# --- others -----------------------------------------------------------------------------------------------------------
-# Asks the other workers of an application for what they have.
+# --- forwarding to other workers --------------------------------------------------------------------------------------
 
 PATH = "/internal/stores/"
 RESPONSE_LIMIT = aiohttp.ClientTimeout(total=5.0)
@@ -254,12 +252,12 @@ LoginHeaders = Callable[[], Awaitable[Mapping[str, str]]]
 
 
 async def no_login() -> Mapping[str, str]:
-    """Return no headers: the other workers let everybody in."""
+    """Return no headers: the other workers require no authentication."""
     return {}
 
 
 class OtherWorkers:
-    """Finds the owners of partitions in the roster, and asks them over HTTP.
+    """Finds the owners of partitions in the worker registry, and queries them over HTTP.
 
     ``login`` returns the headers with which this worker logs in.
     """
@@ -278,7 +276,7 @@ class OtherWorkers:
         self._network = this_network()
 
     async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
-        """Return what other workers have. Those that do not answer are left out, because their tasks will move.
+        """Query the other workers. Those that do not respond are left out, because their tasks will move.
 
         Raises OTTLA-CONNECT-FAILED if a worker cannot be reached from here.
         """
@@ -297,7 +295,7 @@ class OtherWorkers:
         return {address: frozenset(numbers) for address, numbers in found.items()}
 
     def _copies(self, subtopology: str, query: StoreQuery) -> Mapping[str, frozenset[int]]:
-        """Return who has a copy of each partition. If several have one, chance decides, as not all may be complete."""
+        """Return a standby for each partition. Among several the choice is random, as not all may be caught up."""
         holders: defaultdict[int, list[str]] = defaultdict(list)
         for entry in self._registry.entries.values():
             for task in entry.tasks:
@@ -314,7 +312,7 @@ class OtherWorkers:
         return {address: frozenset(numbers) for address, numbers in found.items()}
 
     def unresponsive(self, subtopology: str, partitions: Iterable[int]) -> WorkerEntry | None:
-        """Return a worker that has one of these partitions, as far as is known, and is not loading it."""
+        """Return a worker that has one of these partitions, as far as is known, and is not restoring it."""
         for number in partitions:
             owner = self._registry.owner(subtopology, number)
             if owner is not None and any(

@@ -1,4 +1,4 @@
-"""Keys and values of stores as people write and read them."""
+"""The text forms of store keys and values, for URLs and JSON responses."""
 
 import base64
 from collections import deque

@@ -1,4 +1,4 @@
-"""Keeps a worker's entry in the roster up to date."""
+"""Keeps a worker's entry in the worker registry up to date."""
 
 import asyncio
 import contextlib
@@ -36,15 +36,15 @@ log = logging.getLogger("ottla.streams")
 LAG_S = 5.0
 """How often an entry is written if only the lag of its tasks changes."""
 LOADING_S = 0.2
-"""How often the worker looks whether a task has ended loading."""
+"""How often the worker checks whether a task has finished restoring."""
 LEAVE_S = 2.0
 
 
 class Announcer:
     """Writes the entry that ``describe`` returns whenever it changes.
 
-    Set ``changed`` if the tasks may have changed. The program, and what each of the ``stores`` means, is written once.
-    ``time_updates`` returns what the other workers must learn of the input topics.
+    Set ``changed`` if the tasks may have changed. The topology, and what each of the ``stores`` means, is written once.
+    ``time_updates`` returns the event-time progress of input topics that the other workers need.
     """
 
     def __init__(
@@ -111,8 +111,7 @@ def _without_lag(entry: WorkerEntry) -> WorkerEntry:
     return msgspec.structs.replace(entry, tasks=tasks)
 
 
-# --- describing -------------------------------------------------------------------------------------------------------
-# Makes the entry of a worker for the roster.
+# --- the worker's entry -----------------------------------------------------------------------------------------------
 
 
 class Description:
@@ -131,7 +130,7 @@ class Description:
     def entry(
         self, engine: Engine | TransactionalEngine, standbys: Iterable[tuple[str, int]] = (), *, has_tls: bool = False
     ) -> WorkerEntry:
-        """Return the present entry. ``standbys`` are the tasks of which this worker has a copy."""
+        """Return the current entry. ``standbys`` are the tasks of which this worker has a standby replica."""
         lags: Counter[tuple[str, int]] = Counter()
         known = self._consumer.lag()
         for partition in self._consumer.assignment:

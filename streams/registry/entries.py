@@ -1,4 +1,4 @@
-"""The entries of the roster, for workers and for stores."""
+"""The entries of the worker registry, for workers and for stores."""
 
 import os
 import socket
@@ -10,19 +10,19 @@ from ..dsl.graph import REPARTITION_SUFFIX
 
 SUFFIX = "-roster"
 STORE = b"store "
-"""Begins the key of a record that says what a store means. Its value is a JSON text, and stays after the workers."""
+"""The key prefix of a record with a store's ``meaning``. Its value is a JSON text, and outlives the workers."""
 PROGRAM = b"program"
-"""The key of a record with the newest program, as in WorkerEntry. It stays after the workers, too."""
+"""The key of the record with the newest topology, as in WorkerEntry. It outlives the workers, too."""
 NEWEST = b"newest "
-"""Begins the key of a record with the largest event time of an input topic, and whether it was live, as JSON."""
+"""The key prefix of a record with the largest event time of an input topic, and whether it was live, as JSON."""
 FORMAT = 3
 """The format of this release's repartition topics, with ordered records and tagged types."""
 RUNNING, LOADING, STANDBY = "running", "loading", "standby"
-"""The states of a task. A loading one still reads its stores. A standby is a copy of the stores of another worker."""
+"""The states of a task. A loading one restores its stores. A standby replicates those of another worker."""
 
 
 class TaskEntry(msgspec.Struct, frozen=True):
-    """A task: the partitions with one number of the topics whose records meet. ``topic`` is the first of these.
+    """A task: the partitions with one number of a subtopology's topics. ``topic`` is the first of these.
 
     ``lag`` is the number of records that it has still to read.
     """
@@ -34,7 +34,7 @@ class TaskEntry(msgspec.Struct, frozen=True):
 
 
 class SubtopologyEntry(msgspec.Struct, frozen=True):
-    """The part of a program for topics whose records meet: the stores that it keeps, and the topics that it writes."""
+    """The description of a subtopology: its input topics, its stores, and the topics that it writes."""
 
     topics: tuple[str, ...]
     stores: tuple[str, ...] = ()
@@ -42,7 +42,7 @@ class SubtopologyEntry(msgspec.Struct, frozen=True):
 
     @property
     def parts(self) -> frozenset[str]:
-        """All of it in words, without topics between two tasks."""
+        """Its elements as phrases for messages, without repartition topics."""
         reads = {f"reads {topic}" for topic in self.topics if not topic.endswith(REPARTITION_SUFFIX)}
         return frozenset(
             reads | {f"has the store {store}" for store in self.stores} | {f"writes {topic}" for topic in self.outputs}
@@ -50,7 +50,7 @@ class SubtopologyEntry(msgspec.Struct, frozen=True):
 
 
 class WorkerEntry(msgspec.Struct, frozen=True):
-    """A worker. ``member`` is its id in the consumer group, and ``program`` what it does.
+    """A worker. ``member`` is its id in the consumer group, and ``program`` its topology.
 
     ``address`` is that of its HTTP port, if it has one. If that is a loopback address, only programs in the same
     ``network`` can reach it.
@@ -64,7 +64,7 @@ class WorkerEntry(msgspec.Struct, frozen=True):
     address: str | None
     tasks: tuple[TaskEntry, ...]
     program: tuple[SubtopologyEntry, ...] = ()
-    has_tls: bool = False  # its port answers TLS
+    has_tls: bool = False  # its port accepts TLS
     format: int = 2  # of the records that it writes to repartition topics
 
 

@@ -1,4 +1,4 @@
-"""Reads the roster: once, or all the time."""
+"""Reads the worker registry, once or continuously."""
 
 import asyncio
 import logging
@@ -19,7 +19,7 @@ PAUSE_S = 1.0
 
 
 class WorkerRegistry:
-    """The entries of all workers of an application, the newest last, what each store means, and the newest program."""
+    """The entries of all workers of an application, the newest last, what each store means, and the newest topology."""
 
     def __init__(self) -> None:
         self.entries: dict[bytes, WorkerEntry] = {}
@@ -29,7 +29,7 @@ class WorkerRegistry:
         self.progress = InputProgress()  # also with what this worker has seen
 
     def take(self, record: ConsumerRecord[bytes, bytes]) -> None:
-        """Apply a record of the roster. Other records are ignored."""
+        """Apply a record of the worker registry. Other records are ignored."""
         if record.key is None:
             return
         self.entries.pop(record.key, None)
@@ -59,12 +59,12 @@ class WorkerRegistry:
 
     @property
     def copied(self) -> set[tuple[str, int]]:
-        """The tasks of which some worker has a copy."""
+        """The tasks that have a standby replica."""
         tasks = (task for entry in self.entries.values() for task in entry.tasks)
         return {(task.topic, task.partition) for task in tasks if task.state == STANDBY}
 
     def time_updates(self, *, with_times: bool) -> dict[str, MaxEventTime]:
-        """Return the input topics of which the roster does not say yet whether they are live, or their newest time."""
+        """Return the input topics whose liveness or largest event time the worker registry does not have yet."""
         known = {topic: self.newest.get(topic) for topic in self.progress.newest}
         return {
             topic: newest
@@ -73,24 +73,24 @@ class WorkerRegistry:
         }
 
     async def follow(self, client: Client, app: str) -> None:
-        """Read the roster until cancelled."""
+        """Read the worker registry until cancelled."""
         while True:
             try:
                 async with client.consumer(app + SUFFIX) as consumer:
                     async for record in consumer:
                         self.take(record)
-            except OttlaError as error:  # for example because no worker has made the topic yet
+            except OttlaError as error:  # for example because no worker has created the topic yet
                 log.debug("The roster of %s cannot be read: %s", app, error)
             await asyncio.sleep(PAUSE_S)
 
 
 async def read_registry(client: Client, app: str) -> list[WorkerEntry]:
-    """Return the present entries, or none if the application has no roster. Raises OttlaError."""
+    """Return the current entries, or none if the application has no worker registry. Raises OttlaError."""
     return list((await read_snapshot(client, app)).entries.values())
 
 
 async def read_snapshot(client: Client, app: str) -> WorkerRegistry:
-    """Return the present roster, which is empty before the first worker has run. Raises OttlaError."""
+    """Return the current worker registry, which is empty before the first worker has run. Raises OttlaError."""
     registry = WorkerRegistry()
     if app + SUFFIX in {topic.name for topic in await client.admin.list_topics(current=True)}:
         async with client.consumer(app + SUFFIX) as consumer:
@@ -99,8 +99,7 @@ async def read_snapshot(client: Client, app: str) -> WorkerRegistry:
     return registry
 
 
-# --- overview ---------------------------------------------------------------------------------------------------------
-# Shows the applications of a cluster with their workers.
+# --- listing the applications of a cluster ----------------------------------------------------------------------------
 
 
 class Application(NamedTuple):

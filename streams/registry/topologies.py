@@ -1,4 +1,4 @@
-"""Compares the programs of an application's workers, so that two releases, or two applications, can be told apart."""
+"""Compares the topologies of an application's workers, to distinguish two releases or two applications."""
 
 import asyncio
 import logging
@@ -19,7 +19,7 @@ Program = tuple[SubtopologyEntry, ...]
 
 
 def program_of(graph: Topology) -> Program:
-    """Return what a program does, by unit. Functions are left out, since any release may change them."""
+    """Return the description of each subtopology. Functions are left out, since any release may change them."""
     stores: defaultdict[str, list[str]] = defaultdict(list)
     for spec in graph.stores.values():
         if (topic := graph.changelogs.get(spec.changelog)) is not None:
@@ -42,14 +42,14 @@ def _listed(parts: Iterable[str]) -> str:
 
 
 def difference(own: Program, other: Program) -> str:
-    """Say how another release differs from this one."""
+    """Describe how another release differs from this one."""
     mine, theirs = _parts(own), _parts(other)
     sentences = (("Only this release", mine - theirs), ("Only the other one", theirs - mine))
     return " ".join(f"{which} {_listed(parts)}." for which, parts in sentences if parts)
 
 
 def check_name(app: str, own: Program, other: Program) -> None:
-    """Refuse a program that has nothing in common with another one of its name. Raises OTTLA-NAME-IN-USE."""
+    """Refuse a topology that has nothing in common with another one of its name. Raises OTTLA-NAME-IN-USE."""
     mine, theirs = _parts(own), _parts(other)
     if mine.isdisjoint(theirs):
         raise OttlaError(
@@ -73,7 +73,7 @@ async def _running(client: Client, app: str, entries: Collection[WorkerEntry]) -
 
 
 async def running_programs(client: Client, app: str, registry: WorkerRegistry) -> Mapping[Program, str]:
-    """Return the programs of the running workers, each with the host of one of them. Raises OttlaError."""
+    """Return the topologies of the running workers, each with the host of one of them. Raises OttlaError."""
     entries = [entry for entry in registry.entries.values() if entry.program]
     return {entry.program: entry.host for entry in await _running(client, app, entries)}
 
@@ -98,7 +98,7 @@ async def until_no_older_format(client: Client, graph: Topology) -> None:
 
 
 async def check_program(client: Client, graph: Topology, registry: WorkerRegistry) -> list[str]:
-    """Compare a program with those of the running workers, and return how they differ. Raises OTTLA-NAME-IN-USE."""
+    """Compare a topology with those of the running workers, and return how they differ. Raises OTTLA-NAME-IN-USE."""
     own, differences = program_of(graph), []
     for other, host in (await running_programs(client, graph.app, registry)).items():
         if other != own:

@@ -1,4 +1,4 @@
-"""Shares the tasks of an application among its workers: a task's partitions stay together, and tasks rarely move."""
+"""The task assignor, as Kafka Streams' StreamsPartitionAssignor: sticky, and a task's partitions stay together."""
 
 import operator
 from collections import Counter, defaultdict
@@ -13,12 +13,12 @@ from ottla.client.group.assignors import TopicPartition
 from ..registry.entries import SubtopologyEntry
 
 TaskKey = tuple[str, int]
-"""A unit of topics and a partition number."""
+"""A task's id: its subtopology and its partition number."""
 EligibleWorkers = Callable[[TaskKey], frozenset[str]]
 
 
 class AssignorMember(Protocol):
-    """The known facts about a worker."""
+    """A group member as the assignor sees it."""
 
     @property
     def topics(self) -> Collection[str]:
@@ -34,16 +34,16 @@ class AssignorMember(Protocol):
 
     @property
     def user_data(self) -> bytes:
-        """The message of its assignor to this one."""
+        """Its encoded ``WorkerSubscription``."""
 
 
 class WorkerSubscription(msgspec.Struct, frozen=True):
-    """The message of a worker to the assignor.
+    """The user data of a worker's subscription.
 
-    * ``program``: what it does.
+    * ``program``: its topology.
     * ``copies``: the tasks whose stores it has in files, with the time of the last change.
-    * ``heavy``: those of its own tasks that another worker should copy first.
-    * ``ready``: the tasks of others that it has copied.
+    * ``heavy``: those of its own tasks that another worker should warm up first.
+    * ``ready``: the tasks of others for which its standby has caught up.
     """
 
     program: tuple[SubtopologyEntry, ...]
@@ -53,16 +53,16 @@ class WorkerSubscription(msgspec.Struct, frozen=True):
 
 
 class TaskAssignor:
-    """Assigns whole tasks. ``subscription`` returns what the assignor must know of this worker.
+    """A sticky, cooperative assignor of whole tasks. ``subscription`` returns this worker's user data.
 
-    Each worker gets as many tasks as the others, give or take one. Of the present tasks, as few as possible move. A
-    worker first gives a task up, and the next rebalance assigns it to the other. A task that moves goes to the newest
-    copy of its stores, if possible. If these are large, it stays where it is until the other worker has copied them.
-    That one then asks for a rebalance: ``wants_rebalance`` returns True once. ``leaves`` says whether others should get
-    the tasks of this worker at once when it ends, or only if it does not start again.
+    Each worker gets as many tasks as the others, give or take one, and as few tasks as possible move. A task is first
+    revoked, and the next rebalance assigns it to its new owner. It goes to the worker with the newest copy of its
+    stores, if possible. If these are large, it stays until that worker has warmed up a standby, and requests a
+    rebalance: ``wants_rebalance`` returns True once. ``leaves`` returns whether others should get the tasks of this
+    worker at once when it stops, or only if it does not restart.
 
-    During an upgrade, a task moves only to workers whose program does all that its present worker does with it. If it
-    has none, no worker with a richer program may be passed over.
+    During an upgrade, a task moves only to workers whose topology includes the current owner's for that task. If it has
+    no owner, no worker with a larger topology may be passed over.
     """
 
     name = "ottla-streams"
@@ -79,7 +79,7 @@ class TaskAssignor:
         self.leaves = leaves
 
     def user_data(self) -> bytes:
-        """Return what the assignor of another worker must know of this one."""
+        """Return the encoded subscription for the group leader's assignor."""
         return msgspec.msgpack.encode(self._subscription())
 
     def assign(
@@ -108,12 +108,12 @@ class TaskAssignor:
     def _read(self, member: AssignorMember) -> WorkerSubscription:
         try:
             return msgspec.msgpack.decode(member.user_data, type=WorkerSubscription)
-        except msgspec.MsgspecError:  # nothing
+        except msgspec.MsgspecError:  # no user data
             return WorkerSubscription(self._subscription().program)
 
 
 def _subtopologies(subtopologies: Iterable[SubtopologyEntry]) -> dict[str, str]:
-    """Return the unit of each topic: the first of the topics that meet, be it only in one of several releases."""
+    """Return the subtopology of each topic: the first of the topics that are joined with it in any release."""
     found: dict[str, str] = {}
     for subtopology in frozenset(subtopologies):
         together = {found.get(topic, topic) for topic in subtopology.topics}
@@ -125,7 +125,7 @@ def _subtopologies(subtopologies: Iterable[SubtopologyEntry]) -> dict[str, str]:
 def _eligible_workers(
     subscriptions: Mapping[str, WorkerSubscription], subtopology_of: Mapping[str, str], holders: Mapping[TaskKey, str]
 ) -> EligibleWorkers:
-    """Return the function that tells which workers may get a task."""
+    """Return a function that returns the workers which may get a task."""
     parts: defaultdict[str, defaultdict[str, frozenset[str]]] = defaultdict(lambda: defaultdict(frozenset))
     for name, one in subscriptions.items():
         for subtopology in one.program:
@@ -177,7 +177,7 @@ def _holders(owners: Mapping[TopicPartition, str], tasks: Mapping[TaskKey, list[
 
 
 def _spread(task: TaskKey) -> tuple[int, str]:
-    """Sort tasks by partition number, so that each worker gets some of each unit."""
+    """Sort tasks by partition number, so that each worker gets some of each subtopology."""
     return task[1], task[0]
 
 

@@ -16,7 +16,7 @@ from ..state.changelog import ClusterChangelogs
 
 RECORDS_AT_ONCE = 2_000
 TRANSACTION_S = 15.0
-"""After this time the cluster aborts the transaction of a dead worker, and others can go on with its partitions."""
+"""The transaction timeout. The cluster then aborts a dead worker's transaction, and others can take over."""
 
 
 class GroupInputs:
@@ -89,7 +89,7 @@ class ProducerOutputs:
 
 
 class ClusterTransactionOutputs(ProducerOutputs):
-    """Sends records in a transaction, which also commits how far a worker has read."""
+    """Sends records in a transaction, which also commits the input offsets."""
 
     def __init__(self, transaction: Transaction[bytes, bytes]) -> None:
         super().__init__(transaction)

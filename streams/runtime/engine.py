@@ -1,4 +1,4 @@
-"""The engine of a worker: it reads records, feeds them to tasks, and commits what these have handled."""
+"""The at-least-once engine of a stateless worker: it reads records, feeds them to tasks, and commits their offsets."""
 
 import asyncio
 import logging
@@ -43,21 +43,21 @@ class Inputs(Protocol):
         """Undo ``pause``."""
 
     async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
-        """Store where the application goes on reading. Raises OttlaError."""
+        """Commit the input offsets. Raises OttlaError."""
 
 
 class AcknowledgedOutputs(Outputs, Protocol):
-    """Outputs that tell when records are stored."""
+    """Outputs whose acknowledgements can be awaited."""
 
     async def wait_for_capacity(self) -> None:
-        """Wait until there is room for more records. Raises OttlaError if some cannot be sent."""
+        """Wait until the send buffer has capacity. Raises OttlaError if some records cannot be sent."""
 
     async def stored(self) -> None:
         """Wait until all records sent so far are acknowledged. Raises OttlaError if one is not."""
 
 
 class Engine:
-    """Runs the tasks of one worker, with at least one delivery of each record."""
+    """Runs the tasks of one worker, with at-least-once processing."""
 
     def __init__(
         self, app: AppDefinition, inputs: Inputs, outputs: AcknowledgedOutputs, *, is_test: bool = False
@@ -100,7 +100,7 @@ class Engine:
             self._failed.cancel()
             try:
                 await self.revoke(list(self.tasks))
-            except OttlaError as error:  # the first error says more
+            except OttlaError as error:  # the first error is more informative
                 log.warning("The last records are not committed, and will be handled again: %s", error)
 
     async def _read_forever(self) -> None:
@@ -150,7 +150,7 @@ class Engine:
             await self.commit(list(self.tasks))
 
     async def commit(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
-        """Store the positions of these tasks, once everything sent before is acknowledged. Raises OttlaError."""
+        """Commit the offsets of these tasks, once everything sent before is acknowledged. Raises OttlaError."""
         async with self._committing:
             positions = {
                 topic_partition: task.position

@@ -21,8 +21,8 @@ from ..steps.failures import Counts
 log = logging.getLogger("ottla.streams")
 
 
-# --- problems ---------------------------------------------------------------------------------------------------------
-# Errors over HTTP: problem JSON (RFC 9457) with the codes of the SDK, as from Ottla's nodes.
+# --- error responses --------------------------------------------------------------------------------------------------
+# Problem JSON (RFC 9457) with the codes of the SDK, as from Ottla's nodes.
 
 STATUS = {
     "OTTLA-NOT-FOUND": 404,
@@ -70,14 +70,11 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
         return problem(500, OttlaError(f"an internal error: {type(error).__name__}; see the worker's log."))
 
 
-# --- http server ------------------------------------------------------------------------------------------------------
-
-# --- figures ----------------------------------------------------------------------------------------------------------
-# A worker's figures for Prometheus.
+# --- Prometheus metrics -----------------------------------------------------------------------------------------------
 
 
 class MetricSources(Protocol):
-    """The objects from which the figures are read."""
+    """The objects from which the metrics are read."""
 
     @property
     def counts(self) -> Mapping[str, Counts]:
@@ -97,7 +94,7 @@ class StreamsMetrics:
     def collect(self) -> Iterable[Metric]:
         """Yield all metrics. The registry calls this at every scrape."""
         labels = ["app", "step"]
-        records = CounterMetricFamily("ottla_streams_records", "Records that a step has got", labels=labels)
+        records = CounterMetricFamily("ottla_streams_records", "Records that a step has received", labels=labels)
         errors = CounterMetricFamily("ottla_streams_errors", "Records that a step could not handle", labels=labels)
         seconds = CounterMetricFamily("ottla_streams_seconds", "Time spent in a step's function", labels=labels)
         dropped = CounterMetricFamily(
@@ -126,13 +123,13 @@ class StreamsMetrics:
         return generate_latest(self._registry)
 
 
-# --- http port --------------------------------------------------------------------------------------------------------
+# --- the server -------------------------------------------------------------------------------------------------------
 
 AccessCheck = Callable[..., Awaitable[object]]
 """Takes the header ``authorization`` of a request, the IP address of its sender, and the keyword ``has_tls``."""
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 LAST_REQUESTS_S = 1.0
-"""A worker that stops waits this long for requests that are not answered yet."""
+"""A worker that stops waits this long for requests in flight."""
 
 
 def parse_address(text: str) -> tuple[str, int]:

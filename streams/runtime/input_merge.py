@@ -1,18 +1,30 @@
-"""Merges the inputs of a task in the order of event time, so that history is handled as it would have been live.
+"""Merges the inputs of a task in event-time order, so that historical data is processed as it would have been live.
 
-An input is a partition of one of the task's topics, or a channel of a repartition topic. The next record is the
-earliest among the first ones of all inputs; ties go to tables, and then by the names of topics and channels. The order
-within an input always stays. An input without a record here may still have an earlier one, so the others wait for it:
+The counterpart is Kafka Streams' PartitionGroup, which chooses the partition with the smallest timestamp. Here a
+repartition topic is also split into channels, one for each upstream task, like the input channels of a Flink operator.
+
+An input is a partition of one of the task's topics, or such a channel. A fetched record waits in the ``Inbox``. That of
+a repartition topic then moves to its ``Channel``. ``InputMerger`` feeds the task the earliest of the first records of
+all inputs; ties go to tables, and then by the names of topics and channels. A task with a single topic whose order does
+not matter skips the merge. An input without a buffered record may still deliver an earlier one, so the others wait:
 
 * for a partition, until it is read to its end;
-* for a channel, until its watermark has passed them, or a mark says that it has sent the results of all input that was
-  written before them, by the wall clock. They still wait for the earlier results of its open windows and timers.
+* for a channel, until its watermark has passed them, or a watermark record reports that the upstream task has sent the
+  results of all input that was written before them, by the wall clock. If the task reads only the channels of one
+  subtopology, they still wait for the earlier results of its open windows and timers.
 
-So the order depends only on the records, unless one is written after later ones of other inputs have been handled.
+Nothing waits for a channel that depends on the task's own results, which would be a deadlock.
 
-A table topic has no times but its timestamps, which say when its records were written. So it is compared with the time
-at which a stream's record was written, and not with its event time. History thus finds a table that was loaded before
-it.
+A table topic has no times but its timestamps, which are the times at which its records were written. So it is compared
+with the time at which a stream's record was written, and not with its event time. Historical data thus finds a table
+that was loaded before it.
+
+Invariants:
+
+* The order within an input is preserved: the merge key is a running maximum of the times in a batch or chunk.
+* The merged order depends only on the records, unless one is written after later ones of other inputs were processed.
+* At a commit, every fetched record is processed, or saved in the store of its channel, or still in the inbox. The
+  committed offsets cover only the first two kinds.
 """
 
 from bisect import bisect_left, bisect_right
@@ -34,12 +46,13 @@ from .task import Task
 from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead
 
 # --- channels ---------------------------------------------------------------------------------------------------------
-# One partition of a repartition topic, divided into its channels: the records and marks of each task before it.
+# One partition of a repartition topic, divided into its channels: the records and watermark records of each upstream
+# task.
 #
-# The tasks write at their own pace, so the order of the partition says nothing. Records wait here, by channel, until
-# ``merge`` knows that no earlier one can come. Those that still wait at a commit go into a store, and their offsets
-# count as consumed. So a channel may be any distance ahead of another one, and only its first chunk needs to be in
-# memory.
+# The tasks write at their own pace, so the order of the partition has no meaning. Records wait here, by channel, until
+# ``InputMerger`` knows that no earlier one can come. Those that still wait at a commit go into a store, and their
+# offsets count as consumed. So a channel may be any distance ahead of another one, and only its first chunk needs to be
+# in memory.
 #
 # The store has chunks of consecutive records of a channel, each in parts that fit into a record of the changelog:
 #
@@ -49,8 +62,7 @@ from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead
 PART_BYTES = 256 * 1024
 
 ChannelRow = tuple[Any, ...]
-"""A record: its key for the merge, its channel's rank, the five columns of a InputBatch, and the three of a TimedBatch.
-"""
+"""A record: its merge key, its channel's rank, the five columns of an InputBatch, and the three of a TimedBatch."""
 KEY, RANK, OFFSET, TIME, WATERMARK, WRITTEN = 0, 1, 2, 3, 7, 9
 by_key, by_offset = itemgetter(KEY), itemgetter(OFFSET)
 
@@ -72,7 +84,7 @@ class Chunk:
 
 
 class Channel:
-    """The records of one task before the topic that wait, and its progress behind them. See ``WatermarkRecord``."""
+    """The buffered records of one upstream task, and its progress after them. See ``WatermarkRecord``."""
 
     __slots__ = ("chunks", "complete_ms", "name", "pending_ms", "rank", "time_ms")
 
@@ -98,7 +110,8 @@ class Channel:
 class Channels:
     """The channels of one partition. ``saved`` keeps their watermarks, and ``store`` the records that wait.
 
-    ``senders`` has the number of tasks of each unit before the topic. Without a store, the order does not matter.
+    ``senders`` has the number of tasks of each subtopology before the topic. Without a store, the order does not
+    matter.
     """
 
     def __init__(
@@ -142,7 +155,7 @@ class Channels:
 
     @property
     def active(self) -> list[Channel]:
-        """The channels that have records here, or may send more. A unit that the program no longer has will not."""
+        """The channels that have records here, or may send more. Those of a removed subtopology will not."""
         return self.all if self.all[0].rank >= 0 else [each for each in self.all if each.rank >= 0 or each.chunks]
 
     @property
@@ -153,7 +166,7 @@ class Channels:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def without_marks(self, batch: InputBatch) -> InputBatch:
-        """Note the marks of a topic whose order does not matter, and return its records."""
+        """Note the watermark records of a topic whose order does not matter, and return its records."""
         batch = with_event_times(batch)
         if not any(batch.headers):
             return batch
@@ -167,8 +180,8 @@ class Channels:
         return InputBatch._make((*batch[:2], *([column[index] for index in kept] for column in batch[2:6]), headers))
 
     def add(self, batch: InputBatch, read_ms: int) -> bool:
-        """Put records into their channels. Returns whether a mark says that its task has sent records."""
-        found: dict[bytes, tuple[Channel, list[ChannelRow]]] = {}  # since the last mark of each channel
+        """Put records into their channels. Returns whether a watermark record has ``has_sent`` set."""
+        found: dict[bytes, tuple[Channel, list[ChannelRow]]] = {}  # since the last watermark record of each channel
         has_sent, size, unpack, before_ms = False, ORDER_TIMES.size, ORDER_TIMES.unpack_from, self.watermark_ms
         sane_max_ms = read_ms + AHEAD_MS
         for offset, time, key, value, headers in zip(*with_event_times(batch)[2:], strict=True):
@@ -278,13 +291,13 @@ def _row(rank: int, fields: Sequence[Any]) -> ChannelRow:
 
 
 # --- inbox ------------------------------------------------------------------------------------------------------------
-# The records that a worker has read for a task, and that a commit leaves unconsumed.
+# The records that a worker has fetched for a task but not processed. A commit does not cover their offsets.
 
 
 class Unread:
     """One batch, of which the records from index ``at`` on are left. It was read before ``read_ms``.
 
-    ``keys`` and ``written`` are for ``merge``, which fills them when it needs them.
+    ``keys`` and ``written`` are for ``InputMerger``, which fills them when it needs them.
     """
 
     __slots__ = ("at", "batch", "keys", "read_ms", "written")
@@ -334,7 +347,7 @@ class Inbox:
 # --- merge ------------------------------------------------------------------------------------------------------------
 
 MergePosition = tuple[int, int, int]
-"""A place in the order: a time, the rank of a topic, and that of a channel."""
+"""A position in the merge order: a time, the rank of a topic, and that of a channel."""
 LAST: MergePosition = 1 << 63, 0, 0
 
 
@@ -359,7 +372,7 @@ class _Turn(NamedTuple):
 class InputMerger:
     """Feeds a task from its inbox. ``channels`` has the repartition topics among its topics.
 
-    ``may_have_more`` tells whether a topic has records that are not in the inbox. Nothing waits for channels that
+    ``may_have_more`` returns whether a topic has records that are not in the inbox. Nothing waits for channels that
     depend on this task's own results.
     """
 
@@ -398,18 +411,20 @@ class InputMerger:
 
     @property
     def waits_for_marks(self) -> bool:
-        """Whether records wait for a task before a repartition topic to say how far it has come."""
+        """Whether records wait for an upstream task to report its progress."""
         return bool(self._channels) and isinstance(self._next(), str) and not self._waits_for_results()
 
     def _waits_for_results(self) -> bool:
-        """Whether the tasks before this one have handled their input, but have earlier results to come."""
+        """Whether the upstream tasks have processed their input, but have earlier results to come."""
         if self._sorted is None or not (heads := self._heads()):
             return False
         arrived_ms = max(head.arrived_ms for head in heads)
         return all(each.chunks or each.complete_ms >= arrived_ms for each in self._sorted.active)
 
     def progress(self, now_ms: int) -> tuple[int, int]:
-        """Return ``complete_ms`` and ``pending_ms`` for the task's marks, as far as they follow from its input."""
+        """Return ``complete_ms`` and ``pending_ms`` for the task's watermark records, as far as they follow from its
+        input.
+        """
         is_held = isinstance(self._next(), str) and self._waits_for_results()
         times, pending = [now_ms], [NONE_PENDING]
         for topic in self._plain:
@@ -424,7 +439,7 @@ class InputMerger:
         return self._complete_ms, min(pending)
 
     def handle(self, records_max: int) -> int:
-        """Feed the task up to so many records. Returns how many it has read or got."""
+        """Feed the task up to this many records. Returns how many it has read or got."""
         task, count = self._task, 0
         while count < records_max and task.failures.stopped is None and isinstance(turn := self._next(), _Turn):
             if not turn.reads:
@@ -445,10 +460,10 @@ class InputMerger:
         for channels in self._channels.values():
             channels.save()
 
-    # --- whose turn it is --------------------------------------------------------------------------------------------
+    # --- choosing the next input --------------------------------------------------------------------------------------
 
     def _next(self) -> _Turn | str | None:
-        """Return the next turn, or else the repartition topic whose marks the records here wait for."""
+        """Return the next turn, or else the repartition topic whose watermark records the records here wait for."""
         queues = self._inbox.queues
         if self._is_single:
             return next((_Turn(topic) for topic, queue in queues.items() if queue), None)
@@ -517,7 +532,7 @@ class InputMerger:
         bound = min([limit, *(head.position for head in streams if head.topic != first.topic)])
         return _Turn(first.topic, bound, tables[0].position[0] if tables else LAST[0])
 
-    # --- a turn ------------------------------------------------------------------------------------------------------
+    # --- feeding one input --------------------------------------------------------------------------------------------
 
     def _take_turn(self, turn: _Turn, records_max: int) -> int:
         topic, inbox, channels = turn.topic, self._inbox, self._channels.get(turn.topic)
@@ -543,8 +558,8 @@ class InputMerger:
     def _before_due(self, turn: _Turn) -> _Turn:
         """Do what the other topics make due before the first record of a turn, and end it before the next such time.
 
-        Their next records tell how far their watermarks will come. So the result of a window finds a table as it was
-        at the window's end, even if the record that closes the window is much later.
+        Their next records show how far their watermarks will come. So the result of a window finds a table as it was at
+        the window's end, even if the record that closes the window is much later.
         """
         task = self._task
         if task.due_time_ms is None:
@@ -561,7 +576,7 @@ class InputMerger:
         return turn if due_ms is None or due_ms <= time_ms else turn._replace(bound=min(turn.bound, (due_ms, -1, 0)))
 
     def _advance_all(self) -> None:
-        """Pass on the watermarks that have waited for records of other topics."""
+        """Forward the watermarks that have waited for records of other topics."""
         if len(self._ranks) > 1 and self._channels and not self._heads():
             for topic, channels in self._channels.items():
                 self._task.advance(topic, channels.watermark_ms)

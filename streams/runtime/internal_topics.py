@@ -1,4 +1,4 @@
-"""The topics that an application makes for itself: repartition topics for new keys, and the changelogs of its stores.
+"""The internal topics of an application: repartition topics for new keys, and the changelogs of its stores.
 
 A store has one part for each partition of the topics whose records it gets, and a key must stay in its part. So a
 repartition topic or changelog never changes its number of partitions. An input before a repartition topic may grow. An
@@ -29,11 +29,11 @@ PASSAGE = {"cleanup.policy": "delete", "retention.ms": -1, "retention.bytes": -1
 CHANGELOG = {"cleanup.policy": "compact", **ANY_TIME}
 """The settings of new repartition topics and changelogs, whatever the cluster's defaults are."""
 WATCH_S = 5.0
-"""How often a worker asks for the numbers of partitions."""
+"""How often a worker polls the partition counts."""
 
 
 class InternalTopicLayout(NamedTuple):
-    """The number of partitions that each topic has or gets, and by topic why the application cannot run with them."""
+    """The partition count that each topic has or gets, and by topic the conflicts that prevent a start."""
 
     counts: dict[str, int]
     conflicts: dict[str, ConfigError]
@@ -53,7 +53,7 @@ def internal_configs(graph: Topology) -> dict[str, Mapping[str, object]]:
 def layout_of(graph: Topology, present: Mapping[str, int]) -> InternalTopicLayout:
     """Return the layout of an application. ``present`` has the topics that exist, with their numbers of partitions.
 
-    A new internal topic gets as many partitions as the other topics of its unit, or else as the largest input.
+    A new internal topic gets as many partitions as the other topics of its subtopology, or else as the largest input.
     """
     layout = InternalTopicLayout({}, {})
     most = max((present.get(topic, 1) for topic in graph.topics if topic not in graph.repartition_topics), default=1)
@@ -70,7 +70,7 @@ def layout_of(graph: Topology, present: Mapping[str, int]) -> InternalTopicLayou
 
 
 def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigError]:
-    """Return the topic at fault and the error for a unit whose topics have these numbers of partitions."""
+    """Return the topic at fault and the error for a subtopology whose topics have these numbers of partitions."""
     inputs = {topic: count for topic, count in known.items() if topic not in internal_configs(graph)}
     stores = {spec.name: known[spec.changelog] for spec in graph.stores.values() if spec.changelog in known}
     each = ", ".join(f"{topic} {count}" for topic, count in known.items())
@@ -82,7 +82,7 @@ def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigErr
                     f"{topic} has {count} partitions, but the store {store} was built with {store_count}. "
                     "Its keys are in other partitions now, so the results would be wrong.",
                     hint=f"To keep the store, put .repartition() behind app.stream({topic!r}, ...); for a table, "
-                    f"write app.stream({topic!r}, ...).repartition().table({topic!r}). Or begin anew with: "
+                    f"write app.stream({topic!r}, ...).repartition().table({topic!r}). Or start over with: "
                     "ottla streams reset",
                 )
     if len(set(inputs.values())) > 1:
@@ -92,7 +92,7 @@ def _conflict(graph: Topology, known: Mapping[str, int]) -> tuple[str, ConfigErr
         )
     return next(topic for topic in known if topic not in inputs), ConfigError(
         f"the topics of one task have different numbers of partitions: {each}.",
-        hint="Give a store or join a new name, so that it is built anew. Or begin anew with: ottla streams reset",
+        hint="Give a store or join a new name, so that it is rebuilt. Or start over with: ottla streams reset",
     )
 
 
@@ -129,7 +129,7 @@ class PartitionWatch:
         self._is_due = asyncio.Event()
 
     async def run(self) -> None:
-        """Ask regularly until cancelled. Raises ConfigError if the stores no longer fit their topics."""
+        """Poll until cancelled. Raises ConfigError if the stores no longer fit their topics."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(WATCH_S):
@@ -140,7 +140,7 @@ class PartitionWatch:
     async def before_commit(self) -> Mapping[str, int]:
         """Return the numbers of partitions. Raises ConfigError if the stores no longer fit their topics.
 
-        Those of inputs that feed a store are fetched anew, because any record that was read may be one of a moved key.
+        Those of inputs that feed a store are fetched again, because any record that was read may be one of a moved key.
         """
         if self._keyed_inputs:
             await self._refresh(self._keyed_inputs)
@@ -174,7 +174,10 @@ ReadCommittedOffsets = Callable[[], Awaitable[Mapping[Any, int | None]]]
 
 
 async def trim_forever(client: Client, graph: Topology, committed: ReadCommittedOffsets) -> None:
-    """Delete the records of passages that are handled, as nothing else limits these topics. Runs until cancelled."""
+    """Delete the records of repartition topics that are handled, as nothing else limits these topics.
+
+    Runs until cancelled.
+    """
     done: dict[tuple[str, int], int] = {}
     while graph.repartition_topics:
         await asyncio.sleep(TRIM_S)

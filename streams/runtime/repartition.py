@@ -1,16 +1,17 @@
-"""What a repartition topic has beside the records: marks, and a header that orders each record.
+"""The control data of a repartition topic: watermark records ("marks"), and a header that orders each record.
 
-Each task before the topic is a channel, named by its unit and partition number. At a commit it writes a mark to every
-partition, behind its records:
+Each upstream task is a channel, named by its subtopology and partition number. At a commit it writes a watermark record
+to every partition, behind its records:
 
     ottla.streams.time   "CHANNEL WATERMARK", as text
-    ottla.streams.state  | complete: i64 | pending: i64 | wall clock: i64 | has sent records since its last mark: u8 |
+    ottla.streams.state  | complete: i64 | pending: i64 | wall clock: i64 | has sent records since its last watermark
+    record: u8 |
 
 If the order of records matters behind the topic, each has a first header, which no step sees:
 
     ottla.streams.order  | watermark: i64 | watermark of its input partition: i64 | written: i64 | channel |
 
-``TimedBatch`` explains the three times, and ``state.merge`` how they are used.
+``TimedBatch`` explains the three times, and ``input_merge`` how they are used.
 """
 
 import struct
@@ -24,14 +25,16 @@ MARK_STATE = struct.Struct(">qqq?")
 ORDER_TIMES = struct.Struct(">qqq")
 NONE_PENDING = 1 << 62
 IDLE = 1 << 62
-"""The watermark with which older releases let the next task follow its own clock. It tells nothing of the input."""
+"""The watermark with which older releases let the next task follow its own clock. It has no information about the
+input.
+"""
 
 
 class WatermarkRecord(NamedTuple):
-    """The progress of one channel at ``now_ms`` by the wall clock.
+    """A watermark record: the progress of one channel at ``now_ms`` by the wall clock.
 
-    It has sent the results of all input that was written to the cluster before ``complete_ms``, also by that clock.
-    The exception are those of open windows, timers and expiries, which have no time before ``pending_ms``.
+    It has sent the results of all input that was written to the cluster before ``complete_ms``, also by that clock. The
+    exception are those of open windows, timers and expiries, which have no time before ``pending_ms``.
     """
 
     channel: str
@@ -43,12 +46,12 @@ class WatermarkRecord(NamedTuple):
 
     @property
     def headers(self) -> Headers:
-        """The headers of the mark's record."""
+        """The headers of the watermark record."""
         return ((MARK, f"{self.channel} {self.time_ms}".encode()), (STATE, MARK_STATE.pack(*self[2:])))
 
 
 def read_mark(headers: Headers) -> WatermarkRecord:
-    """Return the mark in headers that begin with MARK. Those of older releases have no state."""
+    """Return the watermark record in headers that begin with MARK. Those of older releases have no state."""
     channel, _, time = (headers[0][1] or b"").decode().rpartition(" ")
     state = dict(headers).get(STATE)
     fields = MARK_STATE.unpack_from(state) if state else (NEVER, NONE_PENDING, 0, False)

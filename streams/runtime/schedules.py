@@ -1,4 +1,4 @@
-"""The work of a worker beside its records, such as calling functions regularly."""
+"""The background work of a worker, such as the periodic functions of ``App.every``."""
 
 import asyncio
 import inspect

@@ -1,4 +1,4 @@
-"""A task with state: its steps, its stores, and how it loads and commits them."""
+"""A stateful task: its steps, its stores, and how it restores and commits them."""
 
 import asyncio
 import json
@@ -23,8 +23,8 @@ from .watermarks import InputProgress
 class TaskInputs(NamedTuple):
     """Where the records of a task come from.
 
-    ``may_have_more`` tells whether a topic has records that are not in the inbox. ``senders`` returns the number of
-    tasks of each unit that writes to a repartition topic.
+    ``may_have_more`` returns whether a topic has records that are not in the inbox. ``senders`` returns the number of
+    tasks of each subtopology that writes to a repartition topic.
     """
 
     inbox: Inbox
@@ -34,7 +34,7 @@ class TaskInputs(NamedTuple):
 
 
 class StatefulTask:
-    """The task of one unit and partition number. ``make_context`` gets its stores and its event times.
+    """The task of one subtopology and partition number. ``make_context`` gets its stores and its event times.
 
     After an aborted transaction, ``roll_back`` returns to the state of the last commit.
     """
@@ -55,7 +55,7 @@ class StatefulTask:
         self.storage = storage
         self._loadings: list[StoreRestorer] = []
         self._times: dict[str, int] = {}  # as they were committed
-        self._marks: dict[str, int] = {}  # the watermarks in the last marks
+        self._marks: dict[str, int] = {}  # the watermarks that were sent last
         self._positions: dict[str, int] = {}  # up to where each changelog is applied, or a little before that
         self._sent: dict[str, int] = {}  # the number of records for each changelog in the open transaction
         self.loading: asyncio.Task[None] | None = None
@@ -76,13 +76,13 @@ class StatefulTask:
 
     @property
     def stores(self) -> dict[str, Store[Any, Any]]:
-        """The task's part of each store, by name."""
+        """The task's partition of each store, by name."""
         return self._context.stores
 
-    # --- loading -----------------------------------------------------------------------------------------------------
+    # --- restoration --------------------------------------------------------------------------------------------------
 
     def start(self, changelogs: Changelogs, on_end: Callable[[], None]) -> None:
-        """Begin to load the stores. The task has no records until ``is_loaded``."""
+        """Begin to restore the stores. The task gets no records until ``is_loaded``."""
         self._begin({})
         self._sent.clear()
         self.loading = asyncio.create_task(self._load(changelogs))
@@ -90,7 +90,7 @@ class StatefulTask:
 
     @property
     def is_loaded(self) -> bool:
-        """Whether the task may handle records. Raises the error for which it cannot load."""
+        """Whether the task may handle records. Raises the error with which its restoration has failed."""
         if self.loading is None or not self.loading.done():
             return False
         self.loading.result()
@@ -98,14 +98,14 @@ class StatefulTask:
 
     @property
     def must_start_again(self) -> bool:
-        """Whether the stores must be loaded again, because their file has failed."""
+        """Whether the stores must be restored again, because their file has failed."""
         return self.is_loaded and self.storage.failure is not None
 
     @property
     def is_heavy(self) -> bool:
-        """Whether another worker should copy the stores before it gets the task.
+        """Whether another worker should warm up a standby before it gets the task.
 
-        While they are loading, they may move as long as less than half is done.
+        While the stores are being restored, the task may move as long as less than half is done.
         """
         size = done = 0
         for loading in self._loadings:
@@ -160,9 +160,9 @@ class StatefulTask:
                 self._sent[store.spec.changelog] = len(changes)
 
     def write_marks(self, outputs: Outputs, partitions: Mapping[str, int], now_ms: int, *, are_wanted: bool) -> None:
-        """Tell the next tasks how far this one has come. ``partitions`` has the number of partitions by topic.
+        """Send this task's watermarks to the downstream tasks. ``partitions`` has the number of partitions by topic.
 
-        With ``are_wanted``, ordered topics get marks even if the watermark has not moved.
+        With ``are_wanted``, ordered topics get watermark records even if the watermark has not moved.
         """
         context = self._context
         for topic, time_ms in context.marks.items():
@@ -182,7 +182,7 @@ class StatefulTask:
 
     @property
     def feeds_ordered(self) -> bool:
-        """Whether other tasks may wait for the marks of this one."""
+        """Whether other tasks may wait for the watermark records of this one."""
         return any(topic in self._context.ordered for topic in self._context.marks)
 
     @property
@@ -197,7 +197,7 @@ class StatefulTask:
         return sum(store.changed_bytes for store in self.stores.values())
 
     def commit(self) -> None:
-        """Note that the present state is durable in the cluster."""
+        """Note that the current state is durable in the cluster."""
         self._times, self._marks = dict(self._context.times), dict(self._context.marks)
         self._context.sent.clear()
         for store in self.stores.values():

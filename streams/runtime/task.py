@@ -1,4 +1,4 @@
-"""The steps of one partition number, for the topics whose records meet."""
+"""A task: the steps of one subtopology for one partition number."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -11,7 +11,8 @@ from ..steps.step import Step, TaskContext
 
 
 class Task:
-    """Feeds the records of a unit's topics through its own copy of the steps, or of those on the way to ``only``.
+    """Feeds the records of a subtopology's topics through its own copy of the steps, or of those on the way to
+    ``only``.
 
     A step handles a whole batch before the next one gets it. Where two branches of a topic meet again, that would make
     the order depend on the size of the batch, so such a topic is fed one record at a time.
@@ -74,7 +75,7 @@ class Task:
 
     @property
     def due_time_ms(self) -> int | None:
-        """The first watermark at which a step will pass on rows, or None."""
+        """The first watermark at which a step will forward rows, or None."""
         return min((due_ms for step in self._timed if (due_ms := step.due_time_ms) is not None), default=None)
 
     def pending_ms(self, topic: str) -> int | None:

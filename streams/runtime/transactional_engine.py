@@ -1,6 +1,29 @@
-"""The engine of workers with state: everything since the last commit is one transaction.
+"""The exactly-once engine of a worker. Its counterpart is Kafka Streams' StreamThread with ``exactly_once_v2``.
 
-It has the outputs, the changes of all stores, and how far the inputs were read. So a crash repeats and loses nothing.
+It runs the applications that have state or request exactly-once; ``engine`` runs the others. A task is one subtopology
+for one partition number. All tasks of a worker share one transaction at a time, which contains their output records,
+the changelog records of their stores, their watermark records, and the input offsets.
+
+A task is created when all of its partitions are assigned. It restores its stores from their changelogs, processes
+records, and is dropped when a partition is revoked (after the open transaction) or lost (at once). The main loop is:
+
+* **Idle.** Fetched records go into the inboxes of their tasks, and steps that depend on time get a tick.
+* **Processing.** The tasks take turns for COMMIT_S, or for QUIET_COMMIT_S if no record is ready. A revocation, or too
+  much uncommitted state, ends this early. If functions may be slow, the transaction begins only after this phase, so
+  that it does not time out; the outputs are buffered until then.
+* **Committing.** The engine awaits the asynchronous calls, writes changelog and watermark records, and commits. Only
+  then do the stores apply their changes to their committed entries.
+* **Aborted.** After a retriable abort, every task rolls back to the last commit, and the records since then are fetched
+  again. A task whose file has failed is restored. Other errors end the worker.
+
+Invariants:
+
+* The committed offsets, changelogs and outputs reflect the same input records, so a crash neither repeats nor loses
+  an effect. Offsets of records that are still in an inbox are not committed.
+* No record is in an asynchronous step at a commit.
+* A transaction is aborted if a task was lost while it may have had uncommitted results, or if the number of partitions
+  of an input has changed.
+* A task gets no record before its stores are restored and all global tables are loaded.
 """
 
 import asyncio
@@ -31,15 +54,15 @@ log = logging.getLogger("ottla.streams")
 
 COMMIT_S = 1.0
 QUIET_COMMIT_S = 0.1
-"""How long a transaction lasts, and how long if there is nothing more to do."""
+"""The commit interval, and the shorter one while no record can be processed."""
 TICK_S = 0.5
-"""How often steps that depend on time are asked whether something is due."""
+"""How often steps that depend on time check whether something is due."""
 MARK_MS = 1_000
-"""How often idle inputs move their watermarks, and tasks before an ordered topic write marks without being asked."""
+"""How often idle inputs advance their watermarks, and tasks before an ordered topic write them unrequested."""
 CALLS_S = 10.0
 """The log names the steps for whose calls a commit has waited this long, and again after each doubling."""
 END_POLL_S = 0.05
-"""How often a task whose records wait for another partition looks whether that is at its end."""
+"""How often a task whose records wait for another partition checks whether that is at its end."""
 INBOX_MAX = 20_000
 """A task with more unhandled records of a partition reads no further ones."""
 
@@ -48,10 +71,12 @@ class TransactionOutputs(Outputs, Protocol):
     """Outputs of one transaction."""
 
     async def wait_for_capacity(self) -> None:
-        """Wait until there is room for more records."""
+        """Wait until the send buffer has capacity."""
 
     def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
-        """Say which records were read, but belong to a later transaction: those from these offsets on."""
+        """Limit the committed offsets: the records from these offsets on were fetched, but belong to a later
+        transaction.
+        """
 
 
 class TransactionalIO(Protocol):
@@ -70,7 +95,7 @@ class TransactionalIO(Protocol):
         """Undo ``pause``."""
 
     def begin(self) -> AbstractAsyncContextManager[TransactionOutputs]:
-        """Begin a transaction. It also commits how far was read, except for ``consumed_up_to``.
+        """Begin a transaction. It also commits the consumer's positions, limited by ``consumed_up_to``.
 
         Leaving it raises TransactionAborted if it was aborted. Then ``read`` returns the same records again.
         """
@@ -80,14 +105,14 @@ class TransactionalIO(Protocol):
         """The changelogs of the application."""
 
     async def partitions(self) -> Mapping[str, int]:
-        """Return the present number of partitions by topic. Raises ConfigError if the stores no longer fit them."""
+        """Return the current number of partitions by topic. Raises ConfigError if the stores no longer fit them."""
 
     def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
-        """Yield all records of a topic: first those that are there, then nothing once, then new ones for ever."""
+        """Yield the existing records of a topic, then one empty result, and then new records for ever."""
 
 
 class _CurrentOutputs:
-    """The outputs of the present transaction. What is sent while none is open belongs to the next one."""
+    """The outputs of the current transaction. What is sent while none is open belongs to the next one."""
 
     def __init__(self) -> None:
         self._outputs: TransactionOutputs | None = None
@@ -112,12 +137,12 @@ class _CurrentOutputs:
 
 
 class TransactionalEngine:
-    """Runs the tasks of one worker, with exactly one effect of each record.
+    """Runs the tasks of one worker, with exactly-once processing.
 
-    ``partitions`` has the number of partitions of each topic that the application reads. ``storages`` returns the place
-    for the stores of a task. ``progress`` is what it knows of the inputs of other workers.
+    ``partitions`` has the number of partitions of each topic that the application reads. ``storages`` returns the
+    storage for the stores of a task. ``progress`` is what it knows of the inputs of other workers.
 
-    In a test the engine does not look at the clock regularly, so that virtual time can pass at once: see ``refresh``.
+    In a test the engine does not poll the clock, so that virtual time can pass at once: see ``refresh``.
     """
 
     def __init__(
@@ -162,7 +187,7 @@ class TransactionalEngine:
         self._owned: set[TopicPartitionKey] = set()
         self._paused: set[TopicPartitionKey] = set()
         self._inboxes: dict[TopicPartitionKey, Inbox] = {}
-        self.tasks: dict[TopicPartitionKey, StatefulTask] = {}  # by unit and partition number
+        self.tasks: dict[TopicPartitionKey, StatefulTask] = {}  # by subtopology and partition number
         self.counts: dict[str, Counts] = {}
         self._global_tables = {topic: GlobalTable(spec) for topic, spec in self._graph.global_tables.items()}
         self._following: list[asyncio.Task[None]] = []
@@ -170,7 +195,7 @@ class TransactionalEngine:
         self.large: set[TopicPartitionKey] = set()  # the tasks with large stores that this worker had at its end
 
     async def _follow_partitions(self) -> None:
-        """Abort the transaction if an input has grown, so that the steps are made anew and wait for its new tasks."""
+        """Abort the transaction if an input has grown, so that the steps are recreated and wait for its new tasks."""
         partitions = await self._transactional_io.partitions()
         if partitions != self._partitions:
             self._partitions = partitions
@@ -263,7 +288,7 @@ class TransactionalEngine:
         return self._current.is_over.is_set() and not is_busy
 
     def refresh(self) -> None:
-        """Look at the clock soon."""
+        """Check the clock soon."""
         self._ticked_s = -inf
         self._wakeup.set()
 
@@ -319,7 +344,7 @@ class TransactionalEngine:
             self.lose(list(self._owned))
 
     async def _load_global_tables(self) -> None:
-        """Read the tables of which this worker has all partitions, and follow their changes from then on."""
+        """Load the global tables, and follow their changes from then on."""
         loaded = {topic: asyncio.Event() for topic in self._global_tables}
         self._following = [asyncio.create_task(self._follow(topic, event)) for topic, event in loaded.items()]
         for following in self._following:
@@ -333,7 +358,7 @@ class TransactionalEngine:
     async def _follow(self, topic: str, is_loaded: asyncio.Event) -> None:
         async for batches in self._transactional_io.follow(topic):
             self._global_tables[topic].put(batches)
-            self._ticked_s = -inf  # steps may look for changes at once
+            self._ticked_s = -inf  # steps may check for changes at once
             self._wakeup.set()
             if not batches:
                 is_loaded.set()  # the first time
@@ -409,7 +434,7 @@ class TransactionalEngine:
         now_s, now_ms = asyncio.get_running_loop().time(), self._now_ms()
         if self._time is None or now_s - self._ticked_s < TICK_S:
             return
-        # In a test, new marks at each look at the clock would keep the workers busy for ever.
+        # In a test, new watermark records at each tick would keep the workers busy for ever.
         checks_idleness, self._ticked_s = not self._is_test or self._ticked_s == -inf, now_s
         if not self._is_test:
             now_ms -= now_ms % MARK_MS
@@ -465,7 +490,7 @@ class TransactionalEngine:
         await self._until_calls_end()
 
     async def _finish(self, outputs: TransactionOutputs) -> None:
-        """Add the changes of the stores, the marks and the positions to the transaction."""
+        """Add the changes of the stores, the watermark records and the positions to the transaction."""
         if self._has_lost:
             raise TransactionAborted("this worker has lost a task whose results were not committed.")
         if self._waits_for_marks():
@@ -497,7 +522,7 @@ class TransactionalEngine:
                 if sum(each.changed_bytes for each in self.tasks.values()) > self._app.memory_bytes / 4:
                     self._must_commit = True
                     return
-                await asyncio.sleep(0)  # let reading go on
+                await asyncio.sleep(0)  # let fetching continue
 
     def _handle_some(self, topic_partition: TopicPartitionKey, task: StatefulTask) -> bool:
         """Let a task handle its next records. Returns False if there are none."""

@@ -1,14 +1,28 @@
-"""Event time: the watermark of an input partition, which tells steps when windows and timers are due.
+"""Event time: the watermark of an input partition, which determines when windows close and timers fire.
 
-The watermark of a partition is the largest event time of its records so far, less the disorder that the program allows.
-It never falls. A step with several inputs has the smallest of their watermarks.
+The counterpart is Flink's bounded-out-of-orderness watermark for each Kafka partition. The watermark of a partition is
+the largest event time of its records so far, minus the ``disorder`` that the program allows. A step with several inputs
+has the smallest of their watermarks. Between tasks, watermarks travel through the topics: see ``repartition``.
 
-A partition that has been read to its end and stays silent is idle. Its watermark moves on only if the partition is
-live, which means that its newest record arrived within the disorder and a margin of its own time. It then follows the
-wall clock, less both, so no live record is late because of the clock. History never moves it: a backfill may pause.
+A partition is in one of three states:
 
-A partition whose watermark holds back others, in a join or behind a repartition topic, also counts as live if its topic
-is. A topic without any record counts as live if one that it meets is. ``InputProgress`` has this knowledge.
+* **Active:** it has unprocessed records, or had some within the idle timeout. Only its records advance the watermark.
+* **Idle and live:** it is processed to its end and silent, and its newest record arrived within the disorder plus
+  MARGIN_MS of its event time. The watermark follows the wall clock, minus the disorder and the idle timeout, so the
+  clock makes no live record late. Flink would instead exclude an idle partition from the minimum.
+* **Idle and not live:** its newest record is historical. The watermark stands still, because a backfill may pause.
+
+A partition whose watermark holds back others, in a join or before a repartition topic, also counts as live if its topic
+is. A topic without any record counts as live if one that it is combined with is. ``InputProgress`` shares this between
+tasks. With an explicit ``idle``, every idle partition follows the wall clock. With ``wall_clock=False`` none does, and
+an explicit ``idle`` lets it follow the largest event time of the topics that it is combined with.
+
+Invariants:
+
+* The watermark of a ``PartitionWatermark`` never decreases. It is NEVER before the first record or idle period.
+* A record more than AHEAD_MS ahead of the wall clock does not advance it.
+* The largest event time, the liveness and the last arrival are kept in the task's times, which a stateful task commits
+  to a changelog. The next owner of the task derives the watermark from them.
 """
 
 import logging
@@ -37,7 +51,7 @@ def not_ahead(times: Sequence[int], now_ms: int) -> Sequence[int]:
 
 
 class IdlePolicy(NamedTuple):
-    """What happens to a partition that is silent for ``idle_ms``. ``is_explicit`` is set if the program gave that."""
+    """What happens to a partition that is silent for ``idle_ms``. ``is_explicit`` is True unless that is the default."""
 
     idle_ms: int = MARGIN_MS
     is_explicit: bool = False
@@ -52,15 +66,15 @@ class MaxEventTime(NamedTuple):
 
 
 class InputProgress:
-    """What the tasks of an application know of each other. Workers exchange ``newest`` through the roster.
+    """What the tasks of an application know of each other. Workers exchange ``newest`` through the worker registry.
 
-    ``listeners`` are called when a task waits for marks of the tasks before it. See ``repartition``.
+    ``listeners`` are called when a task waits for watermark records of its upstream tasks. See ``repartition``.
     """
 
     def __init__(self) -> None:
         self.newest: dict[str, MaxEventTime] = {}  # by input topic
         self.listeners: list[Callable[[], None]] = []
-        self.warned: set[str] = set()  # the topics of which the log has said that windows stay open
+        self.warned: set[str] = set()  # the topics for which a warning about open windows was logged
 
     def note(self, topic: str, newest: MaxEventTime) -> None:
         """Note the newest record of one partition."""
@@ -76,7 +90,7 @@ class InputProgress:
         return max((self.newest[name].time_ms for name in self.newest.keys() & topics), default=NEVER)
 
     def request_marks(self) -> None:
-        """Ask the tasks of this process to write marks."""
+        """Request watermark records from the tasks of this process."""
         for listener in self.listeners:
             listener()
 
@@ -84,8 +98,8 @@ class InputProgress:
 class TimeContext(NamedTuple):
     """What the watermarks of a task's input partitions depend on.
 
-    ``partners`` has, for each topic whose partitions may hold back others, the input topics that meet with it.
-    ``is_watched`` is set if the engine looks at its inputs regularly. ``warns`` has the topics behind which windows or
+    ``partners`` has, for each topic whose partitions may hold back others, the input topics that are combined with it.
+    ``is_watched`` is set if the engine checks its inputs regularly. ``warns`` has the topics behind which windows or
     timers may wait. ``disorder_ms`` is the largest of all inputs.
     """
 
@@ -138,7 +152,8 @@ class PartitionWatermark:
         """Note records of which the newest, at ``time_ms``, is newer than all before.
 
         A live partition stays live while the worker lags, unless the record cannot have arrived in time. A backfill
-        that reaches the present says nothing of other partitions, so the topic is only live if live records go on.
+        that reaches the present implies nothing about other partitions, so the topic is only live if live records
+        continue.
         """
         oldest_live_ms = (self._at_end_ms if self._newest.is_live else now_ms) - self._disorder_ms - MARGIN_MS
         if not self._is_topic_live and any(self._newest.time_ms < time < oldest_live_ms for time in times):

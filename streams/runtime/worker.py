@@ -106,7 +106,7 @@ async def kept_alive(servers: str, consumer: GroupConsumer[Any, Any], session_s:
 
 DEFAULT_HTTP = "127.0.0.1:8088"
 SESSION_S = 10.0
-"""If a worker dies, others go on with its tasks after this time."""
+"""The session timeout. If a worker dies, others take over its tasks after this time."""
 
 
 class ApplicationWorker:
@@ -296,7 +296,7 @@ class ApplicationWorker:
         return service
 
     def _subscription(self) -> WorkerSubscription:
-        """Return what the assignor must know of this worker."""
+        """Return this worker's user data for the assignor."""
         engine, standbys = self.engine, self._standbys
         if self._stores is None or standbys is None or not isinstance(engine, TransactionalEngine):
             return WorkerSubscription(self._program)
@@ -308,7 +308,7 @@ class ApplicationWorker:
         return self._standbys is not None and self._standbys.wants_rebalance()
 
     def _leaves(self) -> bool:
-        """Whether others can go on with all tasks at once. Otherwise these wait a session for this worker's return."""
+        """Whether others can take over all tasks at once. Otherwise these wait a session for this worker's return."""
         large = self.engine.large if isinstance(self.engine, TransactionalEngine) else set[TopicPartitionKey]()
         return large <= self._registry.copied
 

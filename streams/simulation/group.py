@@ -31,13 +31,13 @@ from ..steps.topic_limits import RecordLimits, TopicLimits
 from .memory import MemoryInputs, MemoryOutputs, MemoryTopics, MemoryTransactionalIO
 
 TICK_S, TURNS = 0.01, 5
-"""How much time passes between two looks at busy workers, and turns of the event loop in which none passes."""
+"""The virtual time between two checks of busy workers, and the number of loop iterations in which none passes."""
 CRASH_STEPS_MAX = 20
 """Most turns of the event loop between a call of ``crash`` and the crash."""
 
 
 class SimulatedWorker:
-    """One worker. ``units`` has its tasks, by unit and partition number."""
+    """One worker. ``units`` has its tasks, by subtopology and partition number."""
 
     def __init__(self, app: AppDefinition, topics: MemoryTopics, storages: Storages, progress: InputProgress) -> None:
         self._app = app
@@ -100,7 +100,7 @@ class SimulatedWorker:
     async def revoke(self, subtopologies: set[TopicPartitionKey]) -> None:
         """Commit and end these tasks."""
         topic_partitions = self._partitions_of(subtopologies)
-        if isinstance(self.engine, Engine):  # it would begin a task anew for a record that it reads meanwhile
+        if isinstance(self.engine, Engine):  # it would begin a task again for a record that it reads meanwhile
             self.inputs.revoke(topic_partitions)
         await self.engine.revoke(topic_partitions)
         self.inputs.revoke(topic_partitions)
@@ -132,7 +132,7 @@ class SimulatedGroup:
         self._storages = storages
         self._earlier_drops: Counter[tuple[str, str]] = Counter()  # of workers that have ended
         self._app: AppDefinition | None = None
-        self._progress = InputProgress()  # as the roster has it on a cluster
+        self._progress = InputProgress()  # as the worker registry has it on a cluster
         self.members: list[SimulatedWorker] = []
         self.queries = Queries("")
 
@@ -244,7 +244,7 @@ class SimulatedGroup:
         }
 
     async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
-        """See RemoteTasks.ask. All tasks are local."""
+        """Return no results: all tasks are local."""
         return []
 
     def unresponsive(self, subtopology: str, partitions: Iterable[int]) -> None: ...

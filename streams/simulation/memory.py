@@ -44,7 +44,8 @@ class MemoryTopics:
         self.now_ms = now_ms
         self.rng = rng
         self.logs: defaultdict[TopicPartitionKey, list[InputRecordOrigin]] = defaultdict(list)
-        self.kinds: dict[tuple[str, int, int], tuple[type, type]] = {}  # of keys and values, by place and offset
+        # of keys and values, by topic, partition and offset
+        self.kinds: dict[tuple[str, int, int], tuple[type, type]] = {}
         self.markers: set[tuple[str, int, int]] = set()  # the offsets at which a transaction ends
         self.committed: dict[TopicPartitionKey, int] = {}
         self.appended = asyncio.Event()
@@ -204,7 +205,7 @@ class MemoryOutputs:
 
 
 class MemoryTransactionalIO(MemoryInputs):
-    """Inputs and outputs in transactions: all of one counts, or nothing."""
+    """Inputs and outputs in atomic transactions."""
 
     def __init__(self, topics: MemoryTopics, names: Sequence[str], on_commit: Callable[[], None]) -> None:
         super().__init__(topics, on_commit)

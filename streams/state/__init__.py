@@ -1,1 +1,1 @@
-"""The state of applications: stores, and the engine that commits them together with their inputs and outputs."""
+"""State stores: their codecs, files, changelogs and standby replicas, and the steps that use them."""

@@ -1,4 +1,4 @@
-"""Reads the changelogs of stores from the cluster."""
+"""Reads the changelogs of stores from the cluster, and restores stores from them."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -70,17 +70,16 @@ class ClusterChangelogs:
         yield end, some
 
 
-# --- loading ----------------------------------------------------------------------------------------------------------
-# Brings a store to the end of its changelog.
+# --- restoration ------------------------------------------------------------------------------------------------------
 
 FEW_RECORDS = 10_000
-"""So many records of changelogs are read at once, so that no copy of a file is needed."""
+"""Up to this many changelog records are restored directly, without copying a file first."""
 TIMES = b"times"
 """The key of the record with a task's event times, in the changelog of a store that depends on them."""
 
 
 class StoreRestorer:
-    """The way of one store through one partition of its changelog. ``apply`` applies records to the store."""
+    """Restores one store from one partition of its changelog. ``apply`` applies records to the store."""
 
     def __init__(
         self, spec: StoreSpec, number: int, storage: TaskStorage, apply: Callable[[Iterable[EntryChange]], None]
@@ -96,7 +95,7 @@ class StoreRestorer:
         self.is_over = False
 
     async def restore(self, changelogs: Changelogs, bounds: ChangelogBounds) -> None:
-        """Read what is missing, unless ``is_over`` is set meanwhile. Raises OttlaError."""
+        """Apply the missing records, unless ``is_over`` is set meanwhile. Raises OttlaError."""
         self.bounds = bounds
         if self.position is None:
             self.position = self._storage.begin(self.topic, bounds)

@@ -6,7 +6,7 @@ behind a zero byte, which JSON never contains. A key keeps its plain JSON in fro
     value: | JSON |  or  | 0 | tagged |
     key:   | JSON |  or  | JSON, or nothing | 0 | tagged |
 
-Codecs that a program brings, and those of str, int, float and UUID, are used as they are.
+Codecs that a program provides, and those of str, int, float and UUID, are used as they are.
 """
 
 import typing

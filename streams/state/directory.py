@@ -1,4 +1,4 @@
-"""The directory with the files of a worker's stores. With them, a worker that starts reads no whole changelogs."""
+"""The state directory of a worker. With its files, a restart need not restore whole changelogs."""
 
 import fcntl
 import os
@@ -16,7 +16,7 @@ from ottla.client import OttlaError
 from .task_file import StoreCache, TaskFile
 
 # --- identity ---------------------------------------------------------------------------------------------------------
-# The identity of a worker with state. It stays the same over restarts, so that the cluster ends what a crash left.
+# The identity of a stateful worker. It survives restarts, so that the cluster aborts the transaction that a crash left.
 
 DEFAULT_DIRECTORY = "ottla-streams"
 
@@ -84,7 +84,7 @@ UNUSED_S = 7 * 86_400
 
 
 OpenTaskFile = Callable[[str, int], TaskFile]
-"""Returns the file of a task, given by its unit and partition number."""
+"""Returns the file of a task, given by its subtopology and partition number."""
 
 
 @contextmanager

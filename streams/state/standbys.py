@@ -1,4 +1,4 @@
-"""Keeps copies of other workers' stores: of tasks that should move here, and of those whose worker may die."""
+"""Standby replicas of other workers' stores: to warm up tasks that should move here, and for failover."""
 
 import asyncio
 import logging
@@ -29,15 +29,14 @@ from .task_file import TaskFile
 log = logging.getLogger("ottla.streams")
 
 
-# --- task copy --------------------------------------------------------------------------------------------------------
-# The copy of another worker's stores, for one task.
+# --- one standby task -------------------------------------------------------------------------------------------------
 
 Fetch = Callable[[Path], Awaitable[bool]]
 """Copies the file from the worker that has the task. Returns whether that was possible."""
 
 
 class StandbyTask:
-    """Follows the changelogs of a task, beginning with a copy of its worker's file.
+    """A standby replica. It follows the changelogs of a task, beginning with a copy of its worker's file.
 
     ``complete_ms`` is the last time at which nothing was missing, or None.
     """
@@ -66,7 +65,7 @@ class StandbyTask:
             if missing > FEW_RECORDS and not self._has_fetched:
                 self._has_fetched = True
                 if await self._replace(fetch):
-                    return  # the file is newer than ``ends``, so the next call goes on with it
+                    return  # the file is newer than ``ends``, so the next call continues with it
             if self._is_stopped:
                 return
             self._layers = {spec.name: self._file.layer(spec) for spec in self._specs}
@@ -103,22 +102,22 @@ class StandbyTask:
         self._file.close()
 
     def stop(self) -> None:
-        """End the copy. Its file stays."""
+        """Stop the standby. Its file stays."""
         self._is_stopped = True
         self._close()
 
 
-# --- standbys ---------------------------------------------------------------------------------------------------------
+# --- the standbys of a worker -----------------------------------------------------------------------------------------
 
 NO_GROUP = "OTTLA-GROUP-ID-NOT-FOUND"
 POLL_S = 2.0
-"""How often the copies get new changes. The new worker of a task reads the rest."""
+"""How often the standbys poll their changelogs. The new owner of a task restores the rest."""
 POLLS_PER_MEMBER_CHECK = 5
-"""The worker asks at least every so many times which others are alive."""
+"""The worker fetches the group's members at least once in this many polls."""
 
 
 class Standbys:
-    """Copies the tasks of other workers, so that each has so many ``copies``, and those that this worker should get.
+    """Runs standbys of other workers' tasks, so that each has ``copies`` of them, and warms up those that move here.
 
     ``own`` returns the tasks of this worker. ``fetch`` copies the file of a task from its worker, if possible.
     """
@@ -145,7 +144,7 @@ class Standbys:
         self._fetch = fetch
         self._now_ms = now_ms
         self._changelogs = ClusterChangelogs(client)
-        self._specs: defaultdict[str, list[StoreSpec]] = defaultdict(list)  # by unit
+        self._specs: defaultdict[str, list[StoreSpec]] = defaultdict(list)  # by subtopology
         for spec in graph.stores.values():
             if (topic := graph.changelogs.get(spec.changelog)) is not None:
                 self._specs[graph.subtopology_of(topic)].append(spec)
@@ -168,14 +167,14 @@ class Standbys:
     def read(
         self, subtopology: str, number: int, store: str, spans: Sequence[tuple[bytes, bytes | None]], limit: int
     ) -> tuple[list[tuple[bytes, bytes]], int] | None:
-        """Return the first entries in the copy of a store, and how old it is at most, or None without a copy."""
+        """Return the first entries of a standby store and its largest staleness, or None without a standby."""
         copy = self._copies.get((subtopology, number))
         if copy is None or copy.complete_ms is None:
             return None
         return copy.read(store, spans, limit), max(1, self._now_ms() - copy.complete_ms)
 
     def storage(self, subtopology: str, number: int) -> TaskStorage:
-        """Return the place for the stores of a task that this worker gets now. See ``Storages``."""
+        """Return the storage for the stores of a task that this worker gets now. See ``Storages``."""
         self._stop((subtopology, number))
         return self._files(subtopology, number)
 
@@ -196,7 +195,7 @@ class Standbys:
                     self._choose()
                     await self._catch_up()
                 except OttlaError as error:  # the next round tries again
-                    if error.code != NO_GROUP:  # which is made when the first worker joins
+                    if error.code != NO_GROUP:  # which is created when the first worker joins
                         log.info("The copies of other workers' stores are not up to date: %s", error)
                 await asyncio.sleep(POLL_S)
         finally:
@@ -236,7 +235,7 @@ class Standbys:
 
 
 def standbys_of(task: TaskKey, owner: str, workers: Iterable[str], copies: int) -> list[str]:
-    """Return the workers that copy a task. They take turns, so that all get some."""
+    """Return the workers that keep standbys of a task. They are chosen round-robin."""
     others = sorted(worker for worker in workers if worker != owner)
     turn = task[1] % max(1, len(others))
     return (others[turn:] + others[:turn])[:copies]
@@ -257,8 +256,8 @@ def coming_to(worker: str, alive: Iterable[WorkerEntry]) -> set[TaskKey]:
     return {task for task, name in target.items() if name == worker and holders[task] != worker}
 
 
-# --- copying ----------------------------------------------------------------------------------------------------------
-# Copies the file of a task from the worker that has it, while that one works on.
+# --- file transfer ----------------------------------------------------------------------------------------------------
+# Copies the file of a task from its owner, which continues to process records.
 
 PATH = "/internal/copies/"
 CHUNK = 1 << 20
@@ -279,7 +278,7 @@ def copy_route(file_of: Callable[[str, int], TaskFile | None]) -> web.RouteDef:
         if file is None:
             raise OttlaError(f"this worker does not have the stores of {subtopology}-{number}.", code="OTTLA-NOT-FOUND")
         response = web.StreamResponse()
-        # Closing another handle of the file ends SQLite's lock on it. Nobody else uses this worker's directory.
+        # Closing another handle of the file ends SQLite's lock on it. No other process uses this worker's directory.
         with file.at_rest() as is_at_rest, file.path.open("rb") as source:
             response.content_length = os.fstat(source.fileno()).st_size
             await response.prepare(request)

@@ -26,7 +26,7 @@ class Fold(NamedTuple):
     ``add`` and ``merge`` may change states in place. The value stays as it is, since several windows may get it.
 
     ``merge`` combines two states, which sessions and sliding windows need. ``codec`` stores states. ``counts`` is set
-    if the state is the number of values. ``name`` says what the fold does.
+    if the state is the number of values. ``name`` describes the fold.
     """
 
     add: Callable[[Any, Any], Any]
@@ -96,7 +96,7 @@ class FoldStep(PlainStep):
         def update(row: tuple[Any, Any]) -> Any:
             key, value = row
             if key is None:
-                raise MissingKey("a record without a key has no place in a store")
+                raise MissingKey("a record without a key cannot be added to a store")
             return result_of(store.fold(key, add, value))
 
         super().__init__(name, context, MAP, update, on_error)

@@ -1,4 +1,4 @@
-"""Where the stores of a task are: in memory only, or also in a file."""
+"""The storage of a task's stores: in memory only, or also in a file."""
 
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
@@ -17,16 +17,16 @@ class ChangelogBounds(NamedTuple):
 
 
 class TaskStorage(Protocol):
-    """The place for the stores of one task."""
+    """The storage for the stores of one task."""
 
     failure: OttlaError | None
-    """Why the file could not be read or written. The stores must be loaded again then."""
+    """The error with which reading or writing the file has failed. The stores must be restored again then."""
 
     def open(self) -> None:
         """Prepare for use. Raises OTTLA-DATA-UNUSABLE."""
 
     def layer(self, spec: StoreSpec) -> CommittedEntries:
-        """Return the place for the committed values of a store."""
+        """Return the layer with the committed entries of a store."""
 
     def begin(self, topic: str, bounds: ChangelogBounds) -> int:
         """Return from which offset on a changelog must be read. What is not in the changelog is deleted here."""
@@ -48,7 +48,7 @@ class TaskStorage(Protocol):
 
 
 Storages = Callable[[str, int], TaskStorage]
-"""Returns the place for the stores of a task, given by its unit and partition number."""
+"""Returns the storage for the stores of a task, given by its subtopology and partition number."""
 
 
 class MemoryStorage:
@@ -77,5 +77,5 @@ class MemoryStorage:
 
 
 def in_memory(subtopology: str, number: int) -> TaskStorage:
-    """Return a place in memory only. See ``Storages``."""
+    """Return a storage in memory only. See ``Storages``."""
     return MemoryStorage()

@@ -1,8 +1,27 @@
-"""A dictionary that survives its worker. Commits write its changes to a topic, from which another worker reads it.
+"""State stores: dictionaries that survive their worker, as Kafka Streams' KeyValueStore with a changelog and a cache.
 
-A store keeps its keys and values encoded, and each read decodes a new object. So a value reads back the same before
-and after a restart, nobody shares an object with the store, and a value that cannot be stored is refused when it is
-written. The fast path skips the encoding until the commit, for immutable values that the codec vouches for.
+A ``Store`` is one partition of a store, and belongs to one task. It has two layers. The lower one, ``CommittedEntries``
+in memory or in the task's file, has the state as of the last commit. The upper one has the dirty entries: the writes
+and deletions since then. Steps read through both layers; interactive queries read only the lower one.
+
+* **Restore:** ``load`` applies changelog records to the lower layer, before the task processes records.
+* **Write:** the entry becomes dirty. Within a savepoint, the task's ``Journal`` also gets an undo record, so a record
+  that fails leaves no change.
+* **Commit:** ``changes`` returns one changelog record for each dirty key, which the task sends in its transaction. Once
+  that is committed, ``commit`` applies the same records to the lower layer.
+* **Abort:** ``roll_back`` discards the dirty entries.
+
+Keys and values are kept encoded, and each read decodes a new object. The fast path defers the encoding until the
+commit, for immutable values whose codec guarantees their round trip and a size limit. A mutable value that a program's
+function reads or writes is tracked until the function returns, and written back if it was changed in place.
+
+Invariants:
+
+* The lower layer has only committed state, so the changelog can always rebuild it.
+* A value reads back the same before and after a restore. A value that cannot be encoded, or that does not fit into a
+  changelog record, is refused when it is written, and not at the commit.
+* None is neither a key nor a value: in the changelog, a value of None is a tombstone.
+* Iteration is in the order of the encoded keys.
 """
 
 from bisect import bisect_left
@@ -20,7 +39,7 @@ from ..steps.topic_limits import RecordLimits
 from ..values import is_immutable, is_same
 from .codecs import BYTES, MARK, ExactCodec, are_plain_keys, bound_of, plain_key
 
-# --- committed --------------------------------------------------------------------------------------------------------
+# --- committed entries ------------------------------------------------------------------------------------------------
 # The lower layer of a store: what is committed, as bytes. The upper layer, ``Store``, has the changes since then.
 
 EntryChange = tuple[bytes | None, bytes | None]
@@ -37,7 +56,7 @@ class CommittedEntries(Protocol):
         """Return the value of a key, or None."""
 
     def prefetch(self, keys: Iterable[bytes]) -> None:
-        """Bring the values of these keys into memory, because a program will soon ask for them."""
+        """Load the values of these keys into memory, because they will soon be read."""
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over the keys in their order. Other methods may be called meanwhile."""
@@ -45,7 +64,7 @@ class CommittedEntries(Protocol):
     def __len__(self) -> int: ...
 
     def read(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first entries from one key up to, but without, another one, in order."""
+        """Return the first entries from one key (inclusive) to another (exclusive), in order."""
 
     def load(self, records: Iterable[EntryChange]) -> None:
         """Apply records of the changelog."""
@@ -100,7 +119,7 @@ class MemoryEntries:
     commit = load
 
 
-# --- grouped ----------------------------------------------------------------------------------------------------------
+# --- query views ------------------------------------------------------------------------------------------------------
 # How queries see stores with several entries of one key, such as those with windows.
 
 ALWAYS = 0, 1 << 62
@@ -108,9 +127,9 @@ ALWAYS = 0, 1 << 62
 
 
 class Grouped(Protocol):
-    """The entries that such a store has for a key: "windows" or "timers", as ``what`` says.
+    """The view of a key's entries in such a store. ``what`` is "windows" or "timers".
 
-    ``key`` is the codec of the keys alone. ``has_events`` says whether each change of an entry can be shown by itself.
+    ``key`` is the codec of the keys alone. ``has_events`` is set if each change of an entry can be shown by itself.
     """
 
     @property
@@ -150,11 +169,11 @@ class StoreSpec(NamedTuple):
     """The description of a store. ``changelog`` is its topic. A codec of None is for bytes.
 
     With ``keeps_times``, the changelog also has the task's event times. The keys are never that short then. ``result``
-    returns what queries show of a value. ``meaning`` says what the values are; a release that changes it needs a new
-    store. ``grouped`` is set if a key has several entries. ``tracks_mutations`` is set if a program's functions get the
-    store: what they change in place is then stored. With ``ttl_ms``, the store ``write_times`` has the event time of
-    each key's last write. ``framing`` is for values that are lists of records: steps use this codec in place of
-    ``value``. It leaves the records encoded, so that a step decodes only those that it needs.
+    returns what queries show of a value. ``meaning`` describes the values; a release that changes it needs a new store.
+    ``grouped`` is set if a key has several entries. ``tracks_mutations`` is set if a program's functions get the store:
+    what they change in place is then stored. With ``ttl_ms``, the store ``write_times`` has the event time of each
+    key's last write. ``framing`` is for values that are lists of records: steps use this codec in place of ``value``.
+    It leaves the records encoded, so that a step decodes only those that it needs.
     """
 
     name: str
@@ -190,13 +209,13 @@ class StoreSpec(NamedTuple):
             raise StoreUnreadable(self.name, f"the value of {self.describe(key)}", error) from error
 
     def describe(self, data: bytes) -> str:
-        """Return the words for an encoded key in a message."""
+        """Describe an encoded key for a message."""
         key = self.read_key(data)
         return f"the key {key if self.grouped is None else self.grouped.changed(key, None)['key']!r:.100}"
 
 
 class Store(MutableMapping[K, V]):
-    """The part of a store that belongs to one partition. Use it as a dictionary.
+    """One partition of a state store. Use it as a dictionary.
 
     It iterates in the order of the encoded keys. A value that a function changes in place is stored when the function
     returns. A write raises StateRefused for a key or value that the store cannot return unchanged, and StateTooLarge.
@@ -213,7 +232,8 @@ class Store(MutableMapping[K, V]):
         self._has_tagged_keys = isinstance(spec.key, ExactCodec)
         self._committed = MemoryEntries() if committed is None else committed
         self._dirty: dict[bytes, Any] = {}  # since the last commit: bytes, a value on the fast path, or None if deleted
-        self._tracked: dict[bytes, tuple[Any, bytes]] = {}  # the objects that a function has, and how they are stored
+        # the mutable objects that a function holds, with their stored bytes
+        self._tracked: dict[bytes, tuple[Any, bytes]] = {}
         self._changes: list[EntryChange] | None = None
         self._size: int | None = None  # known after the first call of len
 
@@ -366,7 +386,7 @@ class Store(MutableMapping[K, V]):
             self._tracked[raw_key] = value, data
 
     def _write_back(self, has_succeeded: bool) -> None:
-        """Store what a function has changed in place. The objects are its own from now on."""
+        """Write back what a function has changed in place. The objects are not tracked any longer."""
         tracked, self._tracked = self._tracked, {}
         for raw_key, (value, before) in tracked.items() if has_succeeded else ():
             data = self._encoded(raw_key, value, self._value)
@@ -417,7 +437,7 @@ class Store(MutableMapping[K, V]):
     # --- for queries -------------------------------------------------------------------------------------------------
 
     def committed(self, begin: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first committed entries from one key up to, but without, another one. All is encoded."""
+        """Return the first committed entries from one key (inclusive) to another (exclusive). All is encoded."""
         return self._committed.read(begin, end, limit)
 
     # --- for the engine ----------------------------------------------------------------------------------------------
@@ -438,7 +458,7 @@ class Store(MutableMapping[K, V]):
         self._size = None
 
     def changes(self) -> list[EntryChange]:
-        """Return the records that bring the changelog from the last commit to the present state."""
+        """Return the records that bring the changelog from the last commit to the current state."""
         self._write_back(True)
         encode = self._value.encode
         self._changes = [
@@ -453,7 +473,7 @@ class Store(MutableMapping[K, V]):
         return len(self._dirty) * self._committed.entry_bytes
 
     def commit(self) -> None:
-        """Note that the present state is durable. The last call of ``changes`` has returned it."""
+        """Note that the current state is durable. The last call of ``changes`` has returned it."""
         if changes := (self.changes() if self._changes is None else self._changes):
             self._committed.commit(changes)
         self._end()
@@ -498,9 +518,9 @@ class _Items(ItemsView[K, V]):
 # The write times are in a store of their own. The values keep their bytes, so a release can add or change a ttl.
 
 WRITE_TIMES = "-ttl"
-"""Ends the name of the store with the write times of another store."""
+"""The name suffix of the store with the write times of another store."""
 PREFIX = b"k"
-"""Begins its keys, so that none is that of the task's event times."""
+"""The prefix of its keys, so that none is that of the task's event times."""
 
 
 class Expiry:
@@ -519,12 +539,12 @@ class Expiry:
         self.on_removed: Callable[[Any, Any, int], None] | None = None  # gets the key, the value and the expiry time
 
     def hides(self, raw_key: bytes) -> bool:
-        """Return whether an entry has expired for the present record."""
+        """Return whether an entry has expired for the current record."""
         written_ms = self._times.get(PREFIX + raw_key)
         return written_ms is not None and written_ms + self._ttl_ms <= self._journal.time_ms
 
     def count_hidden(self) -> int:
-        """Return how many entries have expired for the present record, but are not deleted yet."""
+        """Return how many entries have expired for the current record, but are not deleted yet."""
         heap, until_ms = self._heap, self._journal.time_ms - self._ttl_ms
         hidden, waiting = set(), [0]
         while waiting:
@@ -535,7 +555,7 @@ class Expiry:
         return len(hidden)
 
     def touch(self, raw_key: bytes) -> None:
-        """Note that the present record has written an entry. A record out of order does not shorten its life."""
+        """Note that the current record has written an entry. A record out of order does not shorten its life."""
         self._date(raw_key, max(self._journal.time_ms, self._times.get(PREFIX + raw_key, NEVER)))
 
     def _date(self, raw_key: bytes, time_ms: int) -> None:

@@ -1,12 +1,12 @@
 """The tagged encoding: JSON that keeps Python's types, for the values that plain JSON would change.
 
 None, booleans, strings, finite floats and integers of 64 bits stand for themselves. Everything else is an array that
-begins with a tag: ``["decimal", "1.10"]``, ``["tuple", 1, 2]``, ``["dict", key, value, key, value]``,
-``["object", module, class, fields, other attributes]``.
+begins with a tag: ``["decimal", "1.10"]``, ``["tuple", 1, 2]``, ``["dict", key, value, key, value]``, ``["object",
+module, class, fields, other attributes]``.
 
 Decoding imports nothing. A class is looked up among those that the process has loaded, and must be a dataclass, an
-attrs class, a struct, a named tuple, a pydantic model or an enum. Its object is made without its constructor. That is
-impossible for a struct, so one with ``__post_init__`` must be among the types that the application declares.
+attrs class, a struct, a named tuple, a pydantic model or an enum. Its object is created without its constructor. That
+is impossible for a struct, so one with ``__post_init__`` must be among the types that the application declares.
 """
 
 import base64
@@ -99,7 +99,7 @@ _FORMS: dict[type, tuple[Callable[[Any], Iterable[Any]], Callable[..., Any]]] = 
     Counter: (_pairs, lambda *parts: Counter(_dict(*parts))),
     defaultdict: (_defaults, lambda name, *parts: defaultdict(_FACTORIES[name] if name else None, _dict(*parts))),
 }
-"""For each type, the function that returns the parts of a value, and the one that makes a value of its parts."""
+"""For each type, the function that returns the parts of a value, and the one that builds a value from its parts."""
 _TAGS = {kind: kind.__name__.lower() for kind in _FORMS}
 _MAKERS = {_TAGS[kind]: make for kind, (_, make) in _FORMS.items()}
 _PLAIN = frozenset({str, bool, type(None)})

@@ -1,6 +1,6 @@
 """The file of a task: a SQLite database with its stores, as the cluster has committed them.
 
-It may lack the last commits. The positions in it say which records of the changelogs have to be read again.
+It may lack the last commits. The positions in it determine which changelog records must be restored.
 
 Nothing is synced to disk: after a power cut, the files are deleted (see ``directory``). A file that SQLite cannot read
 or write is deleted, too, and restored from the changelogs.
@@ -19,13 +19,13 @@ from ottla.client import OttlaError
 from .storage import ChangelogBounds
 from .store import CommittedEntries, EntryChange, StoreSpec
 
-# --- on disk ----------------------------------------------------------------------------------------------------------
+# --- cached entries ---------------------------------------------------------------------------------------------------
 # The committed values of a store in a file, with the recently used and the newest ones in memory.
 
 ENTRY_BYTES = 160
 """Memory for an entry: so much, and the sizes of its encoded key and value."""
 BEHIND_MAX = 300_000
-"""A worker that was killed reads up to so many records of changelogs again."""
+"""A worker that was killed reads up to this many records of changelogs again."""
 PAGE = 500
 """How many entries are read at once."""
 SLICE = 200
@@ -72,7 +72,7 @@ class StoreCache:
 
 
 class DiskEntries:
-    """The committed values of a store in a table of a file. See ``Committed``.
+    """The committed values of a store in a table of a file. See ``CommittedEntries``.
 
     There are two generations of values in memory. When the young one is full, it becomes the old one.
     """
@@ -222,7 +222,7 @@ TOMBSTONES_MS = 20 * 3_600_000
 
 
 class TaskFile:
-    """A place for the stores of one task. See ``Storage``."""
+    """The SQLite file with the stores of one task. See ``TaskStorage``."""
 
     def __init__(self, path: Path, memory: StoreCache, now_ms: Callable[[], int]) -> None:
         self.path = path
@@ -231,7 +231,7 @@ class TaskFile:
         self._db: sqlite3.Connection | None = None
         self._topic_ids: dict[str, str] = {}
         self._notes: dict[str, tuple[int, bytes | None]] = {}
-        self._readers = 0  # those who copy the file now
+        self._readers = 0  # the number of file transfers in progress
         self.layers: list[DiskEntries] = []
         self.failure: OttlaError | None = None
 
@@ -280,7 +280,7 @@ class TaskFile:
         )
 
     async def catch_up(self) -> None:
-        """Write what the file lacks, a few changes at a time, so that the task goes on meanwhile.
+        """Write what the file lacks, a few changes at a time, so that the task continues meanwhile.
 
         The positions in the file stay as they are, so a worker that opens it reads these changes again.
         """

@@ -1,4 +1,4 @@
-"""Timers of single keys: a function gets a record again, once time has come so far.
+"""Timers of single keys: a function gets a record again, when its timer is due.
 
 A timer is an entry of a store, so it survives its worker, and it belongs to the same transaction as all other effects.
 """
@@ -23,7 +23,7 @@ from ..values import copied
 from .store import ALWAYS, Store, StoreSpec
 
 TIMERS = "-timers"
-"""Ends the name of the store with the timers of another store."""
+"""The name suffix of the store with the timers of another store."""
 EVENT, WALL = 0, 1
 """The clocks, as the store has them."""
 TimerKey = tuple[int, Any]

@@ -1,4 +1,4 @@
-"""Steps with functions that wait: several calls run at once, and their results are passed on in the order of input."""
+"""Steps with functions that wait: several calls run at once, and their results are forwarded in the order of input."""
 
 import asyncio
 import time
@@ -121,7 +121,7 @@ class CallStep(Step):
         self._context.moved()
 
     def _release(self) -> None:
-        """Pass on the results of all calls before the oldest one that still runs, and the watermarks between them."""
+        """Forward the results of all calls before the oldest one that still runs, and the watermarks between them."""
         while self._begun and self._begun[0].is_done and self._context.failures.stopped is None:
             self._release_until(self._times[0][0] if self._times else self._fed)
             self._pass_times()

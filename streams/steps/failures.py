@@ -1,4 +1,4 @@
-"""Records that a function cannot handle: they are skipped, sent to a topic of dead letters, or stop the task."""
+"""Records that a function cannot handle: they are skipped, sent to a dead-letter topic, or stop the task."""
 
 import logging
 import time
@@ -106,7 +106,7 @@ class FailureHandler:
     def handle(
         self, step: str, record: InputRecordOrigin, error: Exception, on_error: OnError, attempts: int = 1
     ) -> None:
-        """Do what ``on_error`` says about a record for which a step has failed."""
+        """Apply ``on_error`` to a record for which a step has failed."""
         if self.undoing is Undoing.AT_ONCE:
             raise RecordFailed
         action = on_error
@@ -134,7 +134,7 @@ class FailureHandler:
     def write_dead_letter(
         self, step: str, record: InputRecordOrigin, kind: str, message: str, attempts: int, trace: str = ""
     ) -> None:
-        """Send the original record to the topic of dead letters. The first headers are those of Kafka Streams."""
+        """Send the original record to the dead-letter topic. The first headers are those of Kafka Streams."""
         about: dict[str, object] = {
             "__streams.errors.exception": kind,
             "__streams.errors.message": message,
@@ -171,14 +171,14 @@ def _fitted(
 ) -> tuple[bytes | None, bytes | None, Headers]:
     """Return the key, value and headers of a dead letter, with as much as its topic accepts.
 
-    The stack trace is left out first. If that is not enough, the letter only says where its record is.
+    The stack trace is left out first. If that is not enough, the dead letter has only the location of its record.
     """
     key, value = _as_bytes(record.key), _as_bytes(record.value)
     message = str(about["__streams.errors.message"])[:SHORT_CHARS_MAX]
     short = about | {"__streams.errors.message": message, "__streams.errors.stacktrace": ""}
     if key is not None or not limits.is_compacted:
         for each in (about, short):
-            with suppress(RecordTooLarge, TypeError, ValueError):  # a function may have made headers of other types
+            with suppress(RecordTooLarge, TypeError, ValueError):  # a function may have set headers of other types
                 headers = (*record.headers, *_as_headers(each))
                 limits.check_size(key, value, headers)
                 return key, value, headers

@@ -1,4 +1,4 @@
-"""Steps with plain functions, which are called for a whole column at a time."""
+"""Steps with synchronous functions, which are called for a whole column at a time."""
 
 import logging
 import time
@@ -24,7 +24,7 @@ UserFunction = Callable[[Any], Any]
 
 
 class StepOperation(NamedTuple):
-    """One kind of step. ``combine`` makes the next rows from a function's results and the rows that it got.
+    """One kind of step. ``combine`` builds the next rows from a function's results and the rows that it got.
 
     ``finish`` is applied to each result at once, so that errors in it belong to its record. With ``whole``, the
     function gets records instead of values.
@@ -99,7 +99,7 @@ FLAT_MAP = StepOperation("flat_map", _flattened, finish=_listed)
 PROCESS = StepOperation("process", _processed, finish=_listed, whole=True)
 
 
-# --- plain ------------------------------------------------------------------------------------------------------------
+# --- the step ---------------------------------------------------------------------------------------------------------
 
 SLOW_S = 1.0
 """A function that takes longer for each record is reported once."""
@@ -134,7 +134,7 @@ class PlainStep(Step):
     def _results(self, column: Sequence[Any], rows: Rows) -> tuple[list[Any], Rows]:
         """Return the function's results, and the rows for which it has one.
 
-        If the function raises an error, ``extend`` keeps the results before it. So their number tells which record
+        If the function raises an error, ``extend`` keeps the results before it. So their number shows which record
         failed, and no function is called twice.
         """
         results: list[Any] = []
@@ -189,7 +189,7 @@ class PlainStep(Step):
         return found if any(step.survives_errors for step in found) else []
 
     def _atomically(self, handle: Callable[[Rows], None], rows: Rows) -> None:
-        """Call ``handle``, which changes stores and passes on results. A row that fails in a later step is undone."""
+        """Call ``handle``, which changes stores and forwards results. A row that fails in a later step is undone."""
         context = self._context
         if context.journal.deferred is not None or not self._later_steps:
             handle(rows)

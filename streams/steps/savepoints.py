@@ -30,7 +30,7 @@ class Journal:
     """The undo log of one task.
 
     ``time_ms`` is the event time of the record in the innermost savepoint, or NEVER. ``write_backs`` has a callback for
-    each store whose values the present function may have changed in place. ``deferred`` is a list while a savepoint
+    each store whose values the current function may have changed in place. ``deferred`` is a list while a savepoint
     includes later steps.
     """
 
@@ -43,7 +43,7 @@ class Journal:
 
     @contextmanager
     def without_expiry(self) -> Iterator[None]:
-        """Let stores show the entries that have expired for the present record, but are not deleted yet."""
+        """Let stores show the entries that have expired for the current record, but are not deleted yet."""
         time_ms, self.time_ms = self.time_ms, NEVER
         try:
             yield
@@ -76,7 +76,7 @@ class Journal:
 
 
 class DeferredOutputs:
-    """Collects sends, so that those of a record that fails can be taken back. See ``Outputs``."""
+    """Collects sends, so that those of a record that fails can be discarded. See ``Outputs``."""
 
     def __init__(self) -> None:
         self.sent: list[tuple[str, Rows, Rows, int | None]] = []

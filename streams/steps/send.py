@@ -112,7 +112,7 @@ class SendStep(PlainStep):
 
 
 class RepartitionSendStep(SendStep):
-    """Sends all rows to another task of the application, and notes the watermark that it must know."""
+    """Sends all rows to a repartition topic, and records the watermark for the downstream tasks."""
 
     def __init__(
         self, name: str, context: TaskContext, topic: str, key: Codec[Any] | None, value: Codec[Any] | None

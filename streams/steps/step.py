@@ -21,15 +21,15 @@ from .topic_limits import TopicLimits
 
 @dataclass(slots=True)
 class TaskContext:
-    """The objects that the steps of one task share.
+    """The objects that the steps of one task share, as Kafka Streams' ProcessorContext.
 
-    ``moved`` is called when records that waited in a step have left it. ``is_test`` is set in tests, which look for
-    more mistakes. ``global_tables`` has the tables of which each worker has all partitions.
+    ``moved`` is called when records that waited in a step have left it. ``is_test`` enables further checks in tests.
+    ``global_tables`` has the worker's global tables by topic.
 
     The others are for event time. ``time`` is set if steps follow it, and ``now_ms`` returns the wall clock. ``times``
-    has what must survive the worker. ``marks`` has the watermarks that the next tasks must know, by the topic that
-    leads there, and ``sent`` those of these topics that have got records since the last commit. ``channel`` is the
-    task's name in them, and ``ordered`` has those in which the order of records matters.
+    has what must survive the worker. ``marks`` has the watermarks for downstream tasks by repartition topic, and
+    ``sent`` those of these topics that have got records since the last commit. ``channel`` is the task's name in them,
+    and ``ordered`` has those in which the order of records matters.
     """
 
     outputs: Outputs
@@ -53,7 +53,7 @@ class TaskContext:
     journal: Journal = field(default_factory=Journal)
 
     def store(self, spec: StoreSpec) -> Store[Any, Any]:
-        """Return the task's part of a store."""
+        """Return the task's partition of a store."""
         self.requested.append(spec.name)
         store = self.stores.setdefault(spec.name, Store(spec))
         if store.journal is not self.journal:
@@ -77,7 +77,7 @@ class TaskContext:
 
 
 class Step(ABC):
-    """One step of a task. It gets rows, and passes on what it makes of them to ``outputs``.
+    """One step of a task, as a processor in Kafka Streams. It gets rows, and forwards its results to ``outputs``.
 
     ``time_ms`` is the watermark that the step has reached, or NEVER. ``ways`` is the number of steps before it, and
     ``stores`` has the names of the stores that it uses. ``is_direct`` is set if its watermark is that of its source.
@@ -110,7 +110,7 @@ class Step(ABC):
         """Handle rows, which are never empty."""
 
     def dropped(self, reason: str, count: int = 1, record: InputRecordOrigin | None = None, detail: str = "") -> None:
-        """Count and log records that the step drops, for one of ``counts.REASONS``. ``record`` is one of them."""
+        """Count and log records that the step drops, for one of ``failures.REASONS``. ``record`` is one of them."""
         self._counts.drop(self.name, reason, count, record, detail)
 
     def pass_on(self, rows: Rows) -> None:
@@ -142,7 +142,7 @@ class Step(ABC):
 
     @property
     def survives_errors(self) -> bool:
-        """Whether the worker may go on after a record has failed in this step."""
+        """Whether the worker may continue after a record has failed in this step."""
         return False
 
     # --- event time --------------------------------------------------------------------------------------------------
@@ -169,11 +169,11 @@ class Step(ABC):
         self.pass_time(time_ms)
 
     def on_time(self) -> None:  # noqa: B027 - most steps do not depend on time
-        """Do what is due at ``time_ms``, for example pass on the results of windows that have ended."""
+        """Do what is due at ``time_ms``, for example forward the results of windows that have ended."""
 
     @property
     def due_time_ms(self) -> int | None:
-        """The watermark at which ``on_time`` will next pass on rows, or None."""
+        """The watermark at which ``on_time`` will next forward rows, or None."""
         return None
 
     def next_result_ms(self, output: "Step") -> int | None:
@@ -198,7 +198,7 @@ class Step(ABC):
         return None
 
     def pass_time(self, time_ms: int) -> None:
-        """Tell the next steps that all rows before this event time were passed on."""
+        """Advance the watermark of the next steps: all rows before this event time were forwarded."""
         for step in self.outputs:
             step.advance(self, time_ms)
 
@@ -206,12 +206,12 @@ class Step(ABC):
 
     @property
     def oldest(self) -> int | None:
-        """The offset of the oldest input record that this step has not passed on yet, or None."""
+        """The offset of the oldest input record that this step has not forwarded yet, or None."""
         return None
 
     @property
     def is_full(self) -> bool:
-        """Whether the step should get no more rows until it has passed on some."""
+        """Whether the step should get no more rows until it has forwarded some."""
         return False
 
     def drop(self) -> None:  # noqa: B027 - most steps have nothing to forget
@@ -219,7 +219,7 @@ class Step(ABC):
 
 
 class Junction(Step):
-    """Passes on all rows, for example of merged streams."""
+    """Forwards all rows, for example of merged streams."""
 
     is_undoable = is_repeatable = True
 
@@ -228,11 +228,10 @@ class Junction(Step):
 
 
 # --- threads ----------------------------------------------------------------------------------------------------------
-# Calls of blocking functions in threads, so that the event loop goes on.
 
 
 def in_threads(function: Callable[[Any], Any], threads: int) -> Callable[[Any], Awaitable[Any]]:
-    """Return an asynchronous function that calls ``function`` in one of so many threads. They start when needed."""
+    """Return an asynchronous function that calls a blocking one in a pool of threads, which start when needed."""
     pool = ThreadPoolExecutor(threads, thread_name_prefix="ottla-streams")
 
     def call(argument: Any) -> Awaitable[Any]:

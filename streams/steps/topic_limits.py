@@ -161,7 +161,7 @@ def with_event_times(batch: InputBatch) -> InputBatch:
     return batch._replace(times=times, headers=headers)
 
 
-# --- asking the cluster ----------------------------------------------------------------------------------------------
+# --- reading the limits from the cluster ------------------------------------------------------------------------------
 
 
 async def broker_settings(client: Client) -> dict[str, str]:
@@ -209,7 +209,7 @@ async def follow_limits(client: Client, limits: TopicLimits) -> None:
 
 
 def is_refused_record(error: BaseException | None) -> bool:
-    """Return whether an error, or its cause, says that a topic's limits do not allow a record."""
+    """Return whether an error, or its cause, reports that a topic's limits do not allow a record."""
     if isinstance(error, TransactionAborted):
         error = error.__cause__
     return isinstance(error, OttlaError) and error.code in REFUSALS

@@ -1,4 +1,4 @@
-"""The checks before a worker starts. `ottla streams plan` runs the same ones, so it foresees each refusal.
+"""The checks before a worker starts. `ottla streams plan` runs the same ones, so it predicts each refusal.
 
 They change nothing. A worker raises the first refusal, and a plan shows all.
 """
@@ -44,8 +44,8 @@ class StartRefusal(NamedTuple):
 def trimmed_hint(app: AppDefinition) -> str:
     """Return the remedy for a position whose records were deleted."""
     return (
-        "Records were deleted before they were handled. Go on with the next ones: "
-        f"ottla group seek {app.name} --to start. Or begin anew: ottla streams reset."
+        "Records were deleted before they were handled. Continue with the next ones: "
+        f"ottla group seek {app.name} --to start. Or start over: ottla streams reset."
     )
 
 
@@ -230,7 +230,7 @@ class StartChecks:
             if known != spec.meaning and spec.changelog in self.present:
                 error = ConfigError(
                     f"the store {name} has {known}, but this release needs {spec.meaning}.",
-                    hint="Give the new store another name, or begin anew with: ottla streams reset",
+                    hint="Give the new store another name, or start over with: ottla streams reset",
                 )
                 self._refuse("store", name, error, CHANGED)
 
@@ -241,7 +241,7 @@ class StartChecks:
         ).items():
             change = changed_format(self._graph, self.registry, topic)
             if change and topic in self.present and not self._is_refused((what, name)):
-                hint = "Keep the type, give its store or step another name, or begin anew with: ottla streams reset"
+                hint = "Keep the type, give its store or step another name, or start over with: ottla streams reset"
                 self._refuse(what, name, ConfigError(f"the {what} {name} {change}", hint=hint), CHANGED)
 
     async def _check_records(self) -> None:
@@ -302,7 +302,7 @@ class StartChecks:
                 f"the store {spec.name} has entries that this release cannot decode: {len(failures)} of {count} "
                 f"checked. One has the key {key!r:.100}, in {spec.changelog}-{number} at offset {offset}: {reason}.",
                 hint="Keep the types of its keys and fields, and give new fields a default. Or give the store another "
-                "name, so that it is built anew.",
+                "name, so that it is rebuilt.",
             )
             self._refuse("store", spec.name, error, CHANGED)
 
@@ -317,7 +317,7 @@ def _decode_error(spec: StoreSpec, key: bytes, value: bytes) -> str | None:
 
 
 # --- plan -------------------------------------------------------------------------------------------------------------
-# Says what a release of an application changes before it runs.
+# Reports what a release of an application changes, before it runs.
 
 STAYS, NEW, UNUSED = "stays", "new", "unused"
 REFUSALS = (CHANGED, MISSING, REFUSED)

@@ -22,9 +22,9 @@ PREFIXES = ("__streams.errors.", "ottla.streams.")
 
 
 class StepDeadLetter(NamedTuple):
-    """A record that a step could not handle. ``record`` is the input record, and ``offset`` that of the letter.
+    """A record that a step could not handle. ``record`` is the input record, and ``offset`` that of the dead letter.
 
-    Without ``is_whole``, the letter only says where the record is.
+    Without ``is_whole``, it has only the location of the record.
     """
 
     partition: int
@@ -44,7 +44,7 @@ class StepRetryResult(NamedTuple):
 
 
 def group_of(app: App) -> str:
-    """Return the group whose offsets say which dead letters were retried."""
+    """Return the group whose committed offsets record which dead letters were retried."""
     return f"{app.name}-retried"
 
 
@@ -81,7 +81,7 @@ def _dead_letter(record: InputRecordOrigin) -> StepDeadLetter:
 
 
 async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLetter:
-    """Return a letter with its whole record, if its topic still has that. Raises OttlaError."""
+    """Return a dead letter with its whole record, if its topic still has that. Raises OttlaError."""
     topic, partition, offset = dead_letter.record[:3]
     if dead_letter.is_whole or offset < 0:
         return dead_letter
@@ -102,9 +102,9 @@ async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLet
 async def retry(client: Client, app: App, step: str | None = None) -> StepRetryResult:
     """Send the waiting dead letters, or those of one step, through their step again.
 
-    Their results and the note that they were retried are one transaction. Letters that fail again are new dead letters.
-    Raises StepFailed, ConfigError if a step uses a store or gets a record in several parts, and other OttlaErrors;
-    nothing has changed then.
+    Their results and their committed offsets are one transaction. Those that fail again are new dead letters. Raises
+    StepFailed, ConfigError if a step uses a store or gets a record in several parts, and other OttlaErrors; nothing has
+    changed then.
     """
     dead_letters = [await _completed(client, dead_letter) for dead_letter in await waiting_dead_letters(client, app)]
     chosen = [dead_letter for dead_letter in dead_letters if step in (None, dead_letter.step) and dead_letter.is_whole]
@@ -140,12 +140,12 @@ def _send_again(app: App, outputs: ProducerOutputs, dead_letter: StepDeadLetter)
 
 
 class _StatelessContext(TaskContext):
-    """The parts of steps that run outside of the application's workers, and so without its stores."""
+    """The context of steps that run outside of the application's workers, and so without its stores."""
 
     def store(self, spec: Any) -> Any:
         raise ConfigError(
             f"the store {spec.name} belongs to the running workers.",
-            hint="Only letters of steps without a store before or behind them can be retried: choose these with "
+            hint="Only dead letters of steps without a store before or behind them can be retried: choose these with "
             "--step. The other records have changed no store of their step, so they can be written to the input "
             "again. Other branches, and stores before a key_by, table, window, join or asynchronous step, then get "
             "them twice.",
@@ -153,9 +153,10 @@ class _StatelessContext(TaskContext):
 
 
 class _OncePerDeadLetter(Step):
-    """Stands before the step of some letters, and notices a record that reaches it in several parts.
+    """A guard before the retried step, which detects a record that reaches it in several parts.
 
-    A letter has the input record, and does not say which of its parts has failed. The others must not be repeated.
+    A dead letter has the input record, and does not identify which of its parts has failed. The others must not be
+    repeated.
     """
 
     def __init__(self, step: str, context: TaskContext, batch: InputBatch) -> None:
@@ -171,8 +172,8 @@ class _OncePerDeadLetter(Step):
                 self.refusal = ConfigError(
                     f"the record {record.topic}-{record.partition} at offset {record.offset} reaches the step "
                     f"{self._step} in several parts, so a retry would repeat those that have succeeded.",
-                    hint="A flat_map, process or merge before the step is the cause. Choose the letters of other steps "
-                    "with --step, and write a record with only the failed part to the input.",
+                    hint="A flat_map, process or merge before the step is the cause. Choose dead letters of other "
+                    "steps with --step, and write a record with only the failed part to the input.",
                 )
         if self.refusal is None:
             self.pass_on(rows)
@@ -187,7 +188,7 @@ class _Retry:
         self._moved = asyncio.Event()
 
     async def feed(self, dead_letters: list[StepDeadLetter]) -> int:
-        """Handle the letters, and return how many failed again."""
+        """Process the dead letters, and return how many failed again."""
         app = self._app
         counts: dict[str, Counts] = {}
         by_step: defaultdict[str, list[InputRecordOrigin]] = defaultdict(list)

@@ -1,7 +1,8 @@
-"""The formats of keys and values in internal topics, as the roster records them.
+"""The formats of keys and values in internal topics, as the worker registry records them.
 
 The eight bytes of an int also decode as a float, and any bytes as bytes, so decoding does not reveal each change of a
-type. The roster has the formats like the meaning of a store, under a name that no store can have. 0.1.0 recorded none.
+type. The worker registry has the formats like the meaning of a store, under a name that no store can have. 0.1.0
+recorded none.
 """
 
 import asyncio
@@ -22,13 +23,13 @@ WRITE_S = 5.0
 
 
 def _entries(graph: Topology, topic: str) -> list[tuple[str, str, str]]:
-    """Return "keys" and "values", each with its name in the roster and its format in this release."""
+    """Return "keys" and "values", each with its name in the worker registry and its format in this release."""
     formats = zip(("keys", "values"), graph.formats.get(topic, ()), strict=False)
     return [(what, f"{what} of {topic}", present) for what, present in formats]
 
 
 def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str | None:
-    """Say how this release would misread an internal topic, or return None."""
+    """Describe how this release would misread an internal topic, or return None."""
     for what, name, present in _entries(graph, topic):
         known = registry.stores.get(name)
         if known and present and known != present:
@@ -37,7 +38,10 @@ def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str
 
 
 async def record_formats(client: Client, graph: Topology, registry: WorkerRegistry) -> None:
-    """Write the formats that the roster lacks. Errors are only logged, since the tasks do not need the roster."""
+    """Write the formats that the worker registry lacks.
+
+    Errors are only logged, since the tasks do not need the worker registry.
+    """
     entries = (entry for topic in graph.formats for entry in _entries(graph, topic))
     updates = {name: present for _, name, present in entries if registry.stores.get(name, "") != present}
     if not updates:

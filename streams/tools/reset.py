@@ -1,4 +1,4 @@
-"""Lets an application begin anew: its stores are emptied, and its inputs are read again."""
+"""The application reset tool: it empties the stores, and rewinds the inputs."""
 
 from contextlib import suppress
 
@@ -9,7 +9,7 @@ from ..registry.entries import SUFFIX
 
 
 async def reset(client: Client, app: App, to: str, *, validate_only: bool = False) -> list[str]:
-    """Delete the application's own topics, and set where it goes on reading its inputs: see ``Admin.set_offsets``.
+    """Delete the application's internal topics, and set its input offsets: see ``Admin.set_offsets``.
 
     Returns the deleted topics, or with ``validate_only`` those that would be. Outputs stay. Raises OttlaError if
     workers still run. If it fails in between, repeat it.

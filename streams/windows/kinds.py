@@ -26,7 +26,7 @@ class FixedKind(NamedTuple):
 
     @property
     def meaning(self) -> str:
-        """The kind in words. A release that changes it needs a new store."""
+        """A description of the kind. A release that changes it needs a new store."""
         return f"windows of {self.size_ms} ms every {self.every_ms} ms"
 
     def starts_of(self, time_ms: int) -> Sequence[int]:
@@ -81,7 +81,7 @@ def _period(kind: Calendar, day: date) -> tuple[int, int]:
         behind = first + timedelta(7)
     else:
         first, behind = day, day + timedelta(1)
-    # A skipped midnight has the offset from before the change, so it stands for the moment of the change.
+    # A skipped midnight has the offset from before the change, so it stands for the instant of the change.
     start, end = (datetime(each.year, each.month, each.day, tzinfo=kind.zone) for each in (first, behind))
     return round(start.timestamp()) * 1000, round(end.timestamp()) * 1000
 
@@ -201,7 +201,7 @@ def until(end: Callable[[Any], datetime | int], *, grace: Duration = 0, keep: Du
 
 
 def sliding(size: Duration, *, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
-    """For each record, look back over so much time: the records of its key in the last ten minutes. See tumbling."""
+    """For each record, aggregate the preceding period: the records of its key in the last ten minutes. See tumbling."""
     return Sliding(duration_ms("size", size), *_after(grace, keep))
 
 

@@ -14,7 +14,9 @@ from .step import ADDED, NO_VALUE, TOO_LATE, WindowKey, WindowResult, WindowSpec
 
 
 class SlidingWindows(WindowStep):
-    """Keeps the state of each moment at which a key had records. The result for a moment combines those before it.
+    """Keeps the state of each timestamp at which a key had records.
+
+    The result for a timestamp combines those before it.
 
     A window that ends with a record at ``time_ms`` ends one millisecond later, since ends are exclusive.
     """
@@ -23,7 +25,7 @@ class SlidingWindows(WindowStep):
         super().__init__(name, context, spec, kind)
         self._size_ms = kind.size_ms
         self._timestamps: defaultdict[bytes, list[int]] = defaultdict(list)  # by encoded key, in order
-        self._due: list[tuple[int, bytes, int, int, Any]] = []  # a heap of when, encoded key, moment, number and key
+        self._due: list[tuple[int, bytes, int, int, Any]] = []  # a heap of when, encoded key, timestamp, number and key
         self._numbers = count()
         for time_ms, key in sorted(self._store, key=lambda timestamp: timestamp[0]):
             self._timestamps[self.order(key)].append(time_ms)
@@ -33,7 +35,7 @@ class SlidingWindows(WindowStep):
         return timestamp_ms + 1 + self._grace_ms
 
     def _wait_for(self, timestamp_ms: int, key: Any) -> None:
-        """Come back when the window that ends with a moment closes, and when nothing needs the moment any more."""
+        """Schedule the closing of the window that ends with a timestamp, and the removal of that timestamp's state."""
         closes_ms, about = self._closes_ms(timestamp_ms), (self.order(key), timestamp_ms, next(self._numbers), key)
         if closes_ms > self.time_ms:
             heappush(self._due, (closes_ms, *about))

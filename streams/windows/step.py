@@ -1,11 +1,11 @@
 """The base of all steps that keep windows.
 
-A window is open until the watermark reaches its end plus the grace. Then it is closed: its final result is passed on,
+A window is open until the watermark reaches its end plus the grace. Then it is closed: its final result is forwarded,
 and it stays in the store only for queries. Windows close in the order of their ends, and then of their encoded keys, so
 the order of results depends neither on how far the watermark jumps nor on the order of a store.
 
 A step with ports for changes may have a second store. For each open window it has the time of the newest record, and a
-bit for each periodic port that has not passed on the present result.
+bit for each periodic port that has not forwarded the current result.
 """
 
 import struct
@@ -30,19 +30,19 @@ from ..values import copied_all
 from .kinds import Calendar, CountedKind, FixedKind, SessionKind, Sliding, Until, WindowKind
 
 # --- ports ------------------------------------------------------------------------------------------------------------
-# The outputs of a window: final results, changes of results, and late records.
+# The outputs of a window step, called ports: final results, changes of results, and late records.
 
 LATE = "ottla.streams.late"
-"""The header that says how far a record was behind the watermark, in milliseconds."""
+"""The header with how far a record was behind the watermark, in milliseconds."""
 ROWS_MAX = 5_000
-"""Windows pass on so many results at a time."""
+"""Windows forward so many results at a time."""
 
 WindowKey = tuple[int, Any]
 """The key of a window in its store: a time, which is usually its start, and the key of its records."""
 
 
 class WindowResult(NamedTuple):
-    """The result of one window. A value of None says that the window has become part of another one."""
+    """The result of one window. A value of None means that the window has become part of another one."""
 
     key: Any
     value: Any
@@ -74,7 +74,7 @@ class WindowOutput(Step):
             self._times.append(time_ms)
 
     def flush(self) -> None:
-        """Pass on the results that were added."""
+        """Forward the results that were added."""
         results, times = self._results, self._times
         self._results, self._times = [], []
         for begin in range(0, len(results), ROWS_MAX):
@@ -85,22 +85,22 @@ class WindowOutput(Step):
 
 
 class FinalOutput(WindowOutput):
-    """Passes on each result once, when its window closes. The timestamp is the last millisecond of the window."""
+    """Forwards each result once, when its window closes. The timestamp is the last millisecond of the window."""
 
 
 class LateOutput(WindowOutput):
-    """Passes on records whose windows are closed, with how late they came in a header."""
+    """Forwards records whose windows are closed, with how late they came in a header."""
 
 
 class ChangeOutput(WindowOutput):
-    """Passes on a result for each record and window. The timestamp is that of the newest record in the window."""
+    """Forwards a result for each record and window. The timestamp is that of the newest record in the window."""
 
 
 class PeriodicChangeOutput(WindowOutput):
-    """Passes on the results of windows that have changed, every ``every_ms`` by the wall clock.
+    """Forwards the results of windows that have changed, every ``every_ms`` by the wall clock.
 
-    A result is pending from its change until then. The window step keeps that in a store, under this port's ``bit``,
-    so a crash neither loses nor repeats a result. The watermark behind this port does not pass a pending result.
+    A result is pending from its change until then. The window step keeps that in a store, under this port's ``bit``, so
+    a crash neither loses nor repeats a result. The watermark behind this port does not pass a pending result.
     """
 
     def __init__(self, name: str, context: TaskContext, store: str, every_ms: int, bit: int) -> None:
@@ -258,7 +258,7 @@ class WindowSpec(NamedTuple):
 class WindowStep(PlainStep):
     """Collects the records of each key in windows. Results leave it through its ports.
 
-    ``kind`` says how long a window stays open after its end, and then in the store for queries, in event time.
+    ``kind`` sets how long a window stays open after its end, and then in the store for queries, in event time.
     """
 
     def __init__(self, name: str, context: TaskContext, spec: WindowSpec, kind: WindowKind) -> None:
@@ -297,7 +297,7 @@ class WindowStep(PlainStep):
     def _update(self, row: tuple[int, Any, Any]) -> int:
         time_ms, key, value = row
         if key is None:
-            raise MissingKey("a record without a key has no place in a window")
+            raise MissingKey("a record without a key cannot be added to a window")
         return self._add(time_ms, key, value)
 
     @abstractmethod
@@ -305,7 +305,7 @@ class WindowStep(PlainStep):
         """Add a record to its open windows, and return what became of it. Changes nothing if the fold fails."""
 
     def _drop(self, outcomes: Sequence[int], rows: Rows) -> None:
-        """Count the rows that are missing in a window, and pass on those that are too late for all."""
+        """Count the rows that are missing in a window, and forward those that are too late for all."""
         for outcome, reason, detail in (
             (PARTLY_LATE, "late", "only its open windows have it"),
             (TOO_LATE, "late", ""),
@@ -326,10 +326,10 @@ class WindowStep(PlainStep):
 
     @abstractmethod
     def _result(self, window: WindowKey) -> WindowResult:
-        """Return the present result of a window in the store."""
+        """Return the current result of a window in the store."""
 
     def result(self, window: WindowKey) -> WindowResult | None:
-        """Return the present result of a window, or None if a function of the fold fails. ``on_error`` applies then."""
+        """Return the current result of a window, or None if a function of the fold fails. ``on_error`` applies then."""
         try:
             return self._result(window)
         except StoreUnreadable:
@@ -341,7 +341,7 @@ class WindowStep(PlainStep):
             return None
 
     def _changed(self, window: WindowKey, time_ms: int) -> None:
-        """Tell the ports that a window has changed, and has a record of this time."""
+        """Notify the ports that a window has changed, and has a record of this time."""
         ports = self._ports
         if self._changes is not None:
             time_ms = max(time_ms, self._changes.get(window, (0, 0))[0])
@@ -352,7 +352,7 @@ class WindowStep(PlainStep):
             periodic.changed(window, time_ms)
 
     def _close(self, window: WindowKey) -> None:
-        """Give the result of a window that closes to the ports that have not passed it on."""
+        """Give the result of a window that closes to the ports that have not forwarded it."""
         for final in self._ports.final:
             if (result := self.result(window)) is not None:
                 final.add(result, result.end_ms - 1)
@@ -377,13 +377,13 @@ class WindowStep(PlainStep):
         """Return the open windows, each with the time of its newest record, or an earlier one if that is unknown."""
 
     def pending(self, bit: int) -> list[tuple[WindowKey, int]]:
-        """Return the windows whose results a port has not passed on, with timestamps. Also those of older releases."""
+        """Return the windows whose results a port has not forwarded, with timestamps. Also those of older releases."""
         assert self._changes is not None
         found = ((window, self._changes.get(window, (time_ms, bit))) for window, time_ms in self._open_windows())
         return [(window, time_ms) for window, (time_ms, bits) in found if bits & bit]
 
     def passed_on(self, window: WindowKey, bit: int, time_ms: int) -> None:
-        """Note that a port has passed on the present result of a window."""
+        """Note that a port has forwarded the current result of a window."""
         assert self._changes is not None
         _, bits = self._changes.get(window, (time_ms, sum(port.bit for port in self._ports.periodic)))
         self._changes[window] = time_ms, bits & ~bit
@@ -436,8 +436,7 @@ class WindowStep(PlainStep):
         super().pass_time(max(-1, time_ms - self._grace_ms))
 
 
-# --- shown ------------------------------------------------------------------------------------------------------------
-# Windows as queries show them.
+# --- windows as queries show them -------------------------------------------------------------------------------------
 
 CALENDAR_MS_MAX = {
     unit: (days + 1) * 86_400_000
@@ -496,7 +495,7 @@ class WindowView:
     def _sliding(
         self, entries: Sequence[tuple[Any, Any]], size_ms: int, begin_ms: int, end_ms: int
     ) -> list[WindowResult]:
-        """Return the windows that end with a record, or if there is none, the window as of the last moment."""
+        """Return the windows that end with a record, or if there is none, the window as of the last timestamp."""
         ends = [timestamp for (timestamp, _), _ in entries if begin_ms <= timestamp < end_ms] or [end_ms - 1]
         found = []
         for end in ends:

@@ -13,8 +13,8 @@ MANUAL = Path(__file__).parents[2] / "docs" / "streams.md"
 OF_THE_ENGINE = {
     "App": {"is_transactional", "old_records", "written_topics"},
     "Retry": {"pauses_s"},
-    "Store": {"changed_bytes", "changes", "commit", "committed", "fold", "framed", "load", "places", "prefetch"}
-    | {"remove", "roll_back", "stored", "unframed"},
+    "Store": {"changed_bytes", "changes", "commit", "committed", "fold", "framed", "load", "prefetch"}
+    | {"raw_keys", "remove", "roll_back", "stored", "unframed"},
 }
 """Methods that only steps and workers call. The same holds for all methods of aggregates."""
 

@@ -181,13 +181,13 @@ def test_mistakes_in_joins_are_named() -> None:
     for make, message in (
         (lambda: orders.join(customers, 5), "not a function"),  # type: ignore[call-overload]
         (lambda: orders.join(customers, pair, within="1m"), "within is for two streams"),  # type: ignore[call-overload]
-        (lambda: orders.join(customers, pair, on=str), "divided by its own keys"),
+        (lambda: orders.join(customers, pair, on=str), "partitioned by its own keys"),
         (lambda: orders.join(orders, pair), "need within"),  # type: ignore[call-overload]
         (lambda: orders.join("customers", pair), "no stream or table"),  # type: ignore[call-overload]
         (lambda: orders.join(other.table("t", key=str, value=int), pair), "not a table of this application"),
         (lambda: moved.join(customers, pair), "needs a topic"),
         (lambda: orders.join(customers, pair, whithin="1m"), "no option whithin"),  # type: ignore[call-overload]
-        (lambda: regions.changes(), "on each worker"),
+        (lambda: regions.changes(), "is a global table"),
         (lambda: app.table("t", key=str, value=int, global_table=True, history="1d"), "no history"),
     ):
         with pytest.raises(ConfigError, match=message):

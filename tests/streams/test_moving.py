@@ -199,7 +199,7 @@ async def test_a_query_during_a_move_gets_an_answer_or_a_copys_with_its_age(monk
             tasks = (TaskEntry("in", 0, RUNNING, 0),)
             registry.entries[b"w"] = WorkerEntry("moving", "w", "m", "host-7", this_network(), address, tasks)
             moving = Moving(registry, session, 1_000)
-            with pytest.raises(ottla.OttlaError, match=r"host-7 .* does not answer") as refused:
+            with pytest.raises(ottla.OttlaError, match=r"host-7 .* does not respond") as refused:
                 await moving.responses.entry(moving.responses.spec_of("counts"), b"a")
             assert not refused.value.retriable
 

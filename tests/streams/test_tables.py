@@ -373,13 +373,13 @@ def test_a_join_may_keep_its_records_forever():
 def test_mistakes_are_named():
     table = App("test").table("in", key=str, value=int)
     for make, message in (
-        (lambda: two_streams("left_join", within="forever"), "without a partner"),
+        (lambda: two_streams("left_join", within="forever"), "stay unmatched"),
         (lambda: two_streams("join", within="1s", window=tumbling("1s")), "both within and window"),
         (lambda: two_streams("join", window=hopping("2s", every="1s")), "tumbling or calendar"),
         (lambda: two_streams("join", within="1s", on_error="ignore"), "on_error is"),
         (lambda: table.map(str, store="texts"), "needs the type of the values"),
         (lambda: table.map(str).group_by(len, key=int).agg("a", n=Count()), "needs the type of the values"),
-        (lambda: table.group_by(str, key=str).agg("b", most=Max()), "cannot take back"),
+        (lambda: table.group_by(str, key=str).agg("b", most=Max()), "cannot retract"),
         (lambda: table.filter(5), "not a function"),
     ):
         with pytest.raises(ConfigError, match=message):

@@ -305,7 +305,7 @@ def test_mistakes_in_windows_are_named() -> None:
         (lambda: hopping("1m", every="2m"), "every is larger"),
         (lambda: stream.window("1m"), "no kind of window"),  # type: ignore[arg-type]
         (lambda: stream.window(session(gap="1m")).aggregate("a", list, list.__add__), "need merge"),
-        (lambda: stream.window(tumbling("1m")).agg("b"), "at least one figure"),
+        (lambda: stream.window(tumbling("1m")).agg("b"), "at least one aggregate"),
         (lambda: stream.window(tumbling("1m")).agg("c", n=len), "n is"),  # type: ignore[arg-type]
         (lambda: app.stream("in").window(tumbling("soon")), "soon"),
     ):
