@@ -51,7 +51,7 @@ def not_ahead(times: Sequence[int], now_ms: int) -> Sequence[int]:
 
 
 class IdlePolicy(NamedTuple):
-    """What happens to a partition that is silent for ``idle_ms``. ``is_explicit`` is True unless that is the default."""
+    """What happens to a partition that is silent for ``idle_ms``. ``is_explicit`` is False for the default timeout."""
 
     idle_ms: int = MARGIN_MS
     is_explicit: bool = False
