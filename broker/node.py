@@ -31,7 +31,7 @@ from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 from ottla.raft.peers.session import PeerSession
 
 from .http_server import HttpServer
-from .kafka.server import KafkaListener, open_kafka
+from .kafka.listener import KafkaListener, open_kafka
 from .metrics.node_metrics import ClusterCollector, ExpiryCollector, Metrics, timing_syncs
 from .peers.controller_channel import NodeIds
 from .resources.environment import Environment, Executors

@@ -29,7 +29,7 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
     """
     with without_collector(), without_unused_parts():
         from ottla.broker.config import load_settings
-        from ottla.broker.kafka.server import KafkaPortTaken
+        from ottla.broker.kafka.listener import KafkaPortTaken
         from ottla.broker.main import run_node
 
         from .machine_settings import check_left_behind

@@ -11,7 +11,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka.server import KafkaPortTaken, open_kafka
+from ottla.broker.kafka.listener import KafkaPortTaken, open_kafka
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.node import Node
 from ottla.client.testing import cluster

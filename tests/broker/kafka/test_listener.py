@@ -13,7 +13,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka.server import KafkaListener, KafkaPortTaken, open_kafka
+from ottla.broker.kafka.listener import KafkaListener, KafkaPortTaken, open_kafka
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.node_metrics import Metrics
 from ottla.client import sync

@@ -8,8 +8,8 @@ import pytest
 from ottla.broker.kafka.apis.produce import begin_produce, encode_produce
 from ottla.broker.kafka.codec.errors import node_endpoints
 from ottla.broker.kafka.codec.frames import read_header
+from ottla.broker.kafka.listener import open_kafka
 from ottla.broker.kafka.request_context import AdvertisedAddress, BrokerView, KafkaClient
-from ottla.broker.kafka.server import open_kafka
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
