@@ -27,12 +27,7 @@ from .state_machine import CoordinatorResult, Timers
 log = structlog.get_logger(__name__)
 
 
-# --- hosted -----------------------------------------------------------------------------------------------------------
-# Runs a coordinator's state on the broker that leads its partition, for one leader epoch: loads, writes and answers.
-#
-# The records of a decision are appended as one batch, in the same step that replays them, so state and log never
-# differ. An answer is sent when the high watermark has passed everything on which it is based. So a deposed coordinator
-# cannot acknowledge anything: its appends are never committed in its epoch.
+# --- one partition in one leader epoch --------------------------------------------------------------------------------
 
 RecordT = TypeVar("RecordT")
 RequestT = TypeVar("RequestT")
@@ -66,13 +61,13 @@ class CoordinatorShard(Protocol[RecordT, ResponseT]):
 
 @dataclass(slots=True, eq=False)
 class DeferredResponses:
-    """Answers that wait for the high watermark."""
+    """Responses that wait for the high watermark."""
 
-    replies: list[tuple[Future, Any, Any]]  # request, answer, and the answer if the commit fails
+    replies: list[tuple[Future, Any, Any]]  # future, response, and the response if the commit fails
     timer: asyncio.TimerHandle | None = None
 
     def committed(self, replica: Replica) -> None:
-        """Send the answers, because everything on which they are based is committed."""
+        """Send the responses, because everything on which they are based is committed."""
         for future, response, _ in self._take():
             _tell(future, response)
 
@@ -89,7 +84,7 @@ class DeferredResponses:
 
 
 class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
-    """The state of one partition in one leader epoch. It is valid only after ``loaded``."""
+    """One partition's shard in one leader epoch, with its log and pending requests. Valid only after ``loaded``."""
 
     what = "the state"
     """The subject of a request, as error messages name it."""
@@ -103,7 +98,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self._clock = clock
         self._commit_timeout_s = commit_timeout_s
         self._waiting: dict[Future, RequestT] = {}
-        self._promised: set[Future] = set()  # requests whose answer is known and waits for the high watermark
+        self._promised: set[Future] = set()  # requests whose response is known and waits for the high watermark
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
         self.closed = False
@@ -116,7 +111,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     @staticmethod
     @abstractmethod
     def decode(data: bytes) -> tuple[list[tuple[Any, int]], Offset]:
-        """Return what the state replays of whole batches, with timestamps, and the offset of the next batch."""
+        """Decode whole batches. Returns the records to replay with their timestamps, and the offset of the next batch."""
 
     @abstractmethod
     def refusal(self, request: RequestT, error: ErrorCode, message: str) -> ResponseT:
@@ -180,7 +175,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     def finish(self) -> None:
         """Send NOT_COORDINATOR to requests that wait for other members.
 
-        Decisions already written are still answered.
+        Decisions that are already written still get their responses.
         """
         reason = f"{self.what}'s coordinator is stopping"
         for future, request in list(self._waiting.items()):
@@ -192,9 +187,9 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     async def handle(
         self, request: RequestT, decide: Callable[[Future], CoordinatorResult[RecordT, ResponseT]]
     ) -> ResponseT:
-        """Decide on a request, write the records, and return the answer once they are committed.
+        """Decide on a request, write the records, and return the response once they are committed.
 
-        ``decide`` may raise Declined. The answer may also wait for other requests.
+        ``decide`` may raise ApiError. The response may also wait for other requests.
         """
         if not self.leads:
             return self.refusal(request, ErrorCode.NOT_COORDINATOR, f"{self.what} has another coordinator now")
@@ -213,7 +208,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                 except ApiError as refused:
                     return self.refusal(request, self.append_error(refused.error), str(refused))
             finally:
-                self._arm()  # now, since the answer may have to wait for a timeout
+                self._arm()  # now, since the response may have to wait for a timeout
             response: ResponseT = await future
             return response
         finally:
@@ -222,7 +217,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             future.cancel()  # a group may still refer to it
 
     def carry_out(self, outcome: CoordinatorResult[RecordT, ResponseT]) -> None:
-        """Append the records of a decision, then send its answers.
+        """Append the records of a decision, then send its responses.
 
         Raises ApiError if the records cannot be appended. Then nothing is written, and waiting requests get an error.
         """
@@ -263,7 +258,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         return self.refusal(self._waiting[future], ErrorCode.NOT_COORDINATOR, reason)
 
     def _give_up(self, pending: DeferredResponses) -> None:
-        """Answer with an error after the timeout. The records may still be committed later."""
+        """Respond with an error after the timeout. The records may still be committed later."""
         self.replica.stop_waiting(pending)
         for future, _, _ in pending.replies:
             request = self._waiting.get(future)
@@ -311,12 +306,11 @@ def _tell(future: Future, response: object) -> None:
         future.set_result(response)
 
 
-# --- placement --------------------------------------------------------------------------------------------------------
-# The partition of an internal topic that stores what has a name: a group, or a transactional id.
+# --- partitioning -----------------------------------------------------------------------------------------------------
 
 
 def partition_of(name: str, partitions: int) -> int:
-    """Return the partition that stores what has this name, chosen as in Kafka.
+    """Return the partition that stores this group id or transactional id, chosen as in Kafka.
 
     Java's ``Math.abs(name.hashCode()) % partitions``, where the smallest int counts as 0.
     """
@@ -332,7 +326,7 @@ def _units(text: str) -> list[int]:
     return [int.from_bytes(data[at : at + 2], "big") for at in range(0, len(data), 2)]
 
 
-# --- hosting ----------------------------------------------------------------------------------------------------------
+# --- all partitions of an internal topic ------------------------------------------------------------------------------
 
 HostedT = TypeVar("HostedT", bound=CoordinatorContext[Any, Any, Any, Any])
 
@@ -343,7 +337,7 @@ LOOK_S = 1.0
 class CoordinatorRuntime(ABC, Generic[HostedT]):
     """The coordinated partitions of one internal topic.
 
-    ``create_topic`` creates the topic unless it exists. It raises replica.Refused if that is impossible now.
+    ``create_topic`` creates the topic unless it exists. It raises ApiError if that is impossible now.
     """
 
     topic_name: str
@@ -362,7 +356,7 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
 
     @abstractmethod
     def _host(self, replica: Replica) -> HostedT:
-        """Return the empty state of a partition, to be loaded."""
+        """Return a partition's context with an empty shard, to be loaded."""
 
     @property
     def clock(self) -> Clock:
@@ -377,7 +371,7 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
         return self._manager.image.topics.get(self.topic_name)
 
     async def require_topic(self) -> Topic:
-        """Return the internal topic, and create it if needed. Raises replica.Refused."""
+        """Return the internal topic, and create it if needed. Raises ApiError."""
         if self.topic is None:
             if self._creating is None or self._creating.done():
                 self._creating = asyncio.create_task(self._create_topic(), name=f"create-{self.topic_name}")
@@ -387,17 +381,17 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
         return topic
 
     def place_of(self, name: str, topic: Topic) -> Partition:
-        """Return the partition that stores what has this name, from the newest image."""
+        """Return the partition that stores this group id or transactional id, from the newest image."""
         return topic.partitions[partition_of(name, len(topic.partitions))]
 
     # --- the state of partitions -------------------------------------------------------------------------------------
 
     def context(self, name: str) -> HostedT:
-        """Return the state that has this name. See ``context_at``."""
+        """Return the context that coordinates this group id or transactional id. See ``context_at``."""
         return self.context_at(0 if self.topic is None else partition_of(name, len(self.topic.partitions)))
 
     def context_at(self, number: int) -> HostedT:
-        """Return the state of a partition, if this broker coordinates it.
+        """Return the context of a partition, if this broker coordinates it.
 
         Raises ApiError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
         """
@@ -425,7 +419,7 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
         return [shard for shard in found if shard is not None]
 
     def _shard(self, topic_id: TopicId, number: int) -> HostedT | None:
-        """Return the shard for the present leader epoch. A new one starts to load, and an outdated one is closed."""
+        """Return the shard for the current leader epoch. A new one starts to load, and an outdated one is closed."""
         replica = self._manager.find(TopicIdPartition(topic_id, number))
         shard = self._shards.get(number)
         if shard is not None and (shard.replica is not replica or not shard.leads):
@@ -492,9 +486,9 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
                     await asyncio.sleep(0)
 
     def finish(self) -> None:
-        """Stop to coordinate, because the node stops.
+        """Stop coordinating, because the node stops.
 
-        Waiting members get an error; decisions already written are answered.
+        Waiting members get an error; decisions that are already written still get their responses.
         """
         self._finishing = True
         for shard in self._shards.values():
@@ -510,8 +504,7 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-# --- stored records ---------------------------------------------------------------------------------------------------
-# Reads what coordinators have stored in their partitions.
+# --- reading stored records -------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 
@@ -521,8 +514,8 @@ def read_records(
 ) -> tuple[list[tuple[T, Offset, int]], Offset]:
     """Return the records of whole batches with their offsets and timestamps, and the offset of the next batch.
 
-    ``parse`` returns None for records of later releases, which are passed over. A bad record is logged as the event
-    ``bad`` and passed over, too: a coordinator that did not start because of it would stop everything that it has.
+    ``parse`` returns None for records of later releases, which are skipped. A bad record is logged as the event ``bad``
+    and skipped, too: a coordinator that did not start because of it would stop everything that it has.
     """
     found: list[tuple[T, Offset, int]] = []
     end = Offset(0)
@@ -540,7 +533,7 @@ def read_records(
 
 
 # --- backup hold ------------------------------------------------------------------------------------------------------
-# Postpones what would make a backup inconsistent. A backup that ends early leaves nothing postponed for long.
+# Postpones what would make a backup inconsistent. A backup that is interrupted leaves nothing postponed for long.
 
 KEEP_S_MAX, COMMITS_S_MAX = 300.0, 10.0
 
@@ -548,8 +541,8 @@ KEEP_S_MAX, COMMITS_S_MAX = 300.0, 10.0
 class BackupHold:
     """The work that this node postpones for a backup.
 
-    While ``keeps``, compaction and the trimming of queues' progress must not begin. They could replace records that the
-    backup has not copied yet by newer ones, which do not belong to it.
+    While ``keeps``, compaction and the trimming of the share state log must not begin. They could replace records that
+    the backup has not copied yet by newer ones, which do not belong to it.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -569,7 +562,7 @@ class BackupHold:
         return self._clock.monotonic() < self._commit_from_s
 
     def begin(self, keep_s: float, commits_s: float) -> None:
-        """Postpone from now on for these times, which replace those of the call before."""
+        """Set the remaining duration of both holds, replacing that of the previous call."""
         now_s = self._clock.monotonic()
         self._keep_until_s = now_s + min(keep_s, KEEP_S_MAX)
         self._commit_from_s = now_s + min(commits_s, COMMITS_S_MAX)

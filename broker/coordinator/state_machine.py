@@ -1,4 +1,4 @@
-"""The result of a coordinator's decision: records for the log, and answers to send once they are committed. No I/O."""
+"""Building blocks of the coordinators' state machines: the result of a decision, and timers. No I/O."""
 
 import heapq
 from collections.abc import Callable, Hashable

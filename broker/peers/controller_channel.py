@@ -56,10 +56,11 @@ from ottla.raft.peers.identity import cluster_mismatch
 log = structlog.get_logger(__name__)
 
 NOT_REGISTERED = BrokerEpoch(0)
-"""The broker epoch of a broker that is not registered yet. It only asks questions and opens no session."""
+"""The broker epoch of a broker that is not registered yet. It only sends queries and opens no session."""
 BEATS_MISSED = 4
-"""After so many heartbeat intervals without an answer the stream is closed. This is well within a session, so a
-controller that hangs does not cost a broker its session with the next controller."""
+"""After so many heartbeat intervals without a response the stream is closed. This is well within a session, so a
+controller that hangs does not cost a broker its session with the next controller.
+"""
 COMMANDS_MAX = 1_000
 """Limit of unresolved commands with a timeout, including those whose callers gave up."""
 BARRIERS_MAX = 64
@@ -73,7 +74,7 @@ FIRST_RETRY_S = 0.005
 
 
 class ControllerUnavailable(Exception):
-    """No controller answered in time. The command may still be executed."""
+    """No controller responded in time. The command may still be executed."""
 
 
 class LinkLost(Exception):
@@ -110,10 +111,12 @@ class ControllerLink(Protocol):
         """Send a heartbeat."""
 
     async def barrier(self) -> int | None:
-        """Return a metadata index that covers all earlier commits, or None if the controller cannot tell."""
+        """Return a metadata index that covers all earlier commits, or None if the controller cannot confirm that it
+        leads.
+        """
 
     async def read_index(self) -> int | None:
-        """Return such an index without an entry in the quorum's log. From level 3 on."""
+        """Return such an index without an entry in the quorum's log. From feature level 3 on."""
 
     async def report_logs(self, report: LogReport) -> None:
         """Report the ends of this broker's logs."""
@@ -143,11 +146,11 @@ class LocalLink:
         return self._controller.heartbeat(beat)
 
     async def barrier(self) -> int | None:
-        """Return the local controller's answer."""
+        """Return the local controller's response."""
         return await self._controller.barrier()
 
     async def read_index(self) -> int | None:
-        """Return the local controller's answer."""
+        """Return the local controller's response."""
         return await self._controller.read_index()
 
     async def report_logs(self, report: LogReport) -> None:
@@ -241,7 +244,7 @@ class ControllerChannel:
     async def read_index(self, timeout_s: float) -> int:
         """Return a metadata index that covers everything committed before this call. Raises ControllerUnavailable.
 
-        From level 3 on, this writes nothing to the quorum's log.
+        From feature level 3 on, this writes nothing to the quorum's log.
         """
         return await self._current_index(timeout_s, with_entry=self._level() < READ_INDEX_LEVEL)
 
@@ -261,8 +264,8 @@ class ControllerChannel:
         if link is None:
             return None
         try:
-            # None may mean a slow commit. That is no reason to close the stream, which other requests use. The answers
-            # to heartbeats say whether this controller still leads.
+            # None may mean a slow commit. That is no reason to close the stream, which other requests use. The
+            # responses to heartbeats show whether this controller still leads.
             return await (link.barrier() if with_entry else link.read_index())
         except LinkLost:
             self._drop(link)
@@ -327,7 +330,10 @@ class ControllerChannel:
             await asyncio.sleep(RETRY_S)
 
     async def report_logs(self, ends: Sequence[LogEnd]) -> None:
-        """Report the ends of logs to the controller. If that fails, its next answer to a heartbeat asks again."""
+        """Report the ends of logs to the controller.
+
+        If that fails, its next response to a heartbeat requests them again.
+        """
         link, epoch = self._link, self._broker_epoch
         if link is None or epoch is None:
             return
@@ -341,10 +347,11 @@ class ControllerChannel:
     # --- the link ----------------------------------------------------------------------------------------------------
 
     async def _connected(self) -> ControllerLink | None:
-        """Return the connection to the quorum's present leader.
+        """Return the connection to the quorum's current leader.
 
         Connects if needed; returns None while there is no leader. While this node knows of none, the last one may still
-        lead: it sends no more to a voter that it has removed, which must learn that from the answers to its heartbeats.
+        lead: it sends no more to a voter that it has removed, which must learn that from the responses to its
+        heartbeats.
         """
         leader = self._leader()
         if self._link is not None and leader in (None, self._linked_to):
@@ -413,7 +420,7 @@ class ControllerChannel:
 
 
 # --- control messages -------------------------------------------------------------------------------------------------
-# Messages between a broker and the controller: msgpack of [number, message]. Answers come in any order.
+# Messages between a broker and the controller: msgpack of [number, message]. Responses come in any order.
 
 
 class SubmitRequest(msgspec.Struct, frozen=True, tag="submit"):
@@ -439,21 +446,21 @@ class BrokerHeartbeatRequest(msgspec.Struct, frozen=True, tag="beat"):
 
 
 class BrokerHeartbeatResponse(msgspec.Struct, frozen=True, tag="beaten"):
-    """The controller's answer to a heartbeat."""
+    """The controller's response to a heartbeat."""
 
     answer: HeartbeatResult
 
 
 class BarrierRequest(msgspec.Struct, frozen=True, tag="barrier"):
-    """Asks for a metadata index that covers everything committed before this question. It costs a log entry."""
+    """Requests a metadata index that covers everything committed before this request. It costs a log entry."""
 
 
 class ReadIndexRequest(msgspec.Struct, frozen=True, tag="read_index"):
-    """Asks for such an index without a log entry. From level 3 on."""
+    """Requests such an index without a log entry. From feature level 3 on."""
 
 
 class BarrierResponse(msgspec.Struct, frozen=True, tag="barred"):
-    """The answer to a ``BarrierRequest`` or ``ReadIndexRequest``.
+    """The response to a ``BarrierRequest`` or ``ReadIndexRequest``.
 
     ``index`` is None if this node cannot confirm that it leads.
     """
@@ -468,7 +475,7 @@ class ReportLogsRequest(msgspec.Struct, frozen=True, tag="logs"):
 
 
 class ReportLogsResponse(msgspec.Struct, frozen=True, tag="logged"):
-    """Says that a ``ReportLogsRequest`` was noted."""
+    """Acknowledges a ``ReportLogsRequest``."""
 
 
 ControlRequest = SubmitRequest | BrokerHeartbeatRequest | BarrierRequest | ReadIndexRequest | ReportLogsRequest
@@ -524,12 +531,12 @@ def decode_request(data: bytes | bytearray) -> tuple[int, ControlRequest]:
 
 
 def decode_response(data: bytes | bytearray) -> tuple[int, ControlResponse]:
-    """Decode a controller's answer. Raises msgspec.MsgspecError for any other bytes."""
+    """Decode a controller's response. Raises msgspec.MsgspecError for any other bytes."""
     return _responses.decode(data)
 
 
 # --- node ids ---------------------------------------------------------------------------------------------------------
-# Assigns node ids to nodes that join the cluster, by asking the quorum for them.
+# The quorum assigns the ids of nodes that join the cluster.
 
 TIMEOUT_S = 5.0
 
@@ -572,8 +579,8 @@ class NodeIds:
         return task
 
 
-# --- probe ------------------------------------------------------------------------------------------------------------
-# Check whether a port accepts connections. So the controller distinguishes a dead process from a slow one.
+# --- port probe -------------------------------------------------------------------------------------------------------
+# Lets the controller distinguish a dead process from a slow one.
 
 PROBE_TIMEOUT_S = 1.0
 
@@ -581,7 +588,7 @@ PROBE_TIMEOUT_S = 1.0
 async def probe(host: str, port: int) -> bool:
     """Return False only if the port refuses connections.
 
-    In any doubt (no route, no answer) this is True, and the broker's session timeout decides.
+    In any doubt (no route, no response) this is True, and the broker's session timeout decides.
     """
     try:
         async with asyncio.timeout(PROBE_TIMEOUT_S):

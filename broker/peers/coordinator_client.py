@@ -1,4 +1,4 @@
-"""Questions about transactions between brokers. Those to this broker itself need no stream."""
+"""The client for requests between brokers about transactions and share state. Local requests need no stream."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,7 +13,10 @@ CoordinatorChannel = RpcChannel[CoordinatorRequest, CoordinatorResponse]
 
 
 class CoordinatorClient:
-    """``dial`` opens a link to another broker, and raises LinkLost. ``response`` answers this broker's own questions."""
+    """Sends coordinator requests to any broker.
+
+    ``dial`` opens a link to another broker, and raises LinkLost. ``handle_local`` handles the requests to this broker.
+    """
 
     def __init__(
         self,
@@ -28,7 +31,7 @@ class CoordinatorClient:
         self._closed = False
 
     async def ask(self, broker: BrokerId, request: CoordinatorRequest) -> CoordinatorResponse:
-        """Return a broker's answer. Raises LinkLost."""
+        """Return a broker's response. Raises LinkLost."""
         if broker == self._local:
             return await self._response(request)
         link = await self._link(broker)
@@ -52,7 +55,7 @@ class CoordinatorClient:
         return await self._dial(broker)
 
     async def close(self) -> None:
-        """Close all links. Later questions to other brokers fail with LinkLost."""
+        """Close all links. Later requests to other brokers fail with LinkLost."""
         self._closed = True
         links, self._links = list(self._links.values()), {}
         for dialing in links:

@@ -1,8 +1,10 @@
-"""Messages between the coordinator of a transaction and the leaders of its partitions: msgpack of [number, message].
+"""Messages between coordinators and the leaders of partitions: msgpack of [number, message].
 
-A leader asks the coordinator whether a partition is in a producer's transaction, and all coordinators whether they know
-a transaction that does not end. The coordinator has the leaders write the markers that end a transaction. The same
-stream carries the messages of share_messages.py.
+A leader has the transaction coordinator add or verify a partition of a transaction, and queries all coordinators about
+a transaction that does not end. The coordinator has the leaders write the markers that end a transaction.
+
+The same stream carries the share coordinator's messages (share_messages.py), although its route is
+`/internal/transaction`.
 """
 
 from typing import Annotated
@@ -33,7 +35,7 @@ class PartitionMarker(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WriteMarkersRequest(msgspec.Struct, frozen=True, tag="markers"):
-    """Asks the leader of these partitions to write markers."""
+    """Makes the leader of these partitions write markers (Kafka's WriteTxnMarkers)."""
 
     markers: Annotated[tuple[PartitionMarker, ...], msgspec.Meta(max_length=MARKERS_MAX)]
 
@@ -45,13 +47,13 @@ class WriteMarkersResponse(msgspec.Struct, frozen=True, tag="written"):
 
 
 class AddPartitionsRequest(msgspec.Struct, frozen=True, tag="join"):
-    """Asks the coordinator to add partitions to a transaction, or whether they are in it."""
+    """Adds partitions to a transaction, or verifies that they are in it (Kafka's AddPartitionsToTxn)."""
 
     request: AddToTransactionRequest
 
 
 class AddPartitionsResponse(msgspec.Struct, frozen=True, tag="joined"):
-    """The answer to a ``AddPartitionsRequest``."""
+    """The response to an ``AddPartitionsRequest``."""
 
     response: TransactionResponse
 
@@ -66,7 +68,7 @@ class OpenInPartition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FindTransactionsRequest(msgspec.Struct, frozen=True, tag="find"):
-    """Asks the leader of these partitions of `__transaction_state` which transactions it knows there."""
+    """Looks up open transactions at the leader of these partitions of `__transaction_state`."""
 
     coordinated: tuple[int, ...]
     transactions: Annotated[tuple[OpenInPartition, ...], msgspec.Meta(max_length=FIND_MAX)]
@@ -80,7 +82,7 @@ class KnownTransaction(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FindTransactionsResponse(msgspec.Struct, frozen=True, tag="found"):
-    """The answer for each transaction; None if it is unknown. With an error, the broker cannot tell."""
+    """The result for each transaction; None if it is unknown. With an error, there are no results."""
 
     error: ErrorCode
     transactions: tuple[KnownTransaction | None, ...] = ()
@@ -103,10 +105,10 @@ def encode(number: int, message: CoordinatorRequest | CoordinatorResponse) -> by
 
 
 def decode_request(data: bytes | bytearray) -> tuple[int, CoordinatorRequest]:
-    """Decode a question. Raises msgspec.MsgspecError for any other bytes."""
+    """Decode a request. Raises msgspec.MsgspecError for any other bytes."""
     return _asks.decode(data)
 
 
 def decode_response(data: bytes | bytearray) -> tuple[int, CoordinatorResponse]:
-    """Decode an answer. Raises msgspec.MsgspecError for any other bytes."""
+    """Decode a response. Raises msgspec.MsgspecError for any other bytes."""
     return _responses.decode(data)

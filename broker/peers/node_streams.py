@@ -35,18 +35,18 @@ from ottla.wire.upgrade import open_stream
 from . import controller_channel as control
 from .controller_channel import LinkLost
 
-# --- asking -----------------------------------------------------------------------------------------------------------
-# A stream to another node for questions and answers. Questions are numbered, and their answers come in any order.
+# --- RPC --------------------------------------------------------------------------------------------------------------
+# Requests are numbered, and their responses come in any order.
 
 AskT = TypeVar("AskT")
 AnswerT = TypeVar("AnswerT")
 
 RESPONSE_TIMEOUT_S = 6.0
-"""A stream without an answer for this long is given up. This is longer than a proposal may take."""
+"""A stream without a response for this long is given up. This is longer than a proposal may take."""
 
 
 class RpcChannel(Generic[AskT, AnswerT]):
-    """The asking side of a stream.
+    """The client side of a stream.
 
     ``encode`` and ``decode`` are the codec of its messages, and ``other`` names the other side in errors.
     """
@@ -70,7 +70,7 @@ class RpcChannel(Generic[AskT, AnswerT]):
         stream.deliver(self._take, self._ended)
 
     async def ask(self, request: AskT) -> AnswerT:
-        """Send a question and return its answer. Raises LinkLost."""
+        """Send a request and return its response. Raises LinkLost."""
         self._number += 1
         number = self._number
         future: asyncio.Future[AnswerT] = self._loop.create_future()
@@ -102,7 +102,7 @@ class RpcChannel(Generic[AskT, AnswerT]):
                 future.set_exception(LinkLost(f"the stream to {self._other} broke"))
 
     def close(self) -> None:
-        """Fail the open questions with LinkLost, and close the stream."""
+        """Fail the open requests with LinkLost, and close the stream."""
         self._ended()
         hang_up(self._stream)
 
@@ -157,7 +157,7 @@ class Dialer:
     ) -> WebSocketStream:
         """Return an authenticated stream to ``node_id``, or to any node if that is None.
 
-        ``ping_s`` is how long the other node may be silent until it is pinged, and then until it must answer. Raises
+        ``ping_s`` is how long the other node may be silent until it is pinged, and then until it must respond. Raises
         LinkLost with the reason.
         """
         path = PATHS[purpose]
@@ -217,7 +217,8 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
         return response.answer
 
     async def barrier(self) -> int | None:
-        """Return a metadata index that covers all earlier commits, or None if the controller cannot tell.
+        """Return a metadata index that covers all earlier commits, or None if the controller cannot confirm that it
+        leads.
 
         Raises LinkLost.
         """
@@ -248,9 +249,9 @@ class RemoteSubmitReply(msgspec.Struct, frozen=True):
 
 
 class ReplicaLink:
-    """A replica stream to a partition leader. The answers to fetches come back in order.
+    """A replica stream to a partition leader. The responses to fetches come back in order.
 
-    ``short`` says whether both ends may use the short forms.
+    ``short`` is true if both ends may use the compact messages.
     """
 
     def __init__(self, stream: WebSocketStream, *, short: bool = False) -> None:
@@ -261,7 +262,7 @@ class ReplicaLink:
     def deliver(
         self, on_response: Callable[[ResponseFrame | CompactResponse], None], on_end: Callable[[str], None]
     ) -> None:
-        """Call ``on_response`` with each answer, and ``on_end`` once with the reason when no more will come."""
+        """Call ``on_response`` with each response, and ``on_end`` once with the reason when no more will come."""
 
         def take(frame: Payload) -> None:
             try:

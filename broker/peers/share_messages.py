@@ -1,4 +1,4 @@
-"""Messages between the leader of a partition, which hands out its jobs, and the keeper of a share group's progress."""
+"""Messages between the leader of a share partition, the share coordinator and the group coordinator."""
 
 from collections.abc import Iterable
 from enum import IntEnum
@@ -22,10 +22,10 @@ class StoredState(IntEnum):
 
 
 class StateBatch(msgspec.Struct, frozen=True, array_like=True):
-    """Neighbouring jobs with the same state.
+    """Adjacent jobs with the same state.
 
-    ``taking`` is the number of times that they were taken, of which ``uncounted`` do not count as attempts. Available
-    ones may be ``held`` by a worker, or not be available before ``not_before_ms`` (ms since 1970).
+    ``taking`` is the number of times that they were acquired, of which ``uncounted`` do not count as attempts.
+    Available ones may be ``held`` by a worker, or not be available before ``not_before_ms`` (ms since 1970).
     """
 
     first: Offset
@@ -75,7 +75,7 @@ class SharePartitionKey(NamedTuple):
 
 
 class InitializeState(msgspec.Struct, frozen=True, tag="make"):
-    """Asks for a state that begins at ``start``. A state of a lower state epoch is forgotten."""
+    """Initializes a state that begins at ``start``. It replaces a state of a lower state epoch."""
 
     key: SharePartitionKey
     state_epoch: int
@@ -83,14 +83,14 @@ class InitializeState(msgspec.Struct, frozen=True, tag="make"):
 
 
 class ReadState(msgspec.Struct, frozen=True, tag="load"):
-    """Asks for the state. From the answer on, nothing of a leader with another epoch is written."""
+    """Reads the state, and fences the writes of leaders with any other epoch."""
 
     key: SharePartitionKey
     leader_epoch: LeaderEpoch
 
 
 class WriteState(msgspec.Struct, frozen=True, tag="write"):
-    """Asks to store what has changed. ``number`` rises with each new write, and a repeated one has the same."""
+    """Stores what has changed. ``number`` rises with each new write, and a repeated one has the same."""
 
     key: SharePartitionKey
     state_epoch: int
@@ -102,14 +102,14 @@ class WriteState(msgspec.Struct, frozen=True, tag="write"):
 
 
 class DeleteState(msgspec.Struct, frozen=True, tag="drop"):
-    """Asks to remove the state, unless it has a higher state epoch: then the group began anew meanwhile."""
+    """Deletes the state, unless it has a higher state epoch: then it was reset meanwhile."""
 
     key: SharePartitionKey
     state_epoch: int
 
 
 class ReadStateSummary(msgspec.Struct, frozen=True, tag="summarize"):
-    """Asks for the state without its jobs."""
+    """Reads the state without its state batches."""
 
     key: SharePartitionKey
 
@@ -118,7 +118,7 @@ StateOperation = InitializeState | ReadState | WriteState | DeleteState | ReadSt
 
 
 class StateResult(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to one operation, sent once it is committed. Only ReadState gets ``jobs``.
+    """The response to one operation, sent once it is committed. Only ReadState gets ``jobs``.
 
     ``written_epoch`` is the epoch of the leader whose log the jobs describe. ``number`` is that of the last write.
     ``leader_epoch`` is the epoch of the last leader that has loaded the state, or an earlier state of the partition; it
@@ -141,7 +141,7 @@ class StateResult(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ShareStateRequest(msgspec.Struct, frozen=True, tag="keep"):
-    """Operations for the keepers of one broker."""
+    """Operations for the share coordinator of one broker."""
 
     operations: Annotated[tuple[StateOperation, ...], msgspec.Meta(max_length=OPERATIONS_MAX)]
 
@@ -153,7 +153,7 @@ class ShareStateResponse(msgspec.Struct, frozen=True, tag="kept"):
 
 
 class FindEndRequest(msgspec.Struct, frozen=True, tag="find_end"):
-    """Asks the leader of a partition for its high watermark, or for the first record from ``since_ms`` on."""
+    """Requests a partition's high watermark from its leader, or the offset of the first record from ``since_ms`` on."""
 
     topic_id: TopicId
     partition: int
@@ -161,7 +161,7 @@ class FindEndRequest(msgspec.Struct, frozen=True, tag="find_end"):
 
 
 class FindEndResponse(msgspec.Struct, frozen=True, tag="end_found"):
-    """The answer to a ``FindEndRequest``: the offset. ``end`` is None if there is an error."""
+    """The response to a ``FindEndRequest``: the offset. ``end`` is None if there is an error."""
 
     error: ErrorCode
     end: Offset | None
@@ -169,10 +169,9 @@ class FindEndResponse(msgspec.Struct, frozen=True, tag="end_found"):
 
 
 class UnloadPartitionRequest(msgspec.Struct, frozen=True, tag="forget_jobs"):
-    """Tells the leader of a partition to forget what it has loaded of states below ``state_epoch``.
+    """Makes a partition's leader unload states below ``state_epoch``.
 
-    They were removed, or began anew. A leader with a lower ``leader_epoch`` than this one refuses, because it was
-    replaced.
+    They were deleted or reset. A leader with a lower ``leader_epoch`` than this one refuses, because it was replaced.
     """
 
     key: SharePartitionKey
@@ -181,7 +180,7 @@ class UnloadPartitionRequest(msgspec.Struct, frozen=True, tag="forget_jobs"):
 
 
 class UnloadPartitionResponse(msgspec.Struct, frozen=True, tag="jobs_forgotten"):
-    """The answer to a ``UnloadPartitionRequest``."""
+    """The response to an ``UnloadPartitionRequest``."""
 
     error: ErrorCode
     message: str = ""

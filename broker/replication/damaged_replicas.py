@@ -1,4 +1,4 @@
-"""Copies damaged replicas anew while the node runs.
+"""Re-replicates damaged replicas while the node runs.
 
 A damaged replica is offline, and another one leads. This sets the damaged log aside, and lets the quorum know that the
 broker follows again. Then an empty log takes its place, and gets everything from the leader.
@@ -31,7 +31,8 @@ log = structlog.get_logger(__name__)
 LOOK_S = 1.0
 SUBMIT_S = 10.0
 TIMES_MAX = 3
-"""With so many damaged logs in a day, a person must look at the disk. Others stay offline until the node restarts."""
+"""With so many damaged logs in a day, an operator must inspect the disk. Others stay offline until the node restarts.
+"""
 DAY_S = 86_400.0
 
 
@@ -45,7 +46,7 @@ class DamagedReplicas:
         self._found_s: defaultdict[Path, list[float]] = defaultdict(list)  # when logs of a directory were set aside
 
     async def run(self, epoch: BrokerEpoch) -> None:
-        """Look for damaged replicas until cancelled."""
+        """Check for damaged replicas until cancelled."""
         while True:
             await next_tick(LOOK_S)
             offline = self._manager.offline

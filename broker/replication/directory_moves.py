@@ -1,7 +1,7 @@
-"""Moves this broker's replicas between its log directories, one at a time, in the order in which they were asked for.
+"""Moves this broker's replicas between its log directories, one at a time, in the order in which they were requested.
 
-The metadata does not know a broker's log directories, so a move concerns no other node. The wishes are in memory only:
-a restart ends all moves that have not switched.
+The metadata does not know a broker's log directories, so a move concerns no other node. The requests are in memory
+only: a restart ends all moves that have not switched.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ RETRY_S = 0.1
 
 @dataclass(slots=True, eq=False)
 class RequestedMove:
-    """A replica is to be in ``target``. ``move`` is None while it waits for other replicas."""
+    """A requested move of a replica to ``target``. ``move`` is None while it waits for other replicas."""
 
     replica: Replica
     target: LogManager
@@ -71,7 +71,7 @@ class DirectoryMoves:
         )
 
     def want(self, replica: Replica, target: LogManager) -> None:
-        """Let the replica be in ``target``. This ends its move to any other directory."""
+        """Request a move of the replica to ``target``. This ends its move to any other directory."""
         self.problems.pop(replica, None)
         if (requested_move := self.pending(replica)) is not None and requested_move.target is target:
             return
@@ -81,7 +81,7 @@ class DirectoryMoves:
             self._wished.set()
 
     async def run(self) -> None:
-        """Delete the files that moves of an earlier run have left. Then carry out moves until cancelled."""
+        """Delete the files that moves of an earlier run have left. Then execute moves until cancelled."""
         for path in self.logs.unused:
             try:
                 await self._manager.run_blocking(partial(self._storage.remove_tree, path))

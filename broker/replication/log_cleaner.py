@@ -76,7 +76,7 @@ class LogCleaner:
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
-        No compaction begins while ``must_rest`` returns true. ``make_room`` frees a little space on a full disk.
+        No compaction begins while ``must_rest`` returns true. ``free_space`` frees a little space on a full disk.
         """
         self.tally = CleanerTotals()
         self._logs = logs
@@ -114,7 +114,7 @@ class LogCleaner:
     async def _retain_forever(self) -> None:
         pause_s = self._settings.retention_check_s
         while True:
-            # The interval varies, so that several nodes on one machine do not check at the same moment.
+            # The interval varies, so that several nodes on one machine do not check at the same time.
             await asyncio.sleep(pause_s * 0.9)
             await asyncio.sleep(pause_s * 0.2 * self._rng.random())
             await self.retain()
@@ -374,7 +374,7 @@ async def _awaited(work: Awaitable[None]) -> None:
 
 
 def _may_expire(partition_log: PartitionLog) -> bool:
-    """Return whether the log can have expired segments. This check is cheap; looking at every segment is not."""
+    """Return whether the log can have expired segments. This check is cheap; scanning every segment is not."""
     config, first = partition_log.config, partition_log.segments[0]
     limited = config.deletes and not (config.retention_ms is None and config.retention_bytes is None)
     return not config.is_restoring and (limited or first.next_offset <= partition_log.log_start_offset)

@@ -1,7 +1,7 @@
 """The effective configs of a topic on this broker, as in Kafka (KIP-226).
 
 The topic's own value comes first, then this broker's, then the cluster's, then Kafka's default. Values are canonical,
-also if a level below 3 has stored them as they were typed.
+also if a feature level below 3 has stored them as they were typed.
 """
 
 from collections.abc import Mapping
@@ -45,7 +45,7 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
             fields[field] = _typed(name, value)
     if INTERNAL_SEGMENT_BYTES in topic.configs:
         fields["segment_bytes"] = int(topic.configs[INTERNAL_SEGMENT_BYTES])
-    # Only what these groups have finished is deleted, and of the queues' state only what is not needed any more.
+    # Only what these groups have finished is deleted, and of the share state only what is not needed any more.
     if topic.configs.get(RETENTION_GROUPS) or topic.name == "__share_group_state":
         fields |= {field: None for name, field in _BY_AGE_AND_SIZE.items() if name not in topic.configs}
     return LogConfig(**fields)

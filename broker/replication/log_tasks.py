@@ -1,7 +1,8 @@
-"""Opens logs in an executor, several with each call and few calls at a time.
+"""Background tasks of the replica manager: opening and removing logs, and checkpointing log start offsets.
 
-The executor also loads groups and checks large batches, which must not wait until thousands of new logs are open. And
-each new log needs three syncs: too many at once would delay those of the quorum, so that it loses its leader.
+Logs are opened in an executor, several with each call and few calls at a time. The executor also loads groups and
+checks large batches, which must not wait until thousands of new logs are open. And each new log needs three syncs: too
+many at once would delay those of the quorum, so that it loses its leader.
 """
 
 import asyncio
@@ -36,7 +37,7 @@ class _Wanted(NamedTuple):
 
 
 class LogOpener:
-    """Opens logs in the order in which they are asked for."""
+    """Opens logs in the order of the requests."""
 
     def __init__(self, run_blocking: RunBlocking, tasks: BackgroundTasks) -> None:
         self._run_blocking = run_blocking
@@ -95,7 +96,7 @@ REMOVALS_PER_CALL = 500
 
 
 class LogRemover:
-    """Removes logs in the order in which they are asked for, except those that ``prioritize`` names."""
+    """Removes logs in the order of the requests, except those that ``prioritize`` names."""
 
     def __init__(self, logs: Logs, run_blocking: RunBlocking, tasks: BackgroundTasks) -> None:
         self._logs = logs
@@ -142,10 +143,10 @@ class LogRemover:
 
 
 # --- deletion writer --------------------------------------------------------------------------------------------------
-# Makes deletions last on followers: a new log start offset is written to disk before the leader learns of it.
+# Makes deletions durable on followers: a new log start offset is written to disk before the leader learns of it.
 #
-# DeleteRecords is answered once every live replica has reported the new log start. If a follower reported it earlier,
-# the deleted records would be back after a crash.
+# DeleteRecords completes once every live replica has reported the new log start. If a follower reported it earlier, the
+# deleted records would be back after a crash.
 
 RETRY_S = 1.0
 """Pause after a failed write, for example while the disk is full."""

@@ -1,4 +1,4 @@
-"""One partition's replica on this broker: its log, its role in the present leader epoch, and requests that wait for it.
+"""One partition's replica on this broker: its log, its role in the current leader epoch, and requests that wait for it.
 
 Every method is one whole step between two awaits: when it returns, log, role and waiting requests agree.
 """
@@ -31,10 +31,10 @@ from .replica_roles import FollowerStep, PartitionFollower, PartitionLeader, Ses
 
 log = structlog.get_logger(__name__)
 
-# --- waiting requests -------------------------------------------------------------------------------------------------
+# --- produce purgatory ------------------------------------------------------------------------------------------------
 # Produce requests that wait until the high watermark passes them. No callbacks are called from here.
 #
-# The caller takes released requests out of the queue first. It answers them once its own state is consistent.
+# The caller first removes released requests from the queue. It responds to them once its own state is consistent.
 
 Waiter = TypeVar("Waiter")
 
@@ -132,7 +132,7 @@ class Replica:
         self._acks: ProducePurgatory[AckWaiter] = ProducePurgatory()
         self._durable: ProducePurgatory[AckWaiter] = ProducePurgatory()
         self.on_growth: Callable[[Replica], None] = _nothing
-        self.on_deletion: Callable[[Replica], None] = _nothing  # records were deleted, but not yet for good
+        self.on_deletion: Callable[[Replica], None] = _nothing  # records were deleted, but not yet permanently
         self.on_suspicion: Callable[[Replica, Offset], None] = _nobody_looks
         self._log_readers: dict[LogReader, None] = {}
         self._readers: dict[DelayedFetch, None] = {}
@@ -414,7 +414,7 @@ class Replica:
 
     @failpoint("follower.apply")
     def apply(self, step: FollowerStep, batches: memoryview) -> None:
-        """Carry out a follower's step, in the order of its fields.
+        """Execute a follower's step, in the order of its fields.
 
         Raises LogError if the disk or the batches are bad.
         """
@@ -569,7 +569,7 @@ def check_epoch(replica: Replica, epoch: LeaderEpoch | None) -> PartitionLeader:
 def is_in_newest_epoch(log: PartitionLog, asked: FetchPartition) -> bool:
     """Return whether the reader is in the newest epoch and within this log.
 
-    This is usual, and needs no search in the epochs.
+    This is the fast path, with no search in the epochs.
     """
     return (
         asked.last_fetched_epoch == log.latest_epoch
@@ -608,7 +608,7 @@ def note_damage(replica: Replica, asked: FetchPartition) -> None:
 def read(
     replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
 ) -> PartitionRead:
-    """Answer a consumer's fetch with at most ``max_bytes`` below the high watermark, or with one larger batch.
+    """Handle a consumer's fetch with at most ``max_bytes`` below the high watermark, or with one larger batch.
 
     If ``committed`` is true, the records end below the last stable offset. Errors are part of the response; they are
     not raised.
@@ -634,7 +634,7 @@ def read(
 def with_transactions(
     replica: Replica, asked: FetchPartition, response: PartitionRead, stable: Offset, *, committed: bool
 ) -> PartitionRead:
-    """Add to a successful answer what its reader must know about transactions."""
+    """Add to a successful response the last stable offset and the aborted transactions."""
     result, data = response
     result.last_stable_offset = stable
     if committed:
@@ -658,7 +658,7 @@ def read_checked(
     limit: Offset,
     skips_empty: bool = False,
 ) -> PartitionRead:
-    """Answer a reader whose epoch and position have been checked, with records below ``limit``."""
+    """Respond to a reader whose epoch and position have been checked, with records below ``limit``."""
     try:
         data = read_data(replica, asked, max_bytes, limit, skips_empty)
     except (LogError, OSError) as error:

@@ -1,8 +1,8 @@
 """The follower's side of replication: one task per leader broker fetches for all partitions that follow it.
 
 A fetch acknowledges the data received before, so the follower sends the next one first of all. It may send a second
-request while another waits at the leader. The leader then answers the waiting one at once, so that a new partition does
-not wait for a long poll.
+request while another waits at the leader. The leader then responses the waiting one at once, so that a new partition
+does not wait for a long poll.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ RESPONSE_SLACK_S = 5.0
 class ReplicaFetcher:
     """Fetches from one leader. ``connect`` opens a stream to it, and raises LinkLost.
 
-    ``on_bug`` is called if fetching ends because of a bug, since the node would fall behind without a word.
+    ``on_bug`` is called if fetching ends because of a bug, since the node would silently fall behind.
     """
 
     def __init__(
@@ -74,10 +74,10 @@ class ReplicaFetcher:
         self._named: dict[TopicIdPartition, _Named] = {}  # what the leader knows from this stream
         self._link: ReplicaLink | None = None
         self._outstanding = 0
-        self._was_answered = False  # on the present stream
+        self._was_answered = False  # on the current stream
         self._watchdog: LazyTimeout | None = None
-        self._hurrying = False  # a call of _hurry is scheduled
-        self._lost: asyncio.Future[LinkLost] | None = None  # resolves when the present stream ends
+        self._hurrying = False  # a call of _send_changes is scheduled
+        self._lost: asyncio.Future[LinkLost] | None = None  # resolves when the current stream ends
         self._retries: set[asyncio.TimerHandle] = set()
         self._tasks = BackgroundTasks(on_bug)
         self._tasks.begin(self._run(), f"fetch-from-{leader}")
@@ -93,7 +93,7 @@ class ReplicaFetcher:
         self._name(key)
 
     def unfollow(self, replica: Replica) -> None:
-        """Fetch for ``replica`` no more. Data on its way is dropped."""
+        """Fetch for ``replica`` no more. Data in flight is dropped."""
         key = TopicIdPartition(replica.topic_id, replica.partition)
         if self._replicas.pop(key, None) is not None:
             self._ask.pop(key, None)
@@ -268,7 +268,7 @@ class ReplicaFetcher:
             damaged=key in self._damaged,
         )
 
-    # --- answers -----------------------------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------------------------------
 
     def _apply(self, response: FetchResponse, body: memoryview) -> None:
         """Apply the whole response in one step, so that no role changes in between."""
@@ -279,13 +279,14 @@ class ReplicaFetcher:
         for result, batches in zip(response.partitions, parts, strict=True):
             key = TopicIdPartition(result.topic_id, result.partition)
             if result.error is not ErrorCode.NONE or result.diverging is not None:
-                self._named.pop(key, None)  # the leader has dropped the partition, and must be told everything
+                # the leader has dropped the partition, so the next request must be a full one
+                self._named.pop(key, None)
             replica = self._replicas.get(key)
             if replica is not None and replica.follower is not None and key not in self._ask:
                 self._apply_one(key, replica, replica.follower, result, batches)
 
     def _apply_short(self, response: CompactResponse) -> None:
-        """Apply an answer in the short form in one step."""
+        """Apply a response in the compact form in one step."""
         news, batches = response
         for index, (number, epoch, size, high_watermark, log_start) in enumerate(news):
             key = self._numbers.key_of(number)
@@ -306,7 +307,7 @@ class ReplicaFetcher:
         batches: memoryview,
     ) -> None:
         if result.error is ErrorCode.NONE and result.leader_epoch != follower.leader_epoch:
-            return  # read before the role changed; a fetch with the newer epoch is on its way
+            return  # read before the role changed; a fetch with the newer epoch is in flight
         step = follower.answered(result, replica.log.log_end_offset, replica.log.end_offset_for_epoch)
         if step.wait:
             log.debug("replica.waits", partition=str(replica.name), error=result.error.name, why=result.message)
@@ -343,7 +344,7 @@ class ReplicaFetcher:
         """Handle batches that are damaged or do not fit the log.
 
         The first time, the stream may be at fault and may damage other data too, so it is replaced: raises LinkLost.
-        The second time, the leader's copy is suspected: the next fetch tells the leader, which checks its log.
+        The second time, the leader's copy is suspected: the next fetch reports it to the leader, which checks its log.
         """
         if key not in self._damaged:
             self._damaged.add(key)
@@ -391,7 +392,7 @@ class ReplicaFetcher:
 
 @dataclass(slots=True)
 class _Named:
-    """A partition as the leader knows it: its number, the role in which it was named, and the log's last epoch."""
+    """A partition in the leader's fetch session: its number, the role in which it was added, and the log's last epoch."""
 
     number: int
     replica: Replica

@@ -164,8 +164,10 @@ class ReplicaManager:
         self.fetchers: Fetchers | None = None
         self.on_offline: Callable[[], None] = lambda: None
         self.on_roles: Callable[[], None] = lambda: None  # called if roles were taken after ``apply_image`` returned
-        self.giving = TokenBucket(lambda: rate_of(self.image, local, LEADER_RATE), clock)  # to throttled replicas
-        self.taking = TokenBucket(lambda: rate_of(self.image, local, FOLLOWER_RATE), clock)  # by such replicas here
+        # limits the bytes sent to throttled replicas
+        self.giving = TokenBucket(lambda: rate_of(self.image, local, LEADER_RATE), clock)
+        # limits the bytes fetched by throttled replicas here
+        self.taking = TokenBucket(lambda: rate_of(self.image, local, FOLLOWER_RATE), clock)
         self.recovering = 0  # logs still to be opened before this broker registers
         self.suspect: Callable[[Replica, Offset], None] | None = None  # called if data read at an offset was damaged
         self._opening: dict[TopicIdPartition, asyncio.Task[None]] = {}
@@ -177,7 +179,7 @@ class ReplicaManager:
         self._new_leaderships: list[tuple[TopicPartition, Partition]] = []  # not logged yet
         self.run_blocking = run_blocking
         self._configs: dict[frozenset[tuple[str, str]], LogConfig] = {}  # by the settings of a topic
-        self._configs_under: object = None  # the settings of brokers from which they also follow
+        self._configs_under: object = None  # the broker configs on which that cache is based
         self.lag_s_max = lag_s_max
         self.on_bug: OnBug = lambda error: None
         self._tasks = BackgroundTasks(lambda error: self.on_bug(error))
@@ -258,7 +260,7 @@ class ReplicaManager:
                 log.info("log.recovery", done=done, total=len(opening))
 
     def activate(self, broker_epoch: BrokerEpoch) -> None:
-        """Take the roles in the present image, as this incarnation is now registered.
+        """Take the roles in the current image, as this incarnation is now registered.
 
         Roles are never taken before, so that no leader epoch of an earlier incarnation is resumed.
         """
@@ -267,7 +269,7 @@ class ReplicaManager:
         self.apply_image(self.image)
 
     def deactivate(self) -> None:
-        """Lay down all roles, because this broker is stopping or another incarnation has replaced it."""
+        """Resign all roles, because this broker is stopping or another incarnation has replaced it."""
         self._broker_epoch = None
         self._took_roles = False
         self._unapplied.clear()
@@ -346,7 +348,7 @@ class ReplicaManager:
                 self._remove(key, replica)
 
     def _lay_down_replaced(self) -> None:
-        """Lay down all roles, because another incarnation has registered with this broker's id."""
+        """Resign all roles, because another incarnation has registered with this broker's id."""
         log.error("broker.replaced", broker=self.local, epoch=self._broker_epoch)
         self.deactivate()
 
@@ -467,7 +469,7 @@ class ReplicaManager:
     async def with_directory(self, name: TopicPartition, work: Callable[[], Awaitable[None]]) -> None:
         """Do ``work`` while the partition's log is neither set aside nor opened, and raise its errors.
 
-        If the caller is cancelled, ``work`` goes on, and ``settled`` waits for it.
+        If the caller is cancelled, ``work`` continues, and ``settled`` waits for it.
         """
         errors: list[Exception] = []
 
@@ -607,7 +609,7 @@ def _as_ours(error: LogError | OSError, *, is_registered: bool) -> LogError:
     """Return why a log cannot be opened. With StorageFull it is tried again.
 
     A log that gets no file at the start stays offline until the next one. The registration would otherwise report it as
-    damaged, since nobody has checked it.
+    damaged, since it was not checked.
     """
     if isinstance(error, LogError):
         return error

@@ -12,17 +12,12 @@ from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, OffsetAn
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult
 
-# --- isr --------------------------------------------------------------------------------------------------------------
-# A partition's in-sync replicas (ISR) as its leader sees them: the committed set, and a change that is under way.
-#
-# Until the leader knows the outcome of a change that it asked the quorum for, either set may be valid. So it counts on
-# the *maximal* ISR: committed members and those it has asked to add (KIP-497). A member it has asked to remove counts
-# until the removal is committed.
+# --- ISR --------------------------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class InSyncReplicas:
-    """One leader's view of the ISR. ``pending`` is the set that an open AlterPartition request asks for, or None."""
+    """One leader's view of the ISR. ``pending`` is the set that an open AlterPartition request proposes, or None."""
 
     committed: frozenset[BrokerId]
     partition_epoch: PartitionEpoch
@@ -45,7 +40,7 @@ class InSyncReplicas:
     def commit(self, members: frozenset[BrokerId], partition_epoch: PartitionEpoch) -> None:
         """Apply ``members``, which the quorum committed at ``partition_epoch``.
 
-        The pending set stays, since only its own response tells its outcome. Both orders of the two messages agree: the
+        The pending set stays, since only its own response shows its outcome. Both orders of the two messages agree: the
         quorum refuses a pending change whose partition epoch is no longer the newest (compare-and-set).
         """
         assert partition_epoch >= self.partition_epoch
@@ -69,7 +64,7 @@ class SessionClock:
 class FollowerState:
     """A follower's state as the leader knows it in this epoch."""
 
-    caught_up_at_s: float  # last moment at which it surely had the leader's whole log
+    caught_up_at_s: float  # last time at which it surely had the leader's whole log
     log_end: Offset | None = None  # it has everything below; None until its first fetch of this epoch
     log_start: Offset = Offset(0)  # noqa: RUF009 - start offset of its log
     session: SessionClock | None = None
@@ -209,7 +204,7 @@ class PartitionLeader:
     # --- decisions ---------------------------------------------------------------------------------------------------
 
     def propose_isr(self, now_s: float, eligible: Callable[[BrokerId], bool]) -> frozenset[BrokerId] | None:
-        """Return the ISR to ask the quorum for, or None if it should not change or a change is pending.
+        """Return the ISR to propose to the quorum, or None if it should not change or a change is pending.
 
         ``eligible`` returns whether a broker may join an ISR (unfenced and not draining: KIP-841).
         """
@@ -222,9 +217,9 @@ class PartitionLeader:
         return proposed if proposed != committed else None
 
     def _is_complete(self, now_s: float) -> bool:
-        """Return whether all replicas are in sync, and all followers were just heard at the end of the log.
+        """Return whether all replicas are in sync, and all followers have recently fetched at the end of the log.
 
-        That is the usual state of nearly all partitions, and a broker checks thousands of them again and again.
+        That is the normal state of nearly all partitions, and a broker checks thousands of them repeatedly.
         """
         if len(self.isr.committed) <= len(self.followers):
             return False
@@ -247,7 +242,7 @@ class PartitionLeader:
         return self.high_watermark >= self.epoch_start
 
     def caught_up_at_s(self, replica: BrokerId) -> float:
-        """Return the last moment at which a follower surely had everything that the leader had."""
+        """Return the last time at which a follower surely had everything that the leader had."""
         follower = self.followers[replica]
         if follower.live and follower.log_end == self.log_end:
             assert follower.session is not None
@@ -281,9 +276,6 @@ class PartitionLeader:
 
 
 # --- partition follower -----------------------------------------------------------------------------------------------
-# A partition's follower in one leader epoch: creates its fetches, and decides what to do with the responses.
-#
-# No I/O.
 
 
 class FollowerStep(NamedTuple):
@@ -383,8 +375,8 @@ class PartitionFollower:
         """Return the offset up to which the local log surely equals the leader's.
 
         This is never the high watermark (KIP-101). If the local log lacks the leader's epoch, it is truncated to the
-        end of its largest epoch below that one. The next fetch then asks about this epoch, and so on until both logs
-        have one in common (KIP-279).
+        end of its largest epoch below that one. The next fetch then names this epoch, and so on until both logs have
+        one in common (KIP-279).
         """
         diverging = result.diverging
         assert diverging is not None

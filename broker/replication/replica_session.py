@@ -1,7 +1,7 @@
 """The leader's side of one follower's stream: an incremental fetch session (KIP-227) that ends with the stream.
 
 The session remembers every partition that the follower named. A request names only partitions that changed, and a
-response contains only partitions with news. So idle partitions cost nothing.
+response contains only partitions with new data, offsets or errors. So idle partitions cost nothing.
 """
 
 import asyncio
@@ -67,7 +67,7 @@ class CachedPartition:
 
     def __init__(self, replica: Replica, leader: PartitionLeader, asked: FetchPartition, number: int = 0) -> None:
         self.key = TopicIdPartition(asked.topic_id, asked.partition)
-        self.number = number  # in short messages
+        self.number = number  # in compact messages
         self.replica = replica
         self.leader = leader
         self.asked = asked
@@ -77,7 +77,7 @@ class CachedPartition:
 
     @property
     def is_told(self) -> bool:
-        """Whether the follower knows the present high watermark and log start offset."""
+        """Whether the follower knows the current high watermark and log start offset."""
         log_start = self.replica.log.log_start_offset
         return self.told_high_watermark == self.leader.high_watermark and self.told_log_start == log_start
 
@@ -87,7 +87,7 @@ class CachedPartition:
 
 
 def _news_of(entry: CachedPartition, size: int) -> CompactResult:
-    """Return high watermark and log start offset for an answer, and note that the follower learns them."""
+    """Return high watermark and log start offset for a response, and mark them as sent."""
     leader = entry.leader
     entry.tell()
     return entry.number, leader.leader_epoch, size, leader.high_watermark, entry.replica.log.log_start_offset
@@ -143,12 +143,12 @@ class ReplicaSession:
                 self._name(key, asked)
 
     def receive_short(self, positions: Iterable[CompactPosition]) -> None:
-        """Apply a question in the short form. The follower has named all its partitions before."""
+        """Apply a request in the compact form. The follower has named all its partitions before."""
         self.clock.heard_at_s = self._time.monotonic()
         for number, offset in positions:
             entry = self._by_number.get(number)
             if entry is None:
-                continue  # an error is on its way, after which the follower names the partition again
+                continue  # an error is in flight, after which the follower names the partition again
             asked, replica = entry.asked, entry.replica
             asked.fetch_offset = offset  # the other fields were checked when the partition was named
             if replica.leader is entry.leader and is_in_newest_epoch(replica.log, asked):
@@ -161,7 +161,7 @@ class ReplicaSession:
     def _is_next_request(entry: CachedPartition, asked: FetchPartition) -> bool:
         """Return whether this fetch only acknowledges data and continues.
 
-        That is usual, and needs no search in the log.
+        That is the fast path, with no search in the log.
         """
         replica, leader = entry.replica, entry.leader
         if replica.leader is not leader or asked.current_leader_epoch != leader.leader_epoch or asked.damaged:
@@ -185,8 +185,8 @@ class ReplicaSession:
                 entry.told_high_watermark = previous.told_high_watermark
                 entry.told_log_start = previous.told_log_start
             note_damage(replica, asked)
-            asked.damaged = False  # a short question continues this one
-            if previous is not None and previous.replica is not replica:  # its log was opened anew
+            asked.damaged = False  # a compact request continues this one
+            if previous is not None and previous.replica is not replica:  # its log was reopened
                 self._forget(key)
             self._entries[key] = self._by_replica[replica] = self._by_number[entry.number] = entry
             replica.watch_log(self)
@@ -206,7 +206,7 @@ class ReplicaSession:
             self.ready[entry.key] = None
         elif self.ready:
             self.ready.pop(entry.key, None)
-        self._advanced[entry.key] = None  # the next answer has its high watermark and log start, if they are new
+        self._advanced[entry.key] = None  # the next response has its high watermark and log start, if they are new
 
     def _refuse(self, key: TopicIdPartition, result: FetchResult) -> None:
         """Drop the partition from the session and send an error. The follower must name the partition again."""
@@ -232,7 +232,7 @@ class ReplicaSession:
         for key in list(self._entries):
             self._forget(key)
 
-    # --- answers -----------------------------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------------------------------
 
     def readable(self, replica: Replica) -> None:
         """Note that the replica's log grew or its role changed, and wake the stream."""
@@ -272,9 +272,10 @@ class ReplicaSession:
         return FetchResponse(tuple(results)), parts
 
     def collect_last_batch(self, budget: int) -> bytes | None:
-        """Return the next answer in the short form, if the only news is the small last batch of one partition.
+        """Return the next response in the compact form, if all there is to send is the small last batch of one
+        partition.
 
-        That is the usual answer to a follower that keeps up. In any other case the result is None, and nothing changes.
+        That is the fast path for a follower that keeps up. In any other case the result is None, and nothing changes.
         """
         if len(self.ready) != 1:
             return None
@@ -299,9 +300,9 @@ class ReplicaSession:
         return encode_one_response(entry.number, leader.leader_epoch, high_watermark, log_start, batch)
 
     def collect_short(self, budget: int) -> list[Content] | None:
-        """Return the next answer in the short form: a header, and the batches of each partition.
+        """Return the next response in the compact form: a header, and the batches of each partition.
 
-        It ends before the first partition that needs the long form, because of an error, a throttle or a large batch.
+        It ends before the first partition that needs the full form, because of an error, a throttle or a large batch.
         If nothing comes before that one, the result is None: use ``collect``.
         """
         news: list[CompactResult] = []
@@ -327,7 +328,7 @@ class ReplicaSession:
         return parts
 
     def _read_plain(self, key: TopicIdPartition, entry: CachedPartition, budget: int) -> Content | None:
-        """Return the partition's next batches, or None if the answer needs the long form."""
+        """Return the partition's next batches, or None if the response needs the full form."""
         replica, leader = entry.replica, entry.leader
         if replica.leader is not leader or leader.is_throttled(self.follower):
             return None
@@ -395,7 +396,7 @@ class ReplicaSession:
         return news
 
     def _untold(self) -> list[CachedPartition]:
-        """Return the partitions with news that the follower does not know. The caller tells them."""
+        """Return the partitions with offsets that were not sent to the follower yet. The caller sends them."""
         found = [entry for key in self._advanced if (entry := self._entries.get(key)) is not None]
         self._advanced.clear()
         return [entry for entry in found if entry.replica.leader is entry.leader and not entry.is_told]
@@ -411,26 +412,26 @@ class ReplicaSession:
 
 
 # --- follower stream --------------------------------------------------------------------------------------------------
-# The leader's end of a follower's stream: it answers fetches in the order of their arrival, without a task.
+# The leader's end of a follower's stream: it responds to fetches in the order of their arrival, without a task.
 #
-# A fetch is answered as soon as there are data or errors. It gets an empty response when its wait is over or a newer
+# A fetch completes as soon as there are data or errors. It gets an empty response when its wait is over or a newer
 # fetch arrives: a follower sends a second one only to get the first response now.
 
 
 class FollowerStream:
-    """Answers the fetches of one follower's stream until it ends."""
+    """Handles the fetches of one follower's stream until it ends."""
 
     def __init__(self, stream: WebSocketStream, session: ReplicaSession, metrics: Metrics) -> None:
         self._stream = stream
         self._session = session
         self._metrics = metrics
         self._loop = asyncio.get_running_loop()
-        self._requests: deque[float] = deque()  # the times at which they must be answered
-        self._wait_s = 0.0  # this and the next two are those of the last request in the long form
+        self._requests: deque[float] = deque()  # their deadlines
+        self._wait_s = 0.0  # this and the next two are those of the last request in the full form
         self._bytes_max = 0
-        self._is_short = False  # the follower reads short answers
+        self._is_short = False  # the follower reads compact responses
         self._answered = 0
-        self._looking = False  # a call of _look is scheduled
+        self._looking = False  # a call of _poll is scheduled
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_s = math.inf
         self._over = asyncio.Event()
@@ -439,7 +440,7 @@ class FollowerStream:
         self._reason = b""
 
     async def run(self) -> None:
-        """Answer fetches until the follower disconnects or sends an invalid message."""
+        """Handle fetches until the follower disconnects or sends an invalid message."""
         self._session.when_ready(self._look_soon)
         self._stream.deliver(self._take, self._stop)
         try:
@@ -486,7 +487,7 @@ class FollowerStream:
         elif due_s < self._timer_due_s:
             self._look_again_at(due_s)
 
-    # --- answers -----------------------------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------------------------------
 
     def _look_soon(self) -> None:
         # Not now, because the caller is appending, and may have more data for the same response.
@@ -534,7 +535,7 @@ class FollowerStream:
     def _look_again_at(self, due_s: float) -> None:
         """Set one timer for all waits.
 
-        Most fetches are answered long before, and the next one checks the time again.
+        Most fetches complete long before, and the next one checks the time again.
         """
         if due_s < self._timer_due_s:
             if self._timer is not None:

@@ -1,8 +1,8 @@
 """Searches this broker's logs for bytes that have changed on disk.
 
 All logs are read periodically. A log is also checked at once if a reader reports damaged data. If a replica is damaged,
-it goes out of service (``fail``), and its log does not open again. Another replica leads, and this one is fetched anew.
-The log is never repaired in place, because other damage may be undetected.
+it goes out of service (``fail``), and its log does not open again. Another replica leads, and this one is replicated
+from scratch. The log is never repaired in place, because other damage may be undetected.
 """
 
 import asyncio
@@ -93,7 +93,7 @@ class Scrubber:
 
     async def _scrub_forever(self) -> None:
         while True:
-            # The interval varies, so that the nodes of a cluster do not all read at the same moment.
+            # The interval varies, so that the nodes of a cluster do not all read at the same time.
             await asyncio.sleep(self._interval_s * (0.9 + 0.2 * self._rng.random()))
             await self.scrub()
 

@@ -1,4 +1,4 @@
-"""Creates a node's parts and connects them, once the node belongs to a cluster."""
+"""Creates a node's components and connects them, once the node belongs to a cluster."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -77,7 +77,6 @@ if TYPE_CHECKING:
 
 
 # --- group metrics ----------------------------------------------------------------------------------------------------
-# Creates the metrics of the groups that a node coordinates.
 
 REQUEST_TIMEOUT_S = 3.0
 
@@ -103,7 +102,7 @@ def make_group_metrics(
     return GroupMetrics(measure, coordinator.coordinates, manager.clock)
 
 
-# --- settling ---------------------------------------------------------------------------------------------------------
+# --- ISR catch-up -----------------------------------------------------------------------------------------------------
 # Notes which replicas of a node were not in sync since it started: ``/health/settled``.
 #
 # An operator who restarts all nodes of a cluster waits for this between two of them. Otherwise the next one might have
@@ -155,7 +154,7 @@ class IsrCatchUp:
         return f"{count} replicas were not in sync since this node started, such as {name}-{numbers[0]}"
 
 
-# --- assembly ---------------------------------------------------------------------------------------------------------
+# --- components -------------------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 AUDIT_CONFIGS = {"retention.ms": str(30 * 86_400_000)}
@@ -164,7 +163,7 @@ CLIENT_PING_S = 5.0
 
 
 class Components(QuorumComponents):
-    """All parts of a node: logs, replicas, groups, API and internal streams.
+    """All components of a node: logs, replicas, groups, API and internal streams.
 
     Created when the node belongs to a cluster.
     """
@@ -262,7 +261,7 @@ class Components(QuorumComponents):
         return metrics, self.unclean_elections
 
     def _connect(self, on_fatal: Callable[[BaseException], None]) -> None:
-        """Register the parts' callbacks with each other."""
+        """Register the components' callbacks with each other."""
         self.manager.on_bug = on_fatal
         self.logs.on_failed = self._directory_failed
         self.manager.suspect = self.scrubber.suspect
@@ -284,7 +283,7 @@ class Components(QuorumComponents):
         )
 
     def restore_ballast(self) -> None:
-        """Write the ballast file again if it is missing and the disk has room. Blocks."""
+        """Write the ballast file again if it is missing and the disk has space. Blocks."""
         if self.machine.image.feature_level >= REPLACED_LOGS_LEVEL:
             restore_ballast(self._environment.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
 
@@ -415,7 +414,7 @@ class Components(QuorumComponents):
     def _make_coordinators(
         self, controller: ControllerClient, topics: TopicsApi, producer_ids: ProducerIdManager, metrics: Metrics
     ) -> None:
-        """Create what coordinates queues, groups and transactions."""
+        """Create the share, group and transaction coordinators, and the client for their requests between brokers."""
         settings = self._settings
         self.queues = ShareComponents(
             manager=self.manager,
@@ -479,7 +478,7 @@ class Components(QuorumComponents):
         )
 
     async def _nodes_without_tls(self) -> list[str]:
-        """Ask all other nodes that take part whether they answer TLS. Returns the problems."""
+        """Check whether all other participating nodes accept TLS. Returns the problems."""
         others = [each for each in self.manager.image.brokers.values() if each.broker_id != self.node_id]
         asked = (self._environment.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
         return [problem for problem in await asyncio.gather(*asked) if problem]
@@ -569,7 +568,7 @@ class Components(QuorumComponents):
         self.api.new_partitions.roles_changed()
 
     async def stop(self) -> None:
-        """Stop all parts that communicate with clients or other nodes."""
+        """Stop all components that communicate with clients or other nodes."""
         await self.group_metrics.stop()
         await self.groups.stop()
         await self.queues.stop()

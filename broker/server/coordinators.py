@@ -1,4 +1,4 @@
-"""Creates a broker's group coordinator from its settings."""
+"""Creates a broker's coordinators from its settings: for groups, transactions, share partitions and schemas."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -122,14 +122,13 @@ def limits_of(settings: Settings) -> GroupLimits:
     )
 
 
-# --- transaction parts ------------------------------------------------------------------------------------------------
-# Creates a broker's transaction coordinator and what it needs.
+# --- transactions -----------------------------------------------------------------------------------------------------
 
 TRANSACTION_SWEEP_S = 3_600.0
 
 
 class TransactionComponents:
-    """The coordinator, its requests, and the streams on which it asks other brokers. ``dial`` opens one."""
+    """The transaction coordinator with its API and marker sender. ``peers`` sends their requests to other brokers."""
 
     def __init__(
         self,
@@ -188,7 +187,7 @@ class TransactionComponents:
         return (await self._producer_ids.init_producer_id(InitProducerIdRequest())).producer_id
 
     async def _count(self, topic: str) -> int | None:
-        """Return how many partitions a topic has, as the quorum knows; None if it does not answer."""
+        """Return how many partitions a topic has, as the quorum knows; None if it does not respond."""
         try:
             return len((await self._controller.topic(topic)).partitions)
         except ApiError as refused:
@@ -202,24 +201,23 @@ class TransactionComponents:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(refused)) from refused
 
     async def stop(self) -> None:
-        """End all streams and tasks."""
+        """Stop the coordinator and the marker sender."""
         await self.coordinator.stop()
         await self._sender.stop()
         await self._peers.close()
 
 
-# --- queue parts ------------------------------------------------------------------------------------------------------
-# Creates a broker's queues and the keeper of their progress, and what these need.
+# --- share partitions -------------------------------------------------------------------------------------------------
 
 PARTITIONS = 6
-"""Partitions of `__share_group_state`. Their number can never change, since it decides where a progress is stored."""
+"""Partitions of `__share_group_state`. Their number can never change, since it decides where a state is stored."""
 SHARE_SWEEP_S = 60.0
 
 
 class ShareComponents:
-    """The queues, the keeper, and the requests of workers.
+    """The share partitions, the share coordinator, and the API for workers.
 
-    ``ask`` asks another broker, and raises LinkLost. ``dead_letter`` writes a dead letter.
+    ``send`` sends a request to another broker, and raises LinkLost. ``dead_letter`` writes a dead letter.
     """
 
     def __init__(
@@ -255,7 +253,7 @@ class ShareComponents:
         self.api = ShareApi(manager, self.queues)
 
     def limits(self, group: str) -> ShareLimits:
-        """Return the limits of a share group, from its present configs."""
+        """Return the limits of a share group, from its current configs."""
         configs = self._manager.image.group_configs.get(group, {})
         known = self._known.get(group)
         if known is None or known[0] is not configs:
@@ -263,7 +261,7 @@ class ShareComponents:
         return known[1]
 
     async def handle_broker_request(self, asked: ShareRequest) -> ShareResponse:
-        """Answer another broker, or this one."""
+        """Handle a request of another broker, or of this one."""
         if isinstance(asked, ShareStateRequest):
             return await self.states.handle(asked)
         if isinstance(asked, UnloadPartitionRequest):
@@ -301,7 +299,10 @@ class ShareComponents:
         return found.end
 
     async def _forget_jobs(self, asked: UnloadPartitionRequest) -> None:
-        """Tell the partition's leader. One that is elected later loads the newest progress anyway. Raises ApiError."""
+        """Unload a share partition on its leader. A leader that is elected later loads the newest state anyway.
+
+        Raises ApiError.
+        """
         leader, epoch = self._manager.leader_of(asked.key.topic_id, asked.key.partition)
         if epoch is None or (leader is None and epoch >= asked.leader_epoch):
             return
@@ -326,8 +327,8 @@ class ShareComponents:
         await self.share_coordinator.stop()
 
 
-# --- schema parts -----------------------------------------------------------------------------------------------------
-# Creates the schema registry when somebody first asks for it. A node whose registry nobody uses does not load it.
+# --- schema registry --------------------------------------------------------------------------------------------------
+# The registry is created by the first request, so a node that gets none does not load it.
 
 ASK_S = 8.0
 WAIT_S = 5.0
@@ -339,9 +340,9 @@ ForwardRequest = Callable[[BrokerId, Request, float], Awaitable[Response | None]
 
 
 def _may_repeat(request: SchemasRequest, response: SchemasResponse) -> bool:
-    """Return whether to try again: no node leads the registry, or the one that did has not answered.
+    """Return whether to try again: no node leads the registry, or the one that did has not responded.
 
-    It may have carried out the request. Only deletions would have another answer the second time.
+    It may have executed the request. Only deletions would have another response the second time.
     """
     if response.status != 500:
         return False
@@ -370,7 +371,7 @@ class SchemaComponents:
         self.known = ResponseCache(manager.clock.monotonic)
 
     async def handle(self, request: SchemasRequest) -> SchemasResponse:
-        """Answer a request to the registry. Until a node leads it, this waits for a few seconds."""
+        """Handle a request to the registry. Until a node leads it, this waits for a few seconds."""
         response = self.known.get(request)
         if response is None:
             response = await self._ask_leader(request)

@@ -8,7 +8,7 @@ from .shutdown import NO_QUORUM_S
 
 
 async def catch_up(components: Components, on_done: Callable[[str], None]) -> None:
-    """Apply all metadata that was committed at the start, since it says which logs belong to this node.
+    """Apply all metadata that was committed at the start, since it determines which logs belong to this node.
 
     If this takes long, ``on_done`` gets the reason, and again when it changes.
     """

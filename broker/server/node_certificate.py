@@ -1,4 +1,4 @@
-"""Decides when a node answers TLS, and with which certificate."""
+"""Decides when a node serves TLS, and with which certificate."""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -23,8 +23,11 @@ WILDCARDS = frozenset({"", "0.0.0.0", "::"})
 
 
 class NodeCertificate:
-    """The certificate that the settings name, from the start on. Without one, the cluster's own CA issues one as soon
-    as the mode is not ``open``."""
+    """This node's TLS certificate.
+
+    One that the settings name is used from the start. Without one, the cluster's own CA issues one as soon as the mode
+    is not ``open``.
+    """
 
     def __init__(self, certificates: Certificates, settings: Settings, secret: bytes | None, clock: Clock) -> None:
         self._certificates = certificates
@@ -39,9 +42,9 @@ class NodeCertificate:
             certificates.problem = "the nodes have no secret, from which they would derive a CA"
 
     async def begin(self, identity: DirectoryIdentity, security: Security) -> None:
-        """Answer TLS if the settings name a certificate, or if the mode is not ``open``.
+        """Serve TLS if the settings name a certificate, or if the mode is not ``open``.
 
-        ``identity`` tells which node this is, if it is in a cluster. Raises BadCertificate if the files of the settings
+        ``identity`` identifies this node, if it is in a cluster. Raises BadCertificate if the files of the settings
         cannot be used.
         """
         self.belong(identity)
@@ -79,7 +82,7 @@ class NodeCertificate:
             )
 
     def follow(self, security: Security) -> None:
-        """Answer TLS soon if the mode asks for it."""
+        """Serve TLS soon if the security mode requires it."""
         if security.mode != "open":
             self._certificates.want()
 

@@ -29,7 +29,7 @@ class PartitionTotals:
 
 
 class NodeReporter:
-    """Reads a node's parts for reports. It changes nothing."""
+    """Reads a node's components for reports. It changes nothing."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class NodeReporter:
         self._tally = tally
 
     async def describe(self, state: str) -> DescribeNodeResponse:
-        """Return the node's present description. ``state`` is its stage, such as ``ready``."""
+        """Return the node's current description. ``state`` is its stage, such as ``ready``."""
         await self.renew()
         components, quorum = self._components, self._components.quorum
         leader = quorum.leader_id

@@ -72,9 +72,9 @@ def _grown_topics(settings: Settings) -> frozenset[str]:
 
 
 class QuorumComponents(ABC):
-    """The parts of a node that maintain the cluster's metadata.
+    """The components of a node that maintain the cluster's metadata.
 
-    Each new image is passed to ``_acquire`` when it is applied.
+    Each new image is passed to ``_take`` when it is applied.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class QuorumComponents(ABC):
     ) -> None:
         self.downgrade_guard = downgrade_guard
         self.refused: Callable[[], None] = lambda: None  # called when a voter follows another generation of the quorum
-        self.find_voters: Callable[[list[str]], Awaitable[VoterRecord | None]] | None = None  # asks these nodes, too
+        self.find_voters: Callable[[list[str]], Awaitable[VoterRecord | None]] | None = None  # queries these nodes, too
         self.on_voters: list[Callable[[VoterRecord], None]] = []  # called with the voters that replace the founders
         self._saving: set[asyncio.Future[None]] = set()
         self._reporting: asyncio.Task[None] | None = None
@@ -176,7 +176,8 @@ class QuorumComponents(ABC):
     def _note_saved(self, saving: "asyncio.Future[None]") -> None:
         self._saving.discard(saving)
         if not saving.cancelled() and (problem := saving.exception()) is not None:
-            log.warning("quorum.voters_not_saved", problem=str(problem))  # the file only says where to look first
+            # the file only lists the nodes to contact first
+            log.warning("quorum.voters_not_saved", problem=str(problem))
 
     async def watch_seat(self) -> None:
         """Leave the quorum if it removed this node while it was away. Runs until cancelled."""
@@ -284,7 +285,7 @@ class QuorumComponents(ABC):
         )
 
     def _answered(self, response: HeartbeatResult) -> None:
-        """Do what the controller wants of this node."""
+        """Act on the controller's heartbeat response."""
         self.quorum.wanted(response.takes_part)
         if response.wants_logs and (self._reporting is None or self._reporting.done()):
             self._reporting = asyncio.create_task(self.channel.report_logs(self._log_ends()), name="report-logs")
@@ -336,13 +337,13 @@ class QuorumComponents(ABC):
         self._take(image)
 
     def cluster_level(self) -> int:
-        """Return the cluster's level. After a restart the sealed directory knows it before the metadata do."""
+        """Return the cluster's feature level. After a restart the sealed directory knows it before the metadata do."""
         return max(self.downgrade_guard.level, self.machine.image.feature_level)
 
     async def _apply_new_entry(self) -> None:
         """Have the quorum commit an entry, and wait until this node has applied it, without a time limit.
 
-        Afterwards Raft's files no longer show that they went back. So another file says it until the registration.
+        Afterwards Raft's files no longer show that they went back. So another file records it until the registration.
         """
         while True:
             with contextlib.suppress(ControllerUnavailable, OSError):

@@ -137,7 +137,7 @@ class RunRegistration:
         ]
 
     def _sole_returned_replicas(self) -> list[TopicIdPartition]:
-        """Return those of them that are a partition's only replica, if nobody has led it since its log was lost.
+        """Return those of them that are a partition's only replica, if no broker has led it since its log was lost.
 
         No record was committed meanwhile, so they are complete. Call this before the registration changes the state.
         """
@@ -198,7 +198,10 @@ class RunRegistration:
         )
 
     def _with_machine(self, plain: RegisterBroker3) -> RegisterBroker3:
-        """Add what only clusters of level 2 know, if the settings ask for it. Raises NodeStopped at level 1."""
+        """Add what only clusters of feature level 2 know, if the settings require it.
+
+        Raises NodeStopped at feature level 1.
+        """
         machine, eligible = self._settings.machine or "", self._settings.quorum_eligible
         if not machine and eligible:
             return plain
@@ -212,7 +215,7 @@ class RunRegistration:
         return registration
 
     async def watch(self) -> None:
-        """Check the controller's answers until cancelled. Raises NodeStopped if this node must end."""
+        """Check the controller's responses until cancelled. Raises NodeStopped if this node must end."""
         components = self._components
         while True:
             await next_tick(1.0)
@@ -236,7 +239,7 @@ class RunRegistration:
         await self._write(msgspec.structs.replace(self._record, failed=True))
 
     def note_failed(self, error: BaseException) -> None:
-        """Lay down all roles because of a fatal error. If the disk failed, try to record that for the next start."""
+        """Resign all roles because of a fatal error. If the disk failed, try to record that for the next start."""
         if self.broker_epoch is None:
             return
         self._components.manager.deactivate()

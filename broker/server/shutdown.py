@@ -1,4 +1,4 @@
-"""A node's clean shutdown: hand over leaderships, answer open requests, and make the logs durable."""
+"""A node's clean shutdown: hand over leaderships, complete open requests, and make the logs durable."""
 
 import asyncio
 import contextlib
@@ -21,7 +21,7 @@ log = structlog.get_logger(__name__)
 
 
 # --- checkpoints ------------------------------------------------------------------------------------------------------
-# Checkpoints of high watermarks and log start offsets, written every few seconds and when the node stops.
+# High watermarks and log start offsets are written every few seconds and when the node stops.
 
 CHECKPOINT_INTERVAL_S = 5.0
 
@@ -52,7 +52,7 @@ async def checkpoint(components: Components, run_blocking: RunBlocking) -> None:
 
 LOOK_S = 0.05
 RESPONSE_WAIT_S = 1.0
-"""How long a draining node waits until its open requests are answered."""
+"""How long a draining node waits until its open requests are complete."""
 NO_QUORUM_S = 2.0
 """After this long without a quorum, a stopping node hands over no leaderships. When all nodes stop at once, no other
 node can take them."""
@@ -73,7 +73,7 @@ class ControlledShutdown:
     async def drain(self, timeout_s: float, answered: Callable[[], Awaitable[None]]) -> None:
         """Hand over every leadership that another replica can take, then wait for open requests.
 
-        ``answered`` returns when all of them have been answered.
+        ``wait_for_responses`` returns when all of them are complete.
         """
         led = self._components.manager.led
         log.info("node.draining", leading=len(led))

@@ -30,7 +30,7 @@ DISK_ERRORS = (*NO_SPACE, errno.EIO, errno.EROFS, errno.EACCES, errno.EPERM)
 
 
 class NodeStopped(OttlaError):
-    """The node cannot start or continue. The message says why."""
+    """The node cannot start or continue. The message has the reason."""
 
     code = "OTTLA-NODE-STOPPED"
 
@@ -113,7 +113,7 @@ def make_room(settings: Settings, storage: Storage) -> None:
 def make_desk(
     settings: Settings, directory: LockedDirectory, secret: bytes | None, rng: RandomSource
 ) -> BootstrapHandler:
-    """Return the endpoint through which this node and the nodes in ``join`` form a cluster. Raises ConfigError."""
+    """Return the endpoint through which this node and the nodes in ``join`` bootstrap a cluster. Raises ConfigError."""
     join = [f"{host}:{port}" for host, port in settings.join_addresses]
     try:
         return BootstrapHandler(directory, join, secret, rng)
@@ -162,7 +162,7 @@ def write_run_record(storage: Storage, directory: Path, record: RunRecord) -> No
 def was_unclean(record: RunRecord | None, clean_epoch: BrokerEpoch | None, boot_id: str | None) -> bool:
     """Return whether the last stop may have lost acknowledged records.
 
-    ``clean_epoch`` is the broker epoch in the clean-shutdown file, None without such a file. ``boot_id`` is the present
+    ``clean_epoch`` is the broker epoch in the clean-shutdown file, None without such a file. ``boot_id`` is the current
     kernel's.
     """
     if record is None:
@@ -183,7 +183,10 @@ def power_was_lost(record: RunRecord | None, boot_id: str | None) -> bool:
 
 
 def is_old_copy(storage: Storage, directory: Path) -> bool:
-    """Return whether an earlier start found the directory to be an old copy, and could not tell the quorum. Blocks."""
+    """Return whether an earlier start found the directory to be an old copy, and could not report it to the quorum.
+
+    Blocks.
+    """
     return storage.exists(directory / OLD_COPY_NAME)
 
 

@@ -1,4 +1,4 @@
-"""Begins a new quorum on this node, when an operator says that a majority of the voters is lost for good."""
+"""Begins a new quorum on this node, when an operator declares that a majority of the voters is lost for good."""
 
 import asyncio
 from collections.abc import Callable
@@ -123,7 +123,7 @@ class UnsafeRecovery:
         here = str(Address(self._local.host, self._local.port))
         others = [place for place in self._handler.addresses(self._components.members()) if place != here]
         responses = await asyncio.gather(*map(self._ask, others))
-        own = await self.look("")  # only now: there may be a leader since the others were asked
+        own = await self.look("")  # only now: there may be a leader since the others were queried
         reason = recovery_error(own, [response for response in responses if response is not None])
         if reason is not None:
             raise RecoveryRefused(reason)

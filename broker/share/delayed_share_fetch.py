@@ -1,4 +1,4 @@
-"""The requests of workers to queues: for jobs from several partitions, and with words about jobs that they have."""
+"""Share fetches and acknowledgements over several partitions, and fetches that wait (Kafka's DelayedShareFetch)."""
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,9 +18,9 @@ from .share_partition import AcquiredRecords, SharePartition
 class ShareFetch(NamedTuple):
     """A request for up to ``jobs_max`` jobs, which waits up to ``wait_s`` if there are none.
 
-    With a ``jobs_max`` of 0, it only asks which partitions have jobs. ``wait_id`` names it for
+    With a ``jobs_max`` of 0, it only reports which partitions have jobs. ``wait_id`` names it for
     ``SharePartitionManager.stop_waiting``. A ``careful`` one gets fewer jobs together after failures, since such a
-    worker settles all of them alike. With ``whole_batches``, it may get a few jobs more than ``jobs_max``.
+    worker acknowledges all of them alike. With ``whole_batches``, it may get a few jobs more than ``jobs_max``.
     """
 
     keys: tuple[SharePartitionKey, ...]
@@ -34,9 +34,9 @@ class ShareFetch(NamedTuple):
 
 
 class AcknowledgementBatch(NamedTuple):
-    """A worker's word about neighbouring jobs.
+    """A worker's acknowledgement of adjacent jobs.
 
-    It proves that they are its own by the number of their taking and the birth of the progress, or by its name.
+    It proves ownership by the acquisition number and the state's creation time (``made_ms``), or by its member id.
     """
 
     key: SharePartitionKey
@@ -51,9 +51,9 @@ class AcknowledgementBatch(NamedTuple):
 
 
 class ShareFetchResult(NamedTuple):
-    """The answer to an order. ``refused`` has errors by partition, and ``available`` partitions with jobs.
+    """The result of a share fetch. ``refused`` has errors by partition, and ``available`` partitions with jobs.
 
-    ``settled`` has the result for everything that the worker has said.
+    ``acknowledged`` has the result of each acknowledgement that came with the fetch.
     """
 
     acquired_records: list[AcquiredRecords]
@@ -63,7 +63,7 @@ class ShareFetchResult(NamedTuple):
 
 
 class DelayedShareFetch:
-    """An order that waits for jobs."""
+    """A share fetch that waits for jobs."""
 
     def __init__(self, fetch: ShareFetch, share_partition: Iterable[SharePartition]) -> None:
         self._fetch = fetch
@@ -104,7 +104,7 @@ class DelayedShareFetch:
             self.over.set_result(None)
 
     def leave(self) -> None:
-        """Tell all partitions that this order does not wait any more."""
+        """Remove this fetch from the waiters of all its partitions."""
         for each in self._share_partition:
             each.forget(self)
 
@@ -112,7 +112,7 @@ class DelayedShareFetch:
 def acquire_now(
     fetch: ShareFetch, found: list[SharePartition], refused: dict[SharePartitionKey, ApiError]
 ) -> tuple[list[AcquiredRecords], list[SharePartitionKey]]:
-    """Take what is available now, from the partition on that the order names first. Adds errors to ``refused``."""
+    """Acquire what is available now, in the order of the fetch's partitions. Adds errors to ``refused``."""
     left, size = fetch.jobs_max, fetch.max_bytes
     acquired_records: list[AcquiredRecords] = []
     available = []
@@ -144,7 +144,7 @@ def _acquire(share_partition: SharePartition, fetch: ShareFetch, count: int, max
 
 
 def acknowledge(share_partition: SharePartition, acknowledgements: AcknowledgementBatch, clock: Clock) -> ErrorCode:
-    """Carry out what a worker says of jobs whose progress is loaded."""
+    """Apply an acknowledgement to a share partition that is loaded."""
     jobs = share_partition.jobs
     assert jobs is not None
     if (
@@ -180,7 +180,7 @@ def acknowledge(share_partition: SharePartition, acknowledgements: Acknowledgeme
 async def committed(decided: Iterable[SharePartition]) -> dict[SharePartition, ErrorCode]:
     """Wait until everything that was decided in these partitions is committed. Returns errors where that is impossible.
 
-    This needs no task for each partition, since all promises are made first.
+    This needs no task for each partition, since all futures are created first.
     """
     promises: dict[SharePartition, asyncio.Future[None] | None] = {}
     errors: dict[SharePartition, ErrorCode] = {}
@@ -203,7 +203,7 @@ def confirmed(
     results: Sequence[ErrorCode],
     errors: Mapping[SharePartition, ErrorCode],
 ) -> tuple[ErrorCode, ...]:
-    """Return the results of what a worker has said, now that its partitions are committed or have ``errors``."""
+    """Return the results of acknowledgements, now that their partitions are committed or have ``errors``."""
     if not errors:
         return tuple(results)
     failed = {share_partition.key: error for share_partition, error in errors.items()}

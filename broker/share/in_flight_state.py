@@ -1,16 +1,16 @@
 """The jobs of one partition for one share group, as the partition's leader hands them out. No I/O.
 
-| event | available | delayed | held by this taking | held by another | dying | done | dead |
+| event | available | delayed | held by this acquisition | held by another | dying | done | dead |
 |---|---|---|---|---|---|---|---|
-| take | held, taking + 1 | | | | | | |
+| take | held, acquisition + 1 | | | | | | |
 | ack | refused | refused | done | refused | refused | ok | refused |
 | retry; the lock ends | refused | refused | available or delayed; dying after the last attempt | refused | ... | | |
 | reject | refused | refused | dying | refused | ok | refused | ok |
 | renew | refused | refused | the lock begins anew | refused | refused | refused | refused |
-| give back | refused | refused | available; the taking does not count | refused | refused | refused | refused |
+| give back | refused | refused | available; the acquisition does not count | refused | refused | refused | refused |
 
-Each decision changes the state here at once, and the next write to the group's keeper has it. The service around this
-sends jobs and answers only when that write is committed.
+Each decision changes the state here at once, and the next write to the group's share coordinator has it. The service
+around this sends jobs and responses only when that write is committed.
 """
 
 from collections import Counter
@@ -35,17 +35,16 @@ from .record_states import (
     UndeliveredRanges,
 )
 
-# --- job states -------------------------------------------------------------------------------------------------------
-# The states of a partition's jobs, the steps by which events change them, and what the keeper must store of them.
-
 GRACE_S = 1.0
-"""A lock ends here later than its worker was told, because the answer took some time."""
+"""A lock expires this much later than the worker expects, to allow for the response's latency."""
 
 
 class InFlightStates:
-    """The jobs from ``start`` on. All before it are finished, and those from ``end`` on have not been looked at.
+    """The state of a share partition's jobs from ``start`` on, with a method for each event.
 
-    ``limits`` returns the group's present configs, and ``jitter`` a random number from 0 to 1. ``counts`` counts what
+    All jobs before ``start`` are finished, and those from ``end`` on have not been scanned yet.
+
+    ``limits`` returns the group's current configs, and ``jitter`` a random number from 0 to 1. ``counts`` counts what
     happens: "taken", the names of ``AcknowledgeType``, "timeout", "dead" and "expired" (removed by retention, undone).
     """
 
@@ -69,7 +68,7 @@ class InFlightStates:
         self._finished = FinishedRanges()
         self._runs = AcquiredRuns()  # jobs that are in none of the others
         self.new = UndeliveredRanges()
-        self._available: list[Offset] = []  # other jobs that can be taken
+        self._available: list[Offset] = []  # other jobs that can be acquired
         self._times: list[tuple[int, Offset]] = []  # of delayed jobs
         self._locks: list[tuple[float, int, Sequence[int]]] = []  # jobs whose locks began together, and a number
         self._locks_begun = 0
@@ -78,7 +77,7 @@ class InFlightStates:
         self._loaded_end = start  # jobs below it may be known from the stored state
 
     def acquired_records(self) -> Iterator[tuple[Offset, InFlightRecord]]:
-        """Yield the jobs that workers have."""
+        """Yield the jobs that are acquired."""
         for offset, job in self._jobs.items():
             if job.stage is RecordState.HELD:
                 yield offset, job
@@ -87,7 +86,7 @@ class InFlightStates:
                 yield Offset(each), _job_of(run)
 
     def _job(self, offset: Offset) -> InFlightRecord | None:
-        """Return the job, with a state of its own from now on; None if it is finished or was never taken."""
+        """Return the job, with a state of its own from now on; None if it is finished or was never acquired."""
         job = self._jobs.get(offset)
         if job is None and (run := self._runs.find(offset)) is not None:
             self._runs.cut(run, offset, offset)
@@ -125,7 +124,7 @@ class InFlightStates:
         job.member = ""
 
     def _dead_letter(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
-        """Give a job up. It is dying until its dead letter is written."""
+        """Dead-letter a job. It is dying until its dead letter is written."""
         self.counts["dead"] += 1
         self._change(offset)
         if self._limits().dead_letter_topic:
@@ -181,9 +180,10 @@ class InFlightStates:
         return StateUpdate(self.number, self.start, tuple(jobs), len(self._finished))
 
     def _stored(self, first: Offset, last: Offset) -> StateBatch | None:
-        """Return what the keeper stores of the first of these jobs, and of those behind it that are in the same state.
+        """Return what the share coordinator stores of the first of these jobs, and of those behind it that are in the
+        same state.
 
-        None stands for a job that was never taken.
+        None stands for a job that was never acquired.
         """
         run = self._runs.find(first)
         if run is not None:
@@ -210,7 +210,7 @@ def _job_of(run: AcquiredRun) -> InFlightRecord:
 DELAYED_MAX = 20_000
 """With more delayed jobs than this, later records of the partition wait."""
 TAKINGS_MAX = 32_767
-"""Kafka's format has no room for a higher number. A job that reaches it is dead, even if most takings did not count."""
+"""Kafka's delivery count has 16 bits. A job that reaches this is dead, even if most acquisitions did not count."""
 TOGETHER_MAX = 500
 """Jobs that a careful worker gets together after some failures. The number halves with each further attempt."""
 
@@ -221,9 +221,9 @@ class InFlightRecords(InFlightStates):
     # --- the stored state --------------------------------------------------------------------------------------------
 
     def restore(self, stored: StateResult, cut: Offset | None, now_s: float, now_ms: int) -> None:
-        """Continue the work of the leader before. Each held job gets a full lock from now on.
+        """Restore the state of the previous leader. Each held job gets a full lock from now on.
 
-        From ``cut`` on, the log has other records than that leader's had, so that nothing is known of them.
+        From ``cut`` on, the log has diverged from that leader's, so the stored state of these offsets is discarded.
         """
         self.number = stored.number
         for jobs in stored.jobs:
@@ -252,21 +252,21 @@ class InFlightRecords(InFlightStates):
         else:
             self._make_available(offset, job, stored.not_before_ms, now_ms)
 
-    # --- what the log has --------------------------------------------------------------------------------------------
+    # --- changes of the log -------------------------------------------------------------------------------------------
 
     @property
     def next_to_look_at(self) -> Offset:
-        """The first offset of which nothing is known."""
+        """The first offset that has not been scanned."""
         self.end = max(self.end, self._finished.end_of(self.end))
         return self.end
 
     @property
     def may_look_further(self) -> bool:
-        """Whether more records can be looked at now."""
+        """Whether more records may be scanned now."""
         return self.delayed < DELAYED_MAX
 
     def found(self, end: Offset, offsets: Sequence[Offset], delayed: dict[Offset, int], now_ms: int) -> None:
-        """Add the records from ``next_to_look_at`` to ``end``; offsets between them are no jobs.
+        """Add the records from ``next_scan_offset`` to ``end``; offsets between them are no jobs.
 
         ``delayed`` has the time (ms) from which on some of them are available.
         """
@@ -312,7 +312,7 @@ class InFlightRecords(InFlightStates):
             self._finish(offset, job)
 
     def removed(self, offset: Offset) -> None:
-        """Count a job as done that was just taken, because its record was removed from the log."""
+        """Count a job as done that was just acquired, because its record was removed from the log."""
         self.gone(offset)
         self._advance()
 
@@ -334,14 +334,14 @@ class InFlightRecords(InFlightStates):
         self._advance()
 
     def count_waiting(self, log_end: Offset) -> int:
-        """Return the number of jobs below ``log_end`` that can be taken now. Holes in the log further on count too."""
+        """Return the number of jobs below ``log_end`` that can be acquired now. Holes in the log further on count too."""
         return max(0, log_end - self.start - len(self._finished) - self.held - self.delayed - len(self.dying))
 
-    # --- taking ------------------------------------------------------------------------------------------------------
+    # --- acquisition --------------------------------------------------------------------------------------------------
 
     @property
     def has_available(self) -> bool:
-        """Whether a job can be taken now."""
+        """Whether a job can be acquired now."""
         heap = self._available
         while heap and not self._is_available(heap[0]):
             heappop(heap)
@@ -359,12 +359,12 @@ class InFlightRecords(InFlightStates):
         careful: bool = False,
         batch_end: Callable[[Offset], Offset] | None = None,
     ) -> list[AcquiredRange]:
-        """Give up to ``count`` available jobs to a worker, the lowest offsets first.
+        """Acquire up to ``count`` available jobs for a worker, the lowest offsets first.
 
-        A job whose locks have expired comes with few others, whoever takes it: see ``_together_after_expiries``.
+        A job whose locks have expired is delivered with few others, to any worker: see ``_together_after_expiries``.
         With ``careful``, each attempt from half of the limit on halves the number of jobs, and a last attempt comes
-        alone. For some workers give up all their jobs because of a single one. ``batch_end`` returns the end of the
-        batch with a job. Where it is given, the worker may get more jobs than it wants, if these complete a batch.
+        alone, because some workers release all their jobs when a single one fails. ``batch_end`` returns the end of the
+        batch that contains a job. If it is given, the worker may get more than ``count`` jobs, to complete a batch.
         """
         limits = self._limits()
         acquired_ranges: list[AcquiredRange] = []
@@ -403,7 +403,7 @@ class InFlightRecords(InFlightStates):
     def _acquire_new(
         self, member: str, count: int, limits: ShareLimits, batch_end: Callable[[Offset], Offset] | None
     ) -> AcquiredRange:
-        """Take jobs that nobody had before, from the lowest one on. There is room for at least one."""
+        """Acquire jobs that were never delivered, from the lowest one on. ``locks_max`` allows at least one."""
         new, room = self.new.next, limits.locks_max - self.held - len(self.dying)
         first, end = Offset(new.start), min(new.stop, new.start + min(count, room))
         if batch_end is not None and end < new.stop:
@@ -418,11 +418,11 @@ class InFlightRecords(InFlightStates):
         return AcquiredRange(first, last, 1, 1, limits.attempts_max <= 1)
 
     def _is_spent(self, job: InFlightRecord) -> bool:
-        """Return whether a job may not be taken again. The limit may be lower than at its last taking."""
+        """Return whether a job may not be acquired again. The limit may be lower than at its last acquisition."""
         return job.attempts >= self._limits().attempts_max or job.acquisition >= TAKINGS_MAX
 
     def unacquire(self, jobs: Sequence[AcquiredRange]) -> None:
-        """Undo takings in the step in which they were decided, because the answer has no room for these jobs."""
+        """Undo acquisitions in the step in which they were decided, because these jobs do not fit into the response."""
         for each in reversed(jobs):
             run = self._runs.find(each.first)
             if run is not None:
@@ -438,7 +438,7 @@ class InFlightRecords(InFlightStates):
                 heappush(self._available, offset)
 
     def begin_locks(self, jobs: Sequence[AcquiredRange], now_s: float) -> None:
-        """Begin the locks of jobs whose answer is being sent."""
+        """Begin the locks of jobs whose response is being sent."""
         until_s = now_s + self._limits().lock_s + GRACE_S
         for each in jobs:
             self.counts["taken"] += each.size
@@ -458,7 +458,7 @@ class InFlightRecords(InFlightStates):
                 held.until_s = until_s
                 at = Offset(last + 1)
 
-    # --- settling ----------------------------------------------------------------------------------------------------
+    # --- acknowledgement ----------------------------------------------------------------------------------------------
 
     def settle(
         self,
@@ -472,9 +472,9 @@ class InFlightRecords(InFlightStates):
         delay_ms: int | None = None,
         reason: str = "",
     ) -> bool:
-        """Carry out what a worker says of a job. Returns False if the job is not this worker's any more.
+        """Apply a worker's acknowledgement of one job. Returns False if the worker no longer holds the job.
 
-        The worker names the taking, or itself. A delay of None is the group's usual one.
+        The worker identifies itself by ``acquisition`` or by ``member``. A delay of None means the group's backoff.
         """
         if offset < self.start:
             return how is not AcknowledgeType.RENEW
@@ -510,9 +510,9 @@ class InFlightRecords(InFlightStates):
         return True
 
     def acknowledge(self, first: Offset, last: Offset, *, acquisition: int | None, member: str | None) -> bool:
-        """Finish neighbouring jobs together, as ``settle`` does one by one.
+        """Accept adjacent jobs together: the fast path of ``acknowledge`` with ACK.
 
-        Returns False, and changes nothing, unless the worker has all of them.
+        Returns False, and changes nothing, unless the worker holds all of them.
         """
         runs: list[tuple[AcquiredRun, Offset, Offset]] = []
         single: list[Offset] = []
@@ -560,7 +560,7 @@ class InFlightRecords(InFlightStates):
     def expire(self, now_s: float, now_ms: int) -> None:
         """End the locks and delays that are over.
 
-        Only the end of a last attempt is written. Otherwise the next taking is, which says the same.
+        Only the end of a last attempt is written. Otherwise the next acquisition is, which implies the expiry.
         """
         while self._locks and self._locks[0][0] <= now_s:
             for offset in map(Offset, heappop(self._locks)[2]):
@@ -607,7 +607,7 @@ class InFlightRecords(InFlightStates):
     def revive(self, offset: Offset, acquisition: int, now_ms: int) -> bool:
         """Make a dead job available again, with all its attempts. Returns False if it is not dead.
 
-        ``acquisition`` is the number of times that it was taken, as its dead letter says.
+        ``acquisition`` is the number of times that it was acquired, from its dead letter.
         """
         if offset >= self.end or offset in self._jobs:
             return False
@@ -639,7 +639,7 @@ def _together_after_expiries(job: InFlightRecord, attempts_max: int) -> int:
 
 
 def _together(attempt: int, attempts_max: int) -> int:
-    """Return how many jobs may go to a worker together with one that is tried for this time."""
+    """Return how many jobs may be delivered together with one that has this attempt number."""
     if attempt >= attempts_max:
         return 1
     half = attempts_max // 2

@@ -11,12 +11,12 @@ from ..settings import Settings
 
 
 class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """How the records of a share group are handed out. Times are seconds.
+    """The delivery limits of a share group. Times are seconds.
 
-    A record is handed out up to ``attempts_max`` times, each time for ``lock_s``. ``locks_max`` limits the records of
-    one partition that workers have at a time. The wait before a further attempt doubles from ``retry_s`` to
-    ``retry_s_max``. The group begins to read a topic at ``start``; see ``protocol.share_starts``.
-    Without a ``dead_letter_topic``, dead records are only finished. No records of the ``paused`` topics are handed out.
+    A record is delivered up to ``attempts_max`` times, each time locked for ``lock_s``. ``locks_max`` limits the
+    acquired records of one partition. The backoff before a further attempt doubles from ``retry_s`` to ``retry_s_max``.
+    The group begins to read a topic at ``start``; see ``protocol.share_starts``. Without a ``dead_letter_topic``, dead
+    records are only finished. No records of the ``paused`` topics are delivered.
     """
 
     lock_s: float = 30.0

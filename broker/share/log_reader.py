@@ -23,11 +23,11 @@ LOOK_BYTES = 256 << 10
 LOOKS_MAX = 8
 """Reads in one step, if there are not enough jobs in what they find."""
 WINDOW_BYTES = 2 << 20
-"""Size of the parsed batches that are kept, or one larger batch. Many workers take their jobs from the same few."""
+"""Size of the parsed batches that are kept, or one larger batch. Many workers acquire their jobs from the same few."""
 
 
 class _Parsed:
-    """A batch, whose records are only looked at one by one if a worker gets some of them."""
+    """A batch, whose records are only parsed one by one if a worker gets some of them."""
 
     def __init__(self, batch: RecordBatch) -> None:
         self.batch = batch
@@ -62,7 +62,7 @@ def _delta(span: RecordSpan) -> int:
 
 
 class SlicedBatches(NamedTuple):
-    """The batches for a worker. ``surplus`` found no room, and the records of ``gone`` were removed from the log."""
+    """The batches for a worker. ``surplus`` did not fit, and the records of ``gone`` were removed from the log."""
 
     batches: list[bytes]
     acquired_ranges: list[AcquiredRange]
@@ -77,7 +77,7 @@ class SlicedBatches(NamedTuple):
 
 
 class ShareLogReader:
-    """The records of one partition, on its leader."""
+    """Reads the records of one share partition from the leader's log."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -86,11 +86,11 @@ class ShareLogReader:
         self._bases: list[Offset] = []  # of the window, sorted
 
     def look(self, jobs: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0) -> bool:
-        """Look at further records until there is a job. Returns whether it is worth to look again later.
+        """Scan further records until there is a job. Returns whether another scan may find more.
 
-        If there are fewer new jobs than ``wanted``, further ones are looked for, up to ``max_bytes`` of records.
-        With ``committed``, records of open transactions are left for later, and those of aborted ones are no jobs.
-        Raises ApiError.
+        If there are fewer new jobs than ``wanted``, the scan continues, up to ``max_bytes`` of records. With
+        ``committed``, records of open transactions are left for later, and those of aborted ones are no jobs. Raises
+        ApiError.
         """
         log = self._replica.log
         high_watermark = self._replica.high_watermark
@@ -247,7 +247,7 @@ def _cut_one(
         if parsed.is_dense:
             found = parsed.spans[jobs.first - parsed.batch.base_offset : jobs.last + 1 - parsed.batch.base_offset]
             length = found[-1].end - found[0].start
-            if size + length <= max_bytes:  # the usual case
+            if size + length <= max_bytes:  # fast path
                 size += length
                 result.add(jobs)
                 spans += found
@@ -280,7 +280,7 @@ def _close(result: SlicedBatches, parsed: _Parsed, spans: list[RecordSpan]) -> N
 
 
 def _delayed(parsed: _Parsed, columns: DecodedColumns) -> dict[Offset, int]:
-    """Return the records with a time before which nobody may get them, and these times."""
+    """Return the records that have a delivery time, and these times."""
     if DELIVER_AT.encode() not in parsed.data:
         return {}
     times = {}

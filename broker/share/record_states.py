@@ -1,4 +1,4 @@
-"""A job, what can happen to it, and what workers get and the keeper stores of it."""
+"""The states of a share partition's records, and compact collections of record ranges. No I/O."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
@@ -21,7 +21,7 @@ class RecordState(Enum):
 
 
 class AcknowledgeType(Enum):
-    """A worker's answer about a job that it has taken."""
+    """A worker's acknowledgement of a job that it has acquired."""
 
     ACK = "ack"
     RETRY = "retry"
@@ -32,10 +32,10 @@ class AcknowledgeType(Enum):
 
 @dataclass(slots=True, eq=False)
 class InFlightRecord:
-    """A job with a state of its own. One that nobody has taken yet needs no object; see also ``held_runs``.
+    """A job with a state of its own. One that was never acquired needs no object; see also ``AcquiredRun``.
 
-    ``until_s`` is the end of its lock; None while the answer with the job is on its way. ``expiries`` is the number
-    of its locks that have ended unsettled, perhaps because the job killed its worker. It is not stored.
+    ``until_s`` is the end of its lock; None while the response with the job is pending. ``expiries`` is the number of
+    its locks that have expired, perhaps because the job killed its worker. It is not stored.
     """
 
     acquisition: int = 0
@@ -49,12 +49,12 @@ class InFlightRecord:
 
     @property
     def attempts(self) -> int:
-        """The number of takings that count."""
+        """The number of acquisitions that count."""
         return self.acquisition - self.uncounted
 
 
 class AcquiredRange(NamedTuple):
-    """Neighbouring jobs that a worker gets, with the same number of takings. ``attempt`` begins at 1.
+    """Adjacent jobs that a worker gets, with the same number of acquisitions. ``attempt`` begins at 1.
 
     ``together`` is the most jobs that the worker should have at once with one of these, or 0 for any number.
     """
@@ -72,16 +72,16 @@ class AcquiredRange(NamedTuple):
         return self.last - self.first + 1
 
     def between(self, first: Offset, last: Offset) -> "AcquiredRange":
-        """Return these of the jobs."""
+        """Return the part of the range within these offsets."""
         return AcquiredRange(first, last, *self[2:])
 
     def continues(self, before: "AcquiredRange") -> bool:
-        """Return whether the jobs follow those of ``before`` and were taken as often."""
+        """Return whether the jobs follow those of ``before`` and were acquired as often."""
         return self.first == before.last + 1 and self[2:] == before[2:]
 
 
 class StateUpdate(NamedTuple):
-    """A write for the keeper. A repeated one has the same number."""
+    """A write for the share coordinator. A repeated one has the same number."""
 
     number: int
     start: Offset
@@ -89,8 +89,7 @@ class StateUpdate(NamedTuple):
     finished: int
 
 
-# --- finished jobs ----------------------------------------------------------------------------------------------------
-# The finished jobs of a share partition behind its first unfinished one, as sorted ranges. No I/O.
+# --- finished jobs behind the first unfinished one --------------------------------------------------------------------
 
 
 class FinishedRanges:
@@ -197,15 +196,16 @@ class FinishedRanges:
         del self._firsts[:at], self._lasts[:at], self._dead[:at]
 
 
-# --- held runs --------------------------------------------------------------------------------------------------------
-# Jobs that a worker has taken together, and that nobody had taken before. Nearly all jobs are of this kind. No I/O.
-#
-# A run of them costs as much as a single job, however many jobs it has.
+# --- acquired runs ----------------------------------------------------------------------------------------------------
+# Nearly all jobs are acquired in ranges, and only once. Such a run costs as much as a single job, whatever its length.
 
 
 @dataclass(slots=True, eq=False)
 class AcquiredRun:
-    """``until_s`` is the end of the jobs' lock; None while the answer with them is on its way."""
+    """Adjacent jobs that one worker holds in their first acquisition.
+
+    ``until_s`` is the end of their lock; None while the response with them is pending.
+    """
 
     first: Offset
     last: Offset
@@ -261,12 +261,11 @@ def _first(run: AcquiredRun) -> Offset:
     return run.first
 
 
-# --- new jobs ---------------------------------------------------------------------------------------------------------
-# Jobs that nobody has taken yet, as ranges in the order of their offsets. No I/O.
+# --- undelivered jobs -------------------------------------------------------------------------------------------------
 
 
 class UndeliveredRanges:
-    """Its length is the number of jobs."""
+    """Jobs that were never acquired, as ranges in the order of their offsets. Its length is the number of jobs."""
 
     def __init__(self) -> None:
         self._ranges: deque[range] = deque()

@@ -20,14 +20,14 @@ TRIM_S = 10.0
 
 
 class ConsumedRetention:
-    """Looks at the partitions that this node leads. A group whose progress is not known keeps everything."""
+    """Deletes finished jobs in the partitions that this node leads. A group whose state is unknown retains everything."""
 
     def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
         self._manager = manager
         self._queues = queues
 
     async def run(self) -> None:
-        """Delete what is done, again and again, until cancelled."""
+        """Delete what is done, repeatedly, until cancelled."""
         while True:
             await asyncio.sleep(TRIM_S)
             self.trim()
@@ -51,7 +51,7 @@ class ConsumedRetention:
                 share_partition = self._queues.share_partition(
                     SharePartitionKey(group, replica.topic_id, replica.partition)
                 )
-            except ApiError:  # the group has no progress here yet, or this node has just stopped leading
+            except ApiError:  # the group has no share state here yet, or this node has just stopped leading
                 return
             if share_partition.committed_start is None:
                 return

@@ -1,7 +1,7 @@
 """The jobs of one partition for one share group, while this broker leads the partition in one leader epoch.
 
-Everything that is decided goes to the group's keeper in writes, of which one is on its way at a time. Jobs and answers
-leave only when their write is committed there. So a leader that was replaced gives nobody a job.
+Everything that is decided goes to the group's share coordinator in writes, of which one is in flight at a time. Jobs
+and responses leave only when their write is committed there. So a leader that was replaced gives nobody a job.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from .record_states import AcknowledgeType, AcquiredRange
 log = structlog.get_logger(__name__)
 
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
-"""Pauses between the attempts to reach a keeper. There is no limit on their number."""
+"""Pauses between the attempts to reach a share coordinator. There is no limit on their number."""
 LOOK_AGAIN_S = 1.0
 """Pause after the partition's log could not be read."""
 _FINAL = frozenset({ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.FENCED_STATE_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND})
@@ -40,14 +40,14 @@ class FetchWaiter(Protocol):
     """A request that waits for jobs."""
 
     def try_complete(self, share_partition: "SharePartition") -> None:
-        """Take jobs, since there are some. The request then waits nowhere any more."""
+        """Acquire jobs, since some are available. The request then stops waiting in all partitions."""
 
     def ended(self, share_partition: "SharePartition", refused: ApiError) -> None:
         """The partition has another leader, or the group is gone."""
 
 
 class AcquiredRecords(NamedTuple):
-    """Jobs that a worker gets once the taking is committed."""
+    """Jobs that a worker gets once the acquisition is committed."""
 
     share_partition: "SharePartition"
     acquired_ranges: list[AcquiredRange]
@@ -55,9 +55,10 @@ class AcquiredRecords(NamedTuple):
 
 
 class SharePartitionContext(NamedTuple):
-    """The parts that every ``SharePartition`` of a broker needs.
+    """The dependencies that all share partitions of a broker have in common.
 
-    ``carry_out`` asks a keeper, and ``dead_letter`` writes the dead letter of a job whose death is committed.
+    ``execute`` sends an operation to the share coordinator. ``dead_letter`` writes the dead letter of a job whose dying
+    state is committed.
     """
 
     carry_out: Callable[[StateOperation], Awaitable[StateResult]]
@@ -68,7 +69,10 @@ class SharePartitionContext(NamedTuple):
 
 
 class SharePartition:
-    """``jobs`` is None while the group's progress is being loaded. ``limits`` returns the group's present configs."""
+    """One partition as one share group consumes it, on the partition's leader in one leader epoch.
+
+    ``in_flight`` is None while the state is being loaded. ``limits`` returns the group's current configs.
+    """
 
     def __init__(
         self,
@@ -87,7 +91,7 @@ class SharePartition:
         self.closed: ApiError | None = None
         self.used_s = parts.clock.monotonic()
         self.stored = ShareLogReader(replica)
-        self.committed_start: Offset | None = None  # all jobs below it are finished for good; None while loading
+        self.committed_start: Offset | None = None  # all jobs below it are finished permanently; None while loading
         self._parts = parts
         self._counts = counts
         self.clock = parts.clock
@@ -109,7 +113,7 @@ class SharePartition:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing would be missed if this were forgotten and loaded again later."""
+        """Whether this can be unloaded, and loaded again later, without any loss."""
         return not (self._waiter or self._promises or self._writing or self._dead_lettering) and (
             self.jobs is None or not (self.jobs.held or self.jobs.dying or self.jobs.is_changed)
         )
@@ -143,7 +147,7 @@ class SharePartition:
         self.settled()
 
     async def loaded(self) -> InFlightRecords:
-        """Return the jobs once they are loaded. Raises ApiError."""
+        """Return the in-flight records once they are loaded. Raises ApiError."""
         await self._loaded.wait()
         if self.closed is not None:
             raise self.closed
@@ -151,7 +155,7 @@ class SharePartition:
         return self.jobs
 
     async def _retry_forever(self, operation: StateOperation) -> StateResult | None:
-        """Ask the keeper until it has answered. Returns None if this broker must not go on."""
+        """Retry an operation until the share coordinator has executed it. Returns None if this partition is closed."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while self.leads:
             try:
@@ -178,7 +182,7 @@ class SharePartition:
             self.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, result.message))
 
     def close(self, refused: ApiError) -> None:
-        """End this, and everything that waits here, with an error."""
+        """Close the share partition, and fail everything that waits here with an error."""
         if self.closed is not None:
             return
         self.closed = refused
@@ -198,13 +202,13 @@ class SharePartition:
     # --- waiting requests --------------------------------------------------------------------------------------------
 
     def add_waiter(self, waiter: FetchWaiter) -> None:
-        """Feed ``waiter`` when there is a job, after those that came before."""
+        """Add a request that waits for jobs. Waiters are served in the order of their arrival."""
         if not self._waiter:
             self.replica.watch(self)
         self._waiter[waiter] = None
 
     def forget(self, waiter: FetchWaiter) -> None:
-        """Feed a request no more."""
+        """Remove a waiting request."""
         self._waiter.pop(waiter, None)
         if not self._waiter:
             self.replica.unwatch(self)
@@ -216,7 +220,7 @@ class SharePartition:
             self._try_complete()
 
     def configs_changed(self) -> None:
-        """Apply new configs to the requests that wait: the queue may go on after a pause, or give more locks."""
+        """Apply new configs to the requests that wait: the queue may resume after a pause, or give more locks."""
         if self._waiter:
             self._try_complete()
 
@@ -226,7 +230,7 @@ class SharePartition:
             next(iter(self._waiter)).try_complete(self)
 
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
-        """Look into the log if needed, and return whether there is a job. See ``ShareLogReader.look``."""
+        """Scan the log if needed, and return whether a job is available. See ``ShareLogReader.scan``."""
         jobs, limits = self.jobs, self.limits()
         if jobs is None or self.replica.name.topic in limits.paused:
             return False
@@ -247,14 +251,14 @@ class SharePartition:
             self._arm()
         return jobs.has_available
 
-    # --- taking and settling -----------------------------------------------------------------------------------------
+    # --- acquisition and acknowledgement ------------------------------------------------------------------------------
 
     def acquire(
         self, member: str, count: int, max_bytes: int, *, careful: bool = False, whole_batches: bool = False
     ) -> AcquiredRecords | None:
-        """Take up to ``count`` jobs that are available now. Send them after ``committed``. Raises ApiError.
+        """Acquire up to ``count`` jobs that are available now. Send them after ``committed``. Raises ApiError.
 
-        ``careful`` is explained at ``InFlightRecords.take``. With ``whole_batches``, a few jobs more may complete a
+        ``careful`` is explained at ``InFlightRecords.acquire``. With ``whole_batches``, a few jobs more may complete a
         batch.
         """
         batch_end = self.stored.end_of_batch if whole_batches else None
@@ -283,7 +287,7 @@ class SharePartition:
             self._try_complete()
 
     def give_back(self, acquired: AcquiredRecords) -> None:
-        """Make jobs available again that no worker has got."""
+        """Release jobs that were acquired but not delivered. This does not count as an attempt."""
         if self.jobs is None or not self.leads:
             return
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
@@ -370,7 +374,7 @@ class SharePartition:
         if self.closed is not None or self.jobs is None:
             return
         if not self.jobs.delayed and (self._timer_s if self._timer is not None else inf) <= self.jobs.next_lock_s:
-            return  # the usual case
+            return  # fast path
         now_s = self.clock.monotonic()
         next_s = self.jobs.next_event(now_s, self.clock.now_ms())
         if next_s is None or (self._timer is not None and self._timer_s <= next_s):

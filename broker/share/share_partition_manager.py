@@ -1,4 +1,4 @@
-"""The queues of a broker: the jobs of all partitions that it leads, for every share group that asks for them."""
+"""The share partitions of a broker (Kafka's SharePartitionManager): one for each led partition and group that reads it."""
 
 import asyncio
 from collections import Counter
@@ -29,20 +29,19 @@ from .limits import ShareLimits
 from .record_states import AcknowledgeType
 from .share_partition import SharePartition, SharePartitionContext
 
-# --- metrics ----------------------------------------------------------------------------------------------------------
-# Figures of queues for `/metrics`, from the partitions that this node leads and whose jobs somebody has asked for.
+# --- metrics of the loaded share partitions ---------------------------------------------------------------------------
 
 QUEUES_MAX = 1_000
-"""Queues beyond this number, in the order of their first use, have no figures."""
+"""Queues beyond this number, in the order of their first use, have no metrics."""
 LABELS = ["topic", "group"]
 SETTLED = ("ack", "retry", "reject", "give_back")
 
 Totals = dict[tuple[str, str], Counter[str]]
-"""By topic and group, what has happened since the node started. See ``Jobs.counts``."""
+"""By topic and group, what has happened since the node started. See ``InFlightRecords.counts``."""
 
 
 class QueueMetrics:
-    """A collector for Prometheus. ``share_partition`` returns the loaded partitions."""
+    """A collector for Prometheus. ``share_partitions`` returns the loaded partitions."""
 
     def __init__(self, share_partition: Callable[[], list[SharePartition]], totals: Totals, clock: Clock) -> None:
         self._share_partition = share_partition
@@ -104,19 +103,19 @@ class QueueMetrics:
         return 0.0 if written_ms is None else max(0.0, (self._clock.now_ms() - written_ms) / 1000)
 
 
-# --- queues -----------------------------------------------------------------------------------------------------------
+# --- manager ----------------------------------------------------------------------------------------------------------
 
 IDLE_S = 600.0
-"""Jobs of a partition that nobody has asked for during this time are forgotten here. The keeper has the progress."""
+"""A share partition that is unused for this long is unloaded. The share coordinator has its state."""
 SWEEP_S = 30.0
 LOAD_S = 5.0
-"""How long a request that settles jobs waits for the group's progress."""
+"""How long an acknowledgement waits for its share partition to load."""
 
 
 class SharePartitionManager:
-    """Loads the jobs of partitions when a worker first asks for them.
+    """Loads share partitions on first use, and routes fetches and acknowledgements to them.
 
-    ``limits`` returns the present configs of a group. The others are explained at ``served.SharePartitionContext``.
+    ``limits`` returns the current configs of a group. The other arguments are explained at ``SharePartitionContext``.
     """
 
     def __init__(
@@ -145,7 +144,7 @@ class SharePartitionManager:
         return self._manager.clock
 
     def share_partition(self, key: SharePartitionKey) -> SharePartition:
-        """Return the jobs of a partition, perhaps not loaded yet. Raises ApiError if this broker does not lead it."""
+        """Return a share partition, perhaps not loaded yet. Raises ApiError if this broker does not lead it."""
         replica = self._manager.require(key.topic_id, key.partition)
         replica.require_leader()
         found = self._share_partition.get(key)
@@ -154,7 +153,7 @@ class SharePartitionManager:
             refused = found.closed
             del self._share_partition[key]
             if refused is not None and refused.error is ErrorCode.GROUP_ID_NOT_FOUND:
-                raise refused  # the next request asks the keeper again
+                raise refused  # the next request reads the state again
             found = None
         if found is None:
             found = self._share_partition[key] = SharePartition(
@@ -163,7 +162,7 @@ class SharePartitionManager:
         return found
 
     def forget(self, asked: UnloadPartitionRequest) -> None:
-        """Load the progress of a group again when the next worker asks, because it was removed or began anew.
+        """Unload a share partition whose state was deleted or reset. The next request loads it again.
 
         Raises ApiError if another broker has replaced this leader, and may have loaded it too.
         """
@@ -182,10 +181,10 @@ class SharePartitionManager:
             return self._totals.get((topic, group), Counter())
         return self._totals.setdefault((topic, group), Counter())
 
-    # --- settling and taking -----------------------------------------------------------------------------------------
+    # --- acknowledgement and acquisition ------------------------------------------------------------------------------
 
     async def settle(self, acknowledgements: Sequence[AcknowledgementBatch]) -> tuple[ErrorCode, ...]:
-        """Carry out what a worker says of its jobs. The result for each is returned when it is committed."""
+        """Apply acknowledgements, and return the result of each once it is committed."""
         results, touched = await self._decide(acknowledgements)
         return confirmed(acknowledgements, results, await committed(touched))
 
@@ -195,7 +194,7 @@ class SharePartitionManager:
             self._tasks.begin(self.release(keys, member), f"release-jobs-{member}")
 
     async def release(self, keys: Iterable[SharePartitionKey], member: str) -> None:
-        """Give up the jobs that a member still has, because it leaves. This counts as an attempt."""
+        """Release the jobs that a member still has, because it leaves. This counts as an attempt."""
         await self._settle_all(keys, member, AcknowledgeType.RETRY, "its worker has left")
 
     async def renew(self, keys: Iterable[SharePartitionKey], member: str) -> None:
@@ -240,9 +239,9 @@ class SharePartitionManager:
     async def acquire(
         self, fetch: ShareFetch, acknowledgements: Sequence[AcknowledgementBatch] = ()
     ) -> ShareFetchResult:
-        """Settle jobs, and return others whose taking is committed. If the caller is cancelled, they are given back.
+        """Apply acknowledgements, and return new jobs once their acquisition is committed.
 
-        An order that brings words about jobs does not wait.
+        If the caller is cancelled, the jobs are given back. A fetch that carries acknowledgements does not wait.
         """
         results, touched = await self._decide(acknowledgements)
         found, refused = self._find(fetch.keys)
@@ -298,14 +297,14 @@ class SharePartitionManager:
         return waiting
 
     def stop_waiting(self, wait_id: int) -> None:
-        """End the wait of a request, which is answered with what it has."""
+        """End the wait of a request, which completes with what it has."""
         if (waiting := self._waiting.get(wait_id)) is not None:
             waiting.end()
 
     # --- lifecycle ---------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Forget the jobs of partitions that nobody asks for, or that other brokers lead, until cancelled."""
+        """Unload share partitions that are idle, or that other brokers lead, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_S)
             for key, share_partition in list(self._share_partition.items()):
@@ -320,19 +319,19 @@ class SharePartitionManager:
             share_partition.configs_changed()
 
     def finish(self) -> None:
-        """Answer all waiting requests, because the node stops."""
+        """Complete all waiting requests, because the node stops."""
         self._finishing = True
         for waiting in list(self._waiting.values()):
             waiting.end()
 
     async def stop(self) -> None:
-        """End everything."""
+        """Close all share partitions, and stop their tasks."""
         for share_partition in self._share_partition.values():
             share_partition.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this node is stopping"))
         await self._tasks.stop()
 
     def all(self) -> list[SharePartition]:
-        """Return the jobs of all partitions that are loaded here."""
+        """Return all share partitions that are loaded here."""
         return [
             share_partition
             for share_partition in self._share_partition.values()

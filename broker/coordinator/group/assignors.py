@@ -1,6 +1,6 @@
 """The assignors that run on the group coordinator (KIP-848). They are deterministic and do no I/O.
 
-``subscriptions`` has the topics of each member, ``counts`` the partitions of each topic, and ``current`` the present
+``subscriptions`` has the topics of each member, ``counts`` the partitions of each topic, and ``current`` the current
 target assignment.
 """
 
@@ -43,9 +43,9 @@ def uniform(
 
 
 class _Loads:
-    """The number of partitions of each member, and the member with the fewest among a topic's readers.
+    """The number of partitions of each member, and the member with the fewest among a topic's subscribers.
 
-    Each set of readers has a heap. Outdated entries are skipped when they reach the top.
+    Each set of subscribers has a heap. Outdated entries are skipped when they reach the top.
     """
 
     def __init__(self, owned: dict[str, set[TopicIdPartition]], readers: Mapping[TopicId, list[str]]) -> None:
@@ -61,7 +61,7 @@ class _Loads:
                     self._of_member[member].append(heap)
 
     def least(self, topic_id: TopicId) -> str:
-        """Return the reader of this topic that has the fewest partitions."""
+        """Return the subscriber of this topic that has the fewest partitions."""
         heap = self._heaps[self._of_topic[topic_id]]
         while heap[0][0] != len(self.owned[heap[0][1]]):
             heapq.heappop(heap)

@@ -25,13 +25,11 @@ from ..state_machine import ResponseHandle, Timers
 from .classic_state import ClassicGroup, ClassicGroupState, ClassicMember
 from .decision import GroupLimits, GroupReply, GroupResult
 
-# --- classic rebalance ------------------------------------------------------------------------------------------------
-# Rebalances of classic groups: from the first join to a new generation. No I/O.
-
 GroupTimerKey = tuple[str, str, str]
-"""Purpose, group id, and member id or "" (of a timeout)"""
+"""The key of a timeout: its kind, the group id, and the member id or ""."""
 SESSION, JOIN, SYNC, PENDING, REVOKE = "session", "join", "sync", "pending", "revoke"
-"""Purposes of timeouts. With REVOKE, a member must give up revoked partitions, or join again if it was asked to."""
+"""Kinds of timeouts. With REVOKE, a member must give up revoked partitions, or rejoin if the coordinator requires it.
+"""
 REBALANCE_MS_MAX = 3_600_000
 """Limit of the time that a rebalance waits for its members."""
 
@@ -52,7 +50,7 @@ def rebalance_ms(request: JoinGroupRequest) -> int:
 
 
 class ClassicRebalancer:
-    """Moves classic groups through the states of a rebalance.
+    """The state machine of classic groups: handles the requests and timeouts of their members.
 
     Times are monotonic seconds, unless their name ends with ``ms``.
     """
@@ -62,10 +60,10 @@ class ClassicRebalancer:
         self._timers = timers
         self.rebalances = 0  # number of generations that have begun
 
-    # --- a rebalance -------------------------------------------------------------------------------------------------
+    # --- rebalance ----------------------------------------------------------------------------------------------------
 
     def _rebalance(self, group: ClassicGroup, now_s: float, now_ms: int, out: GroupResult) -> None:
-        """Start a rebalance, or continue the present one."""
+        """Start a rebalance, or continue the current one."""
         key = (JOIN, group.group_id, "")
         if group.state is ClassicGroupState.PREPARING:
             if group.initial_end_s is not None:  # wait a little for the next member, but not for ever
@@ -96,7 +94,7 @@ class ClassicRebalancer:
             self._complete(group, now_s, now_ms, out)
 
     def _complete(self, group: ClassicGroup, now_s: float, now_ms: int, out: GroupResult) -> None:
-        """End the time to join, and start the new generation."""
+        """End the join phase, and start the new generation."""
         group.initial_end_s = None
         for member in list(group.members.values()):
             if member.joining is None and member.instance_id is None:
@@ -184,7 +182,7 @@ class ClassicRebalancer:
 
     @staticmethod
     def _dismiss(member: ClassicMember, error: ErrorCode, out: GroupResult) -> None:
-        """Answer the member's waiting requests with ``error``."""
+        """Fail the member's pending requests with ``error``."""
         if member.joining is not None:
             out.replies.append((member.joining, JoinGroupResponse(error)))
         if member.syncing is not None:
@@ -196,7 +194,7 @@ class ClassicRebalancer:
 
 
 class ClassicProtocol(ClassicRebalancer):
-    """Answers the requests of classic members, and handles their timeouts."""
+    """Handles the requests of classic members, and handles their timeouts."""
 
     # --- join --------------------------------------------------------------------------------------------------------
 
@@ -384,7 +382,7 @@ class ClassicProtocol(ClassicRebalancer):
     def _settle(self, group: ClassicGroup, now_s: float) -> list[GroupReply]:
         """Send the assignment, which has been written, to all members that wait for it.
 
-        The others have the rest of the rebalance timeout to ask for it. After that they lose their partitions.
+        The others have the rest of the rebalance timeout to request it. After that they lose their partitions.
         """
         replies: list[GroupReply] = []
         for member in group.members.values():
@@ -487,11 +485,9 @@ class ClassicProtocol(ClassicRebalancer):
             assert not out.replies, "and nobody waits for it"
 
     def dissolve(self, group: ClassicGroup) -> list[GroupReply]:
-        """Stop all waiting requests, because the group continues with the consumer protocol.
+        """Fail all pending requests, because the group is upgraded to the consumer protocol.
 
-        Their members must join again.
-
-        The sessions of the members belong to the new group.
+        Their members must rejoin. The members' sessions pass to the new group.
         """
         replies: list[GroupReply] = []
         for kind in (JOIN, SYNC):
@@ -504,7 +500,7 @@ class ClassicProtocol(ClassicRebalancer):
             member.joining = member.syncing = None
         return replies
 
-    # --- members -----------------------------------------------------------------------------------------------------
+    # --- offset commits -----------------------------------------------------------------------------------------------
 
     def check_commit(
         self,
@@ -516,7 +512,7 @@ class ClassicProtocol(ClassicRebalancer):
         *,
         in_transaction: bool = False,
     ) -> None:
-        """Raise ApiError unless a commit belongs to the group's present generation.
+        """Raise ApiError unless a commit belongs to the group's current generation.
 
         A transaction may commit before the generation has an assignment.
         """

@@ -89,7 +89,7 @@ class ClassicGroup:
         self.state = state
 
     def replay(self, value: ClassicGroupValue) -> None:
-        """Take the state in the record, after a failover or when the record has just been written."""
+        """Restore the state from the record, after a failover or when the record has just been written."""
         self.protocol_type, self.generation = value.protocol_type, value.generation
         self.protocol, self.leader, self.empty_since_ms = value.protocol, value.leader, value.timestamp_ms
         self.members = {member.member_id: self._member(member, value.protocol) for member in value.members}
@@ -131,7 +131,7 @@ class ClassicGroup:
         return GroupRecord(GroupKey(GROUP, self.group_id), value)
 
     def read_topics(self) -> set[str] | None:
-        """Return the topics to which the members subscribe, or None if they are unknown at the moment."""
+        """Return the topics to which the members subscribe, or None if they are unknown now."""
         if self.protocol_type != CONSUMERS or self.state is not ClassicGroupState.STABLE:
             return None
         try:

@@ -45,8 +45,7 @@ from .records import (
     by_topic,
 )
 
-# --- consumer target --------------------------------------------------------------------------------------------------
-# Computes the target assignment of a consumer group (KIP-848), and the records for it. No I/O.
+# --- target assignment ------------------------------------------------------------------------------------------------
 
 
 class ConsumerGroupDecision(DecisionBuilder[ConsumerGroupState]):
@@ -95,11 +94,7 @@ def look_up(names: set[str], find_topic: FindTopic) -> tuple[dict[TopicId, int],
     return {topic_id: count for _, topic_id, count in found}, int.from_bytes(digest, "big", signed=True)
 
 
-# --- reconcile --------------------------------------------------------------------------------------------------------
-# The next step of a member towards its target assignment (KIP-848; Kafka's CurrentAssignmentBuilder). No I/O.
-#
-# First the member must give up partitions. It keeps its epoch until it confirms that. Then it gets the new epoch and
-# the partitions that are free. Those that others still own follow with a later heartbeat.
+# --- reconciliation (Kafka's CurrentAssignmentBuilder) ----------------------------------------------------------------
 
 
 def reconcile(group: ConsumerGroupState, member_id: str, owned: AssignedPartitions | None) -> CurrentValue:
@@ -133,7 +128,7 @@ def _given(
     return CurrentValue(epoch, previous, state, kept | free)
 
 
-# --- consumer group ---------------------------------------------------------------------------------------------------
+# --- heartbeats and group state ---------------------------------------------------------------------------------------
 
 
 def heartbeat(
@@ -144,7 +139,7 @@ def heartbeat(
     limits: GroupLimits,
     topics_changed: bool = True,
 ) -> tuple[list[GroupRecord], ConsumerGroupHeartbeatResponse]:
-    """Decide on the heartbeat of a new or present member. Raises ApiError.
+    """Decide on the heartbeat of a new or existing member. Raises ApiError.
 
     ``member_id`` is the request's, or a new one. ``topics_changed`` is true if topics may have changed since the last
     heartbeat.
@@ -226,7 +221,7 @@ def forget(group: ConsumerGroupState) -> list[GroupRecord]:
 
 
 def check_epoch(group: ConsumerGroupState, member_id: str, epoch: int | None, instance_id: str | None = None) -> None:
-    """Raise ApiError unless a commit or fetch of offsets comes from a member with the present epoch."""
+    """Raise ApiError unless a commit or fetch of offsets comes from a member with the current epoch."""
     if instance_id is not None and group.instances.get(instance_id, member_id) != member_id:
         raise ApiError(ErrorCode.FENCED_INSTANCE_ID, f"another member uses the instance id {instance_id}")
     member = group.members.get(member_id)
@@ -290,7 +285,7 @@ def _admit(
     owned: AssignedPartitions | None,
     limits: GroupLimits,
 ) -> SubscribedTopics | None:
-    """Add a new member or check the epoch of a present one. Returns its previous subscription, or None."""
+    """Add a new member or check the epoch of an existing one. Returns its previous subscription, or None."""
     group = decision.group
     joins = request.member_epoch == JOIN_EPOCH
     other = None if request.instance_id is None else group.instances.get(request.instance_id)
@@ -338,7 +333,7 @@ def _come_back(decision: ConsumerGroupDecision, member_id: str) -> None:
 
 
 def _returned(away: ConsumerGroupMember) -> CurrentValue:
-    """Return the assignment of a static member that is back. It joins anew, and need not revoke anything."""
+    """Return the assignment of a static member that is back. It rejoins, and need not revoke anything."""
     return CurrentValue(JOIN_EPOCH, JOIN_EPOCH, NOTHING.state, away.held)
 
 

@@ -45,11 +45,10 @@ from .streams.state import StreamsGroupState
 log = structlog.get_logger(__name__)
 
 
-# --- hosted -----------------------------------------------------------------------------------------------------------
-# The groups of one partition of `__consumer_offsets` on the broker that leads it.
+# --- coordinator context ----------------------------------------------------------------------------------------------
 
 STABLE_S = 0.5
-"""How long a request for stable offsets waits for transactions to end. Kafka's clients ask again after fixed pauses."""
+"""How long a request for stable offsets waits for transactions to end. Kafka's clients retry after fixed pauses."""
 
 
 class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRecord, OneGroupRequest, GroupResponse]):
@@ -94,7 +93,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
         self._changed = asyncio.Event()
 
     async def until_stable(self, request: OffsetFetchRequest) -> None:
-        """Wait a moment if the request wants stable offsets, and a transaction may still change one of them."""
+        """Wait briefly if the request wants stable offsets, and a transaction may still change one of them."""
         with suppress(TimeoutError):
             async with asyncio.timeout(STABLE_S):
                 while self.leads and must_wait(self.state.offsets, request):
@@ -184,20 +183,19 @@ def _decode_batch(batch: RecordBatch) -> Iterator[tuple[GroupRecord, int]]:
             yield (parsed if producer is None else replace(parsed, producer=producer)), record.timestamp_ms
 
 
-# --- upkeep -----------------------------------------------------------------------------------------------------------
-# Stores and removes the progress of share groups, as the groups' records say.
+# --- initialization of share state ------------------------------------------------------------------------------------
 
 AT_ONCE = 1_000
-"""The most partitions whose progress is stored or removed at a time."""
+"""The most partitions whose share state is initialized or deleted at a time."""
 PAUSE_S = 0.5
 """Pause after a failure."""
 
 
 class ShareStateInitializer:
-    """Does what the records of share groups say, and repeats it until it is done.
+    """Initializes and deletes share state as the records of share groups require, and retries until it succeeds.
 
-    A further coordinator of the group continues after a crash. It begins with records that are committed, so that no
-    group loses progress because of a decision that is lost itself.
+    After a crash, the group's next coordinator resumes. It acts only on committed records, so that no group loses state
+    because of a decision that is itself lost.
     """
 
     def __init__(self, states: Persister) -> None:
@@ -245,7 +243,7 @@ class ShareStateInitializer:
             await asyncio.sleep(PAUSE_S)
 
     async def _carry_out(self, group_id: str, work: StateChanges) -> StateChanges:
-        """Return what is done for certain. Raises ApiError if that is nothing."""
+        """Apply the changes, and return those that certainly succeeded. Raises ApiError if none did."""
         makings = [self._make(group_id, each) for each in work.make]
         removals = [
             self.states.delete(SharePartitionKey(group_id, *partition), epoch) for partition, epoch in work.remove
@@ -267,9 +265,9 @@ class ShareStateInitializer:
 
 
 async def _left(shard: GroupCoordinatorContext, group_id: str, done: StateChanges) -> StateChanges:
-    """Note what is done, and return what committed records still demand. Raises ApiError.
+    """Record the completed changes, and return those that committed records still require. Raises ApiError.
 
-    Nothing is left for this broker if it is not the coordinator any more.
+    Nothing is left for this broker if it is no longer the coordinator.
     """
     left: list[StateChanges] = []
 
@@ -302,7 +300,7 @@ def why_illegal_id(group_id: str, *, may_be_empty: bool = False) -> str | None:
 class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
     """Coordinates the groups of this broker.
 
-    ``create_topic`` is explained at ``CoordinatorRuntime``. ``share_states`` stores the progress of share groups.
+    ``create_topic`` is explained at ``CoordinatorRuntime``. ``share_states`` stores the share state of share groups.
     """
 
     topic_name = INTERNAL_TOPIC
@@ -360,7 +358,9 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         return GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
 
     def look(self) -> None:
-        """See CoordinatorRuntime.look. Also continues what share groups have begun, perhaps with another coordinator."""
+        """Load and unload shards, and resume the pending state changes of share groups, also those of an earlier
+        coordinator.
+        """
         super().look()
         for shard in self._shards.values():
             for group_id in list(shard.state.unsettled) if shard.loaded else ():
@@ -418,8 +418,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         )
 
 
-# --- progress ---------------------------------------------------------------------------------------------------------
-# The figures of the groups that a broker coordinates, for its metrics. No I/O.
+# --- committed offsets and assignments, for the metrics ---------------------------------------------------------------
 
 
 class GroupProgress(NamedTuple):

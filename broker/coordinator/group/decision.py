@@ -1,4 +1,4 @@
-"""The result of a decision about a group: records for the log, and answers to send once they are committed. No I/O."""
+"""Types that all group protocols share: results, limits, group configs and error responses. No I/O."""
 
 from collections.abc import Callable, Mapping
 from typing import Generic, NamedTuple, Protocol, TypeVar
@@ -74,7 +74,7 @@ class AssignmentEpochs(Protocol):
 
     @property
     def epoch(self) -> int:
-        """The present epoch of the member."""
+        """The current epoch of the member."""
 
     @property
     def previous_epoch(self) -> int:
@@ -82,7 +82,7 @@ class AssignmentEpochs(Protocol):
 
 
 def check_own_epoch(current: AssignmentEpochs, epoch: int, *, owns_only_its_own: bool) -> None:
-    """Raise ApiError unless a member sends its present epoch, or may continue with the one before.
+    """Raise ApiError unless a member sends its current epoch, or may continue with the one before.
 
     It may do so if it has lost the response with its new epoch, and owns nothing that is not assigned to it any more.
     """
@@ -165,7 +165,6 @@ class GroupLimits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 # --- group configs ----------------------------------------------------------------------------------------------------
-# Configs of single groups: their effect, and their description. No I/O.
 
 _LIMITS = {
     "consumer.heartbeat.interval.ms": "consumer_heartbeat_s",
@@ -178,7 +177,7 @@ _LIMITS = {
     "streams.num.standby.replicas": "streams_standbys",
     "streams.session.timeout.ms": "streams_session_s",
 }
-"""The configs that concern members. ``queue.limits`` has those of the records that a share group's workers have."""
+"""The configs that concern members. ``broker.share.limits`` has those that concern a share group's records."""
 
 
 def limits_with(limits: GroupLimits, configs: Mapping[str, str]) -> GroupLimits:
@@ -209,8 +208,7 @@ def describe_configs(own: Mapping[str, str], settings: Settings, level: int) -> 
     )
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------------
-# Creates the error responses of all group requests. No I/O.
+# --- error responses --------------------------------------------------------------------------------------------------
 
 DirectRequest = (
     JoinGroupRequest
@@ -223,7 +221,7 @@ DirectRequest = (
     | OffsetFetchRequest
     | OffsetDeleteRequest
 )
-"""A request that the group's records answer."""
+"""A request that needs only the group's records."""
 ShareRequest = (
     ShareGroupHeartbeatRequest
     | OpenQueueRequest
@@ -231,9 +229,9 @@ ShareRequest = (
     | AlterShareOffsetsRequest
     | DeleteShareOffsetsRequest
 )
-"""A request to a share group, which may have to wait for the group's progress."""
+"""A request to a share group, which may have to wait for the share coordinator."""
 OneGroupRequest = DirectRequest | ShareRequest
-"""A request to one group, which only its coordinator can answer."""
+"""A request to one group, which only its coordinator can handle."""
 
 
 def refusal(request: OneGroupRequest, error: ErrorCode, message: str) -> GroupResponse:
@@ -284,8 +282,7 @@ def coordinator_error(error: ErrorCode) -> ErrorCode:
     return _APPEND_ERRORS.get(error, ErrorCode.COORDINATOR_NOT_AVAILABLE)
 
 
-# --- internal topic ---------------------------------------------------------------------------------------------------
-# The internal topic `__consumer_offsets`.
+# --- the internal topic `__consumer_offsets` --------------------------------------------------------------------------
 
 INTERNAL_TOPIC = "__consumer_offsets"
 

@@ -52,7 +52,7 @@ class GroupTable:
         self.offsets = OffsetMetadataManager()
         self.configs_of: Callable[[str], Mapping[str, str]] = lambda group_id: {}  # a group's own configs
         self.count_all: Callable[[], tuple[int, int]] = self._count  # counts the groups of all shards of the broker
-        self.unsettled: set[str] = set()  # share groups whose progress must still be stored or removed
+        self.unsettled: set[str] = set()  # share groups whose share state must still be initialized or deleted
         self.seen_topics: dict[str, int] = {}  # version of the topics for which each group's target was computed
 
     def limits_of(self, group_id: str) -> GroupLimits:
@@ -142,7 +142,7 @@ class GroupTable:
 
         These are offsets of deleted topics, and old offsets of topics that no member reads. The group itself expires
         when it has neither members nor offsets. While a transaction may still commit some, nothing expires. A share
-        group keeps its progress in all topics that exist.
+        group keeps its share state in all topics that exist.
         """
         group, held = self.groups.get(group_id), self.offsets.of(group_id)
         if isinstance(group, ShareGroupState):
@@ -210,7 +210,7 @@ class GroupTable:
         return ListedGroup(group_id, group.protocol_type, str(group.state), CLASSIC, len(group.members))
 
 
-# --- matched topics ---------------------------------------------------------------------------------------------------
+# --- regex subscriptions ----------------------------------------------------------------------------------------------
 # A cache of the topics that match the regular expressions of subscriptions. No I/O.
 #
 # When topics change, only new names are matched. So a new topic costs one match for each pattern, not one for every

@@ -210,16 +210,16 @@ def assignment_bytes(partitions: AssignedPartitions, names: Mapping[TopicId, str
     return encode_assignment(named)
 
 
-# --- mixed ------------------------------------------------------------------------------------------------------------
-# Members of a consumer group that use the classic protocol, during an online migration (KIP-848). No I/O.
+# --- mixed groups -----------------------------------------------------------------------------------------------------
+# Members of a consumer group that use the classic protocol, during an online migration (KIP-848).
 #
-# The coordinator computes their assignment, as for the other members. A heartbeat tells the member to join again, the
-# join says which partitions it still owns, and the sync returns its new assignment. So a member's generation is its
-# member epoch. None of these members becomes a leader.
+# The coordinator computes their assignment, as for the other members. A heartbeat response makes the member rejoin,
+# JoinGroup reports the partitions that it still owns, and SyncGroup returns its new assignment. So a member's
+# generation is its member epoch. None of these members becomes a leader.
 
 
 class MixedProtocol:
-    """Answers the requests of such members.
+    """Handles the requests of classic members in a consumer group.
 
     ``pending`` has, by group, ids given to members that have not joined (KIP-394).
     """
@@ -241,7 +241,7 @@ class MixedProtocol:
         topics_changed: bool,
         now_s: float,
     ) -> GroupResult:
-        """Decide on a JoinGroup request. It is answered at once, without waiting for others. Raises ApiError."""
+        """Decide on a JoinGroup request. The response is sent at once, without waiting for others. Raises ApiError."""
         subscription = self._check_join(group, request)
         instance_id = request.group_instance_id
         if not request.member_id and instance_id is None and request.needs_member_id:
@@ -363,7 +363,7 @@ class MixedProtocol:
     ) -> GroupResult:
         """Decide on a heartbeat. Raises ApiError.
 
-        The answer is REBALANCE_IN_PROGRESS if the member's assignment can change. The member must then join again in
+        The response is REBALANCE_IN_PROGRESS if the member's assignment can change. The member must then join again in
         time.
         """
         member = require(group, request.member_id, request.group_instance_id)

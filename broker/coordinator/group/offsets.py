@@ -16,8 +16,7 @@ from ottla.protocol.error_codes import ErrorCode
 from .decision import FindTopic
 from .records import CommittedOffset, GroupRecord, OffsetCommitKey
 
-# --- pending offsets --------------------------------------------------------------------------------------------------
-# Committed offsets that do not count yet, because their transactions are open. No I/O.
+# --- pending offsets of open transactions -----------------------------------------------------------------------------
 
 
 class PendingOffsets:
@@ -66,7 +65,7 @@ class PendingOffsets:
                 self.forget(group_id, where)
 
 
-# --- offsets ----------------------------------------------------------------------------------------------------------
+# --- committed offsets ------------------------------------------------------------------------------------------------
 
 
 class OffsetMetadataManager:

@@ -154,7 +154,7 @@ waits for partitions that others must give up."""
 
 
 class CurrentValue(_Struct, frozen=True):
-    """The present assignment of a member.
+    """The current assignment of a member.
 
     ``revoking`` has partitions that it owns until it confirms their revocation.
     """
@@ -198,9 +198,6 @@ def by_topic(partitions: AssignedPartitions) -> dict[TopicId, list[int]]:
         topics.setdefault(topic_id, []).append(number)
     return topics
 
-
-# --- record codec -----------------------------------------------------------------------------------------------------
-# Encodes and decodes the records of `__consumer_offsets`, in Kafka's format. No I/O.
 
 # --- encoding --------------------------------------------------------------------------------------------------------
 
@@ -279,7 +276,7 @@ def _member(value: MemberValue) -> bytes:
 
 
 def _classic_metadata(value: ClassicMetadata) -> bytes:
-    """Encode a struct that may be null: the first byte says that it is present."""
+    """Encode a struct that may be null: the first byte marks it as not null."""
     protocols = compact_array(value.protocols, lambda each: compact(each[0]) + compact_octets(each[1]) + NO_TAGS)
     return i8(1) + i32(value.session_timeout_ms) + protocols + NO_TAGS
 

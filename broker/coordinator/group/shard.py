@@ -37,7 +37,7 @@ from .streams.protocol import StreamsProtocol, check_commit, check_fetch
 from .streams.state import StreamsGroupState
 
 DOWNGRADE = "downgrade"
-"""Purpose of a timeout: a consumer group whose members all use the classic protocol becomes a classic group."""
+"""Kind of a timeout: a consumer group whose members all use the classic protocol becomes a classic group."""
 CLASSIC_REQUESTS = JoinGroupRequest | SyncGroupRequest | HeartbeatRequest | LeaveGroupRequest
 
 
@@ -206,10 +206,11 @@ class GroupCoordinatorShard(GroupTable):
     def _watch_revocation(self, group: ConsumerGroupState, member_id: str, now_s: float, *, anew: bool = False) -> None:
         """Start or cancel the time limit for giving up partitions.
 
-        ``anew`` restarts it, because other partitions are revoked.
+        ``restart`` restarts it, because other partitions are revoked.
         """
         key, member = (REVOKE, group.group_id, member_id), group.members[member_id]
-        if member.current.state != UNREVOKED or member.classic:  # its heartbeat's answer says so first
+        # a classic member first learns of it from a heartbeat response
+        if member.current.state != UNREVOKED or member.classic:
             self.timers.cancel(key)
         elif anew or key not in self.timers:
             self.timers.set(key, now_s + member.subscription.rebalance_timeout_ms / 1000)
@@ -234,7 +235,7 @@ class GroupCoordinatorShard(GroupTable):
     def _replace(self, group: AnyGroup, *, joins: bool, kind: str) -> list[GroupRecord]:
         """Return the records that end a group without members, so that one of another type can have its name.
 
-        The committed offsets stay. Raises ApiError if it has members, or is a share group, which has progress.
+        The committed offsets stay. Raises ApiError if it has members, or is a share group, which has share state.
         """
         if group.members or not joins or isinstance(group, ShareGroupState):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"{group.group_id} is not a {kind} group")
@@ -360,7 +361,7 @@ class GroupCoordinatorShard(GroupTable):
         kind, group_id, member_id = key
         group = self.groups.get(group_id)
         if key in self.timers:
-            return GroupResult()  # a timeout at the same moment has set it again
+            return GroupResult()  # another timeout that expired at the same time has set it again
         if isinstance(group, ClassicGroup):
             outcome = self.classic.expire(group, key, now_s, now_ms)
             if not (group.members or group.pending or group.generation):

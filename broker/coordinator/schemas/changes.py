@@ -1,4 +1,4 @@
-"""Decides how requests change the subjects of the registry. No I/O."""
+"""Decides how requests change the registry's subjects, settings and modes. No I/O."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
@@ -47,7 +47,7 @@ class CheckedSchema(NamedTuple):
 
 
 class RequestedVersion(NamedTuple):
-    """The id and the number that a registration asks for."""
+    """The id and the number that a registration requests."""
 
     id: int | None = None
     version: int | None = None
@@ -63,7 +63,7 @@ def find(table: SchemaTable, subject: str, schema: CheckedSchema, *, deleted: bo
 
 
 def look_up(table: SchemaTable, subject: str, found: CompressedVersion | None, *, deleted: bool) -> RegistryResult:
-    """Answer with the version that has a schema. Raises RegistryError if there is none."""
+    """Return the version that has a schema. Raises RegistryError if there is none."""
     existing(table, subject, deleted=deleted)
     if found is None:
         raise RegistryError(40403, f"{subject[:200]} has no version with this schema")
@@ -71,7 +71,10 @@ def look_up(table: SchemaTable, subject: str, found: CompressedVersion | None, *
 
 
 def merged(table: SchemaTable, subject: str, schema: CheckedSchema) -> CheckedSchema:
-    """Return the schema with what the settings add to it. Without its own, it has those of the version before."""
+    """Return the schema with the metadata and rules that the settings add.
+
+    Without its own, it inherits those of the previous version.
+    """
     config = table.config(subject)
     metadata, rules = schema.metadata, schema.rule_set
     for before in table.versions(subject)[-1:]:
@@ -157,7 +160,7 @@ def _version(table: SchemaTable, subject: str, schema: CheckedSchema, number: in
 
 
 def explained(subject: str, level: str, found: Iterable[CompatibilityResult]) -> str:
-    """Say what a new schema would break, and what helps."""
+    """Explain a new schema's incompatibilities, and how to resolve them."""
     lines = []
     for verdict in found:
         begin = (
@@ -176,7 +179,7 @@ def explained(subject: str, level: str, found: Iterable[CompatibilityResult]) ->
 def delete(
     table: SchemaTable, subject: str, found: Sequence[CompressedVersion], for_good: bool, *, whole: bool
 ) -> RegistryResult:
-    """Delete versions softly, or for good those that are deleted softly. ``whole`` is a whole subject.
+    """Soft-delete versions, or permanently delete soft-deleted ones. ``whole`` is a whole subject.
 
     Raises RegistryError.
     """
@@ -213,15 +216,14 @@ def _settings(table: SchemaTable, subject: str) -> list[RegistryRecord]:
     return [RegistryRecord(kind, subject) for kind, value in owned.items() if value is not None]
 
 
-# --- settings ---------------------------------------------------------------------------------------------------------
-# Decides about the settings and modes of subjects, of contexts and of the whole registry. No I/O.
+# --- settings and modes -----------------------------------------------------------------------------------------------
 
 MODES = ("READWRITE", "READONLY", "IMPORT")
 POLICIES = ("STRICT", "LENIENT")
 
 
 def config(table: SchemaTable, method: str, subject: str, asked: RegistryRequest) -> RegistryResult:
-    """Answer a request about settings. Without a subject, they are those of the whole registry. Raises RegistryError."""
+    """Handle a request about settings. Without a subject, they are those of the whole registry. Raises RegistryError."""
     own = table.own_config(subject)
     if method == "PUT":
         _check_writable(table, subject)
@@ -298,7 +300,7 @@ class _NewMode(msgspec.Struct):
 
 
 def mode(table: SchemaTable, method: str, subject: str, asked: RegistryRequest) -> RegistryResult:
-    """Answer a request about the mode of the same. Raises RegistryError."""
+    """Handle a request about the mode of a subject, a context or the registry. Raises RegistryError."""
     own = table.own_mode(subject)
     if method == "PUT":
         new = _one_of(body_of(asked, _NewMode, 42204).mode, MODES, 42204, "mode")
@@ -335,12 +337,11 @@ def delete_context(table: SchemaTable, name: str) -> RegistryResult:
     return RegistryResult(None, [RegistryRecord(kind, scope) for kind, value in kinds.items() if value is not None])
 
 
-# --- decisions --------------------------------------------------------------------------------------------------------
-# Answers requests that have no schema in their body. No I/O.
+# --- requests without a schema ----------------------------------------------------------------------------------------
 
 
 def handle(table: SchemaTable, asked: RegistryRequest) -> RegistryResult:
-    """Answer a request. Raises RegistryError."""
+    """Handle a request. Raises RegistryError."""
     if (found := read(table, asked)) is not None:
         return found
     for_good = asked.flag("permanent")

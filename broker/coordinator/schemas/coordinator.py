@@ -33,7 +33,7 @@ COMMIT_TIMEOUT_S = 5.0
 PREPARE_S = 7.0
 """The limit for all jobs of a request, including their wait for a thread. Other nodes wait a second longer."""
 CONFIRM_S = 5.0
-"""A leader that the quorum does not answer for so long may be deposed, and refuses requests."""
+"""A leader that gets no response from the quorum for this long may be deposed, and refuses requests."""
 UNAVAILABLE, TIMED_OUT = 50004, 50002
 
 ForwardToLeader = Callable[[BrokerId, SchemasRequest], Awaitable[SchemasResponse | None]]
@@ -62,13 +62,13 @@ class SchemaCoordinatorContext(CoordinatorContext[SchemaTable, RegistryRecord, S
 
 
 def refused(refusal: RegistryError) -> SchemasResponse:
-    """Return the answer with an error."""
+    """Return the response with an error."""
     found = {"error_code": refusal.code, "message": str(refusal), "hint": refusal.hint}
     return SchemasResponse(refusal.status, msgspec.json.encode(found))
 
 
 class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
-    """Answers requests to the registry. ``pass_on`` sends one to the node that leads it.
+    """Handles requests to the registry. ``pass_on`` sends one to the node that leads it.
 
     ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError.
     """
@@ -92,7 +92,7 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
         return SchemaCoordinatorContext(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)
 
     async def handle(self, request: SchemasRequest) -> SchemasResponse:
-        """Answer a request, or let the leader of the registry do so. Raises ApiError."""
+        """Handle a request, or forward it to the registry's leader. Raises ApiError."""
         validate_only = isinstance(request, ValidateSchemasRequest)
         if (
             validate_only and level_to_use(self._manager.image) < SCHEMA_DRY_RUN_LEVEL

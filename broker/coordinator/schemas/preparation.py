@@ -46,7 +46,8 @@ class Preparation:
             case "POST", "subjects", subject, "versions":
                 given = given_in(asked)
                 decide = await self._register(table, subject, asked, given)
-                # Python's serializer keeps the text of this answer, and can only read the descriptor that it has sent.
+                # Python's serializer keeps the text of this response, and can only read the descriptor that it has
+                # sent.
                 is_protobuf = (given.schema_type or "").upper() == "PROTOBUF"
                 return (lambda table: _with_text(decide(table), given.schema)) if is_protobuf else decide
             case "POST", "compatibility", "subjects", subject, "versions", *rest if len(rest) < 2:
@@ -127,7 +128,7 @@ class Preparation:
         known, level_2 = RegisteredSchema(kind, SchemaText(given.schema, others)), self._level() < LENIENT_SCHEMAS_LEVEL
         stored = await self._do(Normalize(known, normalize, strict, level_2), StoredSchema)
         more = metadata_in(given.metadata), rules_in(given.rule_set)
-        if normalize and kind == "AVRO" and not level_2:  # a schema that was normalized at level 2 keeps its id
+        if normalize and kind == "AVRO" and not level_2:  # a schema that was normalized at feature level 2 keeps its id
             old = await self._do(Normalize(known, normalize, strict, level_2=True), StoredSchema)
             if context_of(subject) in table.ids_of(identity(digest(kind, old.identity, references), *more)):
                 stored = old
@@ -144,7 +145,7 @@ class Preparation:
         *,
         deleted: bool,
     ) -> CompressedVersion | None:
-        """Return the newest version that has this schema, perhaps in other words."""
+        """Return the newest version that has this schema, perhaps written differently."""
         found = changes.find(table, subject, schema, deleted=deleted)
         if found is not None or schema.has_more:
             return found

@@ -1,4 +1,4 @@
-"""Answers requests that only read the registry. No I/O."""
+"""Handles requests that only read the registry. No I/O."""
 
 import base64
 import uuid
@@ -18,9 +18,9 @@ LISTED_MAX = 1_000
 
 
 class RegistryResult(NamedTuple):
-    """A document, and the records that make it true. None is an answer without a document.
+    """A document, and the records that make it true. None is a response without a document.
 
-    ``shown`` is the version whose text is in the document: clients may ask for another form of the text.
+    ``shown`` is the version whose text is in the document: clients may request another format of the text.
     """
 
     document: Any
@@ -29,7 +29,7 @@ class RegistryResult(NamedTuple):
 
 
 def read(table: SchemaTable, asked: RegistryRequest) -> RegistryResult | None:
-    """Answer a request about schemas, or return None if it is none of these. Raises RegistryError."""
+    """Handle a request about schemas, or return None if it is none of these. Raises RegistryError."""
     deleted = asked.flag("deleted")
     match asked.method, *asked.path:
         case "GET", "subjects":
@@ -66,7 +66,7 @@ def read(table: SchemaTable, asked: RegistryRequest) -> RegistryResult | None:
 
 
 def _owners(table: SchemaTable, asked: RegistryRequest) -> RegistryResult | None:
-    """List the owners of the schema that a request asks for. Raises RegistryError."""
+    """List the owners of the schema that a request names. Raises RegistryError."""
     match asked.path:
         case "subjects", subject, "versions", number:
             deleted = asked.flag("deleted") or version_number(number) is not None

@@ -9,8 +9,7 @@ import msgspec
 
 from ottla.protocol.primitives import Malformed
 
-# --- refusals ---------------------------------------------------------------------------------------------------------
-# The errors that clients of the registry know.
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 class RegistryError(Exception):
@@ -28,7 +27,7 @@ class RegistryError(Exception):
 
 
 # --- rules ------------------------------------------------------------------------------------------------------------
-# Metadata and rules of schemas. The registry merges and returns them, and clients carry them out.
+# Metadata and rules of schemas. The registry merges and returns them, and clients execute them.
 
 KINDS = ("TRANSFORM", "CONDITION")
 MODES_OF_READING = ("UPGRADE", "DOWNGRADE", "UPDOWN")
@@ -36,7 +35,7 @@ MODES = (*MODES_OF_READING, "WRITE", "READ", "WRITEREAD")
 
 
 class SchemaMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
-    """People's notes about a schema: tags of its fields, properties, and the names of the secret properties."""
+    """Annotations of a schema: tags of its fields, properties, and the names of the sensitive properties."""
 
     tags: dict[str, list[str]] | None = None
     properties: dict[str, str] | None = None
@@ -44,7 +43,7 @@ class SchemaMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class SchemaRule(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
-    """Something that clients do with each record."""
+    """A rule that clients execute for each record."""
 
     name: str = ""
     doc: str | None = None
@@ -60,7 +59,7 @@ class SchemaRule(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"
 
 
 class RuleSet(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
-    """The rules of a schema, by the moment when clients apply them."""
+    """The rules of a schema, by the phase in which clients apply them."""
 
     migration_rules: list[SchemaRule] | None = None
     domain_rules: list[SchemaRule] | None = None
@@ -175,14 +174,14 @@ class RegistryConfig(msgspec.Struct, frozen=True, kw_only=True, rename="camel", 
 
 
 class RegistryMode(msgspec.Struct, frozen=True):
-    """READWRITE, READONLY or IMPORT, for the same."""
+    """The mode of a subject, a context or the registry: READWRITE, READONLY or IMPORT."""
 
     subject: str
     mode: str
 
 
 class HighestIds(msgspec.Struct, frozen=True):
-    """The highest id that each context ever had. It stays when the schemas are deleted for good."""
+    """The highest id that each context ever had. It stays when the schemas are deleted permanently."""
 
     highest_ids: dict[str, int] = {}
 
@@ -206,7 +205,7 @@ class _Key(msgspec.Struct):
 
 
 def digest(schema_type: str, text: str, references: Sequence[SchemaReference]) -> str:
-    """Return what tells a schema without metadata and rules from others."""
+    """Return the digest that identifies a schema without metadata and rules."""
     found = hashlib.md5(text.encode(), usedforsecurity=False)
     for each in references:
         found.update(each.name.encode() + each.subject.encode() + each.version.to_bytes(4, "big"))
@@ -216,7 +215,7 @@ def digest(schema_type: str, text: str, references: Sequence[SchemaReference]) -
 
 
 def identity(md5: str, metadata: SchemaMetadata | None, rule_set: RuleSet | None) -> str:
-    """Return the same for a schema with metadata and rules."""
+    """Return the digest of a schema with its metadata and rules."""
     if metadata is None and rule_set is None:
         return md5
     more = msgspec.json.encode([metadata, rule_set], order="sorted")

@@ -26,7 +26,7 @@ class RegistryRequest(NamedTuple):
     validate_only: bool = False
 
     def flag(self, name: str) -> bool:
-        """Return whether a parameter says "true", in any letter case."""
+        """Return whether a parameter is "true", in any letter case."""
         return self.query.get(name, "").lower() == "true"
 
     def number(self, name: str, otherwise: int) -> int:
@@ -41,7 +41,7 @@ class RegistryRequest(NamedTuple):
 
 
 def asked_in(request: SchemasRequest) -> RegistryRequest:
-    """Return what a request asks for. A context before its path becomes a part of the subject's name."""
+    """Parse a request. A context before its path becomes a part of the subject's name."""
     context, path = split_path(request.path)
     query = dict(request.query)
     match path:

@@ -1,7 +1,7 @@
-"""Answers about ids of schemas, which every node keeps for a while: what an id means never changes.
+"""Every node's cache of responses about schema ids, whose meaning never changes.
 
-A thousand clients that start together thus do not all ask the node that leads the registry. "Not found" is not kept.
-A schema that was deleted for good through another node is still returned for a minute.
+So a thousand clients that start together do not all reach the registry's leader. "Not found" is not cached. A schema
+that was permanently deleted through another node is still returned for a minute.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ CacheKey = tuple[tuple[str, ...], tuple[tuple[str, str], ...]]
 
 
 class ResponseCache:
-    """``now_s`` is the time of a clock that never goes back."""
+    """Cached responses by request. ``now_s`` is a monotonic clock."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
@@ -23,14 +23,14 @@ class ResponseCache:
         self._size = 0
 
     def get(self, request: SchemasRequest) -> SchemasResponse | None:
-        """Return the answer to a request, if it is known."""
+        """Return the response to a request, if it is known."""
         if request.method != "GET" or request.passed_on:
             return None
         until_s, response = self._responses.get(_key(request), (0.0, None))
         return response if until_s > self._now_s() else None
 
     def saw(self, request: SchemasRequest, response: SchemasResponse) -> None:
-        """Keep an answer if it cannot change. A change of the registry makes this node forget all answers."""
+        """Cache a response if it cannot change. A change of the registry clears the cache."""
         if request.method not in ("GET", "POST"):
             self._clear()
         elif request.method == "GET" and response.status == 200 and _is_fixed(request):
@@ -49,7 +49,7 @@ def _key(request: SchemasRequest) -> CacheKey:
 
 
 def _is_fixed(request: SchemasRequest) -> bool:
-    """Return whether this asks for the schema of an id or GUID, or for owners that need not be current."""
+    """Return whether the request is for the schema of an id or GUID, or for owners that need not be current."""
     if request.path[:1] == (OWNERS,):
         return "current" not in request.query and not {"latest", "-1"} & set(request.path[-1:])
     _, path = split_path(request.path)

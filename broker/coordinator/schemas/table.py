@@ -26,8 +26,8 @@ from .records import (
     identity,
 )
 
-# --- kept -------------------------------------------------------------------------------------------------------------
-# Versions as a node has them in memory, with compressed texts: most schemas resemble each other.
+# --- compressed versions ----------------------------------------------------------------------------------------------
+# Versions are compressed in memory, since most schemas resemble each other.
 
 FIRST_BYTES = 64 << 10
 """The texts of the first schemas, up to this size, are the samples for a dictionary that helps with all later ones."""
@@ -40,7 +40,7 @@ ZSTD_LEVEL = 3
 
 
 class SchemaCompressor:
-    """Compresses texts. Those before the dictionary is made are compressed without it."""
+    """Compresses texts. Those before the dictionary is trained are compressed without it."""
 
     def __init__(self) -> None:
         self._first: list[bytes | bytearray | memoryview] = []
@@ -49,7 +49,7 @@ class SchemaCompressor:
         self._with_dictionary: tuple[zstandard.ZstdCompressor, zstandard.ZstdDecompressor] | None = None
 
     def pack(self, text: str) -> bytes:
-        """Return a compressed text. Its first byte says whether the dictionary is needed."""
+        """Return a compressed text. Its first byte shows whether the dictionary is needed."""
         data = text.encode()
         if self._with_dictionary is None:
             if self._room > 0 or len(self._first) < SAMPLES_MIN:
@@ -81,7 +81,7 @@ def _dictionary(texts: list[bytes | bytearray | memoryview]) -> zstandard.ZstdCo
 
 
 class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """See SchemaVersion. ``packing`` has compressed the text."""
+    """A SchemaVersion in memory, whose text ``packing`` has compressed."""
 
     subject: str
     version: int
@@ -221,7 +221,7 @@ class SchemaTable:
             del self._subjects[record.subject]
 
     def loaded(self, now_s: float, now_ms: int) -> None:
-        """See coordinator.hosted.State. The registry has no timeouts."""
+        """Do nothing: the registry has no timeouts."""
 
     def expire(self, key: str, now_s: float, now_ms: int) -> CoordinatorResult:  # type: ignore[type-arg]
         raise AssertionError("the registry has no timeouts")
@@ -296,7 +296,7 @@ class SchemaTable:
         return found
 
     def own_mode(self, subject: str) -> str | None:
-        """Return the mode of the same."""
+        """Return the mode that is set for a subject, a context or the registry."""
         return self._modes.get(subject)
 
     def mode(self, subject: str) -> str:

@@ -1,4 +1,6 @@
-"""A broker's keeper: stores the progress of share groups in those partitions of `__share_group_state` that it leads."""
+"""A broker's share coordinator: stores the share state of share groups in those partitions of `__share_group_state`
+that it leads.
+"""
 
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
@@ -30,7 +32,7 @@ SHARE_TOPIC_CONFIGS = {
     "segment.bytes": str(16 << 20),
     "unclean.leader.election.enable": "false",
 }
-"""Most records are differences, so compaction would lose some. The keeper deletes what it does not need any more."""
+"""Most records are deltas, so compaction would lose some. The share coordinator deletes obsolete records itself."""
 
 
 class ShareCoordinatorContext(
@@ -56,7 +58,7 @@ class ShareCoordinatorContext(
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[RecordAtOffset, int]], Offset]:
-        """See CoordinatorContext.decode. Records of later releases are passed over."""
+        """Decode whole batches. Records of later releases are skipped."""
         found, end = read_records(data, decode_record, "queues.bad_record")
         return [((record, offset), time_ms) for record, offset, time_ms in found], end
 
@@ -70,7 +72,7 @@ class ShareCoordinatorContext(
             self.state.place(record, Offset(first + number))
 
     def sweep(self) -> None:
-        """Write states anew that have not been written as a whole for long, and delete the log below them."""
+        """Write new snapshots in place of old ones, and delete the log below the oldest snapshot that is needed."""
         if not self.leads or not self.loaded or self._hold.keeps:
             return
         try:
@@ -84,7 +86,7 @@ class ShareCoordinatorContext(
 
 
 class ShareCoordinator(CoordinatorRuntime[ShareCoordinatorContext]):
-    """Answers operations on the states that this broker keeps. ``create_topic`` is explained at ``CoordinatorRuntime``."""
+    """The share coordinator of this broker. ``create_topic`` is explained at ``CoordinatorRuntime``."""
 
     topic_name = STATE_TOPIC
 
@@ -105,7 +107,7 @@ class ShareCoordinator(CoordinatorRuntime[ShareCoordinatorContext]):
         return ShareCoordinatorContext(replica, ShareCoordinatorShard(), self.clock, self._commit_timeout_s, self._hold)
 
     async def handle(self, number: int, operations: tuple[StateOperation, ...]) -> tuple[StateResult, ...]:
-        """Carry out operations on states in one partition of the topic. Errors are part of the results."""
+        """Execute operations on states in one partition of the topic. Errors are part of the results."""
         try:
             context = self.context_at(number)
         except ApiError as declined:

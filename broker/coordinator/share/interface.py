@@ -1,4 +1,4 @@
-"""The requests of a share group's coordinator to the brokers that store the group's progress."""
+"""The interface through which the group coordinator reaches the share coordinator (Kafka's Persister)."""
 
 from typing import NamedTuple, Protocol
 
@@ -8,7 +8,7 @@ from ...peers.share_messages import SharePartitionKey
 
 
 class ShareSummary(NamedTuple):
-    """The progress of a share group in one partition.
+    """The share state of a share group in one partition.
 
     All jobs below ``start`` are finished, and ``finished`` counts those from there on.
     """
@@ -25,26 +25,26 @@ class SinceTimestamp(NamedTuple):
 
 
 ShareStartPosition = Offset | str | SinceTimestamp
-"""The place from which a group reads a partition: an offset, "earliest", "latest" or a time."""
+"""The position from which a group reads a partition: an offset, "earliest", "latest" or a time."""
 
 
 class Persister(Protocol):
-    """Creates and removes the stored progress of share groups.
+    """Creates and removes the share state of share groups.
 
-    All methods can be repeated. They raise ``replica.Refused`` if the answer is not certain; the caller tries again.
+    All methods can be repeated. They raise ``ApiError`` if the outcome is unknown; the caller tries again.
     """
 
     async def initialize(self, key: SharePartitionKey, state_epoch: int, start: ShareStartPosition) -> None:
-        """Begin anew at ``start``.
+        """Reset the state to begin at ``start``.
 
-        Everything of a lower state epoch is forgotten. A call with the present state epoch changes nothing.
+        Everything of a lower state epoch is forgotten. A call with the current state epoch changes nothing.
         """
 
     async def delete(self, key: SharePartitionKey, state_epoch: int) -> None:
-        """Remove the progress, if there is any with this or a lower state epoch."""
+        """Remove the share state, if there is any with this or a lower state epoch."""
 
     async def summary(self, key: SharePartitionKey) -> ShareSummary | None:
-        """Return the progress, or None if there is none."""
+        """Return the share state, or None if there is none."""
 
     async def end(self, key: SharePartitionKey) -> Offset:
         """Return the end of the partition's committed records."""

@@ -1,4 +1,4 @@
-"""Asks the keepers of share groups' progress, wherever they are. Operations of one turn of the loop share a message."""
+"""The client of the share coordinators on all brokers. Operations of one turn of the event loop share a request."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -29,25 +29,25 @@ from .interface import ShareStartPosition, ShareSummary, SinceTimestamp
 from .records import ShareSnapshot, StateRecord, decode_record, encode_record
 
 PLACES_MAX = 10_000
-"""Places that are remembered. Each write asks for one here and at the keeper."""
+"""Size of the cache of ``state_partition_of``. Each write calls it here and at the share coordinator."""
 PAUSES_S = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
-"""Pauses between attempts, for example while the first use of a share group creates the topic of the keepers."""
+"""Pauses between attempts, for example while the first use of a share group creates `__share_group_state`."""
 SendStateRequest = Callable[[BrokerId, ShareStateRequest], Awaitable[object]]
-"""Asks another broker, or this one. Raises LinkLost."""
+"""Sends a request to another broker, or this one. Raises LinkLost."""
 UnloadPartition = Callable[[UnloadPartitionRequest], Awaitable[None]]
-"""Tells the partition's leader that it must forget jobs. Raises ApiError."""
+"""Makes the partition's leader unload a share partition. Raises ApiError."""
 FindStart = Callable[[SharePartitionKey, str | SinceTimestamp], Awaitable[Offset]]
-"""Returns the present offset of "earliest", "latest" or a time in a partition. Raises ApiError."""
+"""Returns the current offset of "earliest", "latest" or a time in a partition. Raises ApiError."""
 
 
 @lru_cache(PLACES_MAX)
 def place(key: SharePartitionKey, partitions: int) -> int:
-    """Return the partition of `__share_group_state` that stores the progress, as in Kafka."""
+    """Return the partition of `__share_group_state` that stores the share state, as in Kafka."""
     return partition_of(f"{key.group}:{key.topic_id}:{key.partition}", partitions)
 
 
 class RemotePersister:
-    """The progress of all share groups, as ``Persister`` describes it, and for the leaders of partitions."""
+    """The ``Persister`` of the group coordinator. The leaders of share partitions use it too, through ``execute``."""
 
     def __init__(
         self, share_coordinator: ShareCoordinator, ask: SendStateRequest, find_start: FindStart, forget: UnloadPartition
@@ -60,7 +60,10 @@ class RemotePersister:
         self._sending: set[asyncio.Task[None]] = set()
 
     async def carry_out(self, operation: StateOperation) -> StateResult:
-        """Return the keeper's result. Errors are part of it. Raises ApiError if no keeper can answer now."""
+        """Return the share coordinator's result.
+
+        Errors are part of it. Raises ApiError if no coordinator is reachable now.
+        """
         topic = await self._share_coordinator.require_topic()
         leader = topic.partitions[place(operation.key, len(topic.partitions))].leader
         if leader is None:
@@ -102,7 +105,7 @@ class RemotePersister:
                 future.set_result(result)
 
     async def handle(self, asked: ShareStateRequest) -> ShareStateResponse:
-        """Answer another broker, or this one, about the states that this broker keeps."""
+        """Handle a request to this broker's share coordinator."""
         topic = self._share_coordinator.topic
         if topic is None:
             missing = StateResult(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node does not know the topic yet")
@@ -110,7 +113,7 @@ class RemotePersister:
         by_partition: dict[int, list[int]] = {}
         for index, operation in enumerate(asked.operations):
             by_partition.setdefault(place(operation.key, len(topic.partitions)), []).append(index)
-        if len(by_partition) == 1:  # the usual case, which needs no tasks
+        if len(by_partition) == 1:  # fast path, which needs no tasks
             return ShareStateResponse(await self._share_coordinator.handle(next(iter(by_partition)), asked.operations))
         responses = await asyncio.gather(
             *(
@@ -146,7 +149,7 @@ class RemotePersister:
         return ShareSummary(result.state_epoch, result.start, result.finished)
 
     async def patiently(self, operation: StateOperation) -> StateResult:
-        """Carry out an operation, and wait a moment for a keeper that is just beginning. Raises ApiError."""
+        """Execute an operation, and retry briefly while the share coordinator is starting. Raises ApiError."""
         for pause_s in PAUSES_S:
             try:
                 result = await self.carry_out(operation)
@@ -161,7 +164,7 @@ class RemotePersister:
         return await self._find_start(key, "latest")
 
     async def stop(self) -> None:
-        """End all messages that are on their way."""
+        """Cancel all requests in flight."""
         for task in list(self._sending):
             task.cancel()
         await asyncio.gather(*self._sending, return_exceptions=True)
@@ -179,14 +182,13 @@ def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None
             future.exception()  # the waiting operation may have been cancelled
 
 
-# --- restoring --------------------------------------------------------------------------------------------------------
-# Writes the progress of a share group from a backup.
+# --- restore from a backup --------------------------------------------------------------------------------------------
 
 
 async def restore_progress(
     states: RemotePersister, key: SharePartitionKey, epoch: LeaderEpoch, progress: bytes
 ) -> None:
-    """Replace the group's progress in a partition, as its leader of this epoch would. Raises ApiError.
+    """Replace the group's share state in a partition, as its leader of this epoch would. Raises ApiError.
 
     All jobs in it must have been stored up to this epoch. ``progress`` is the value of a snapshot's record.
     """

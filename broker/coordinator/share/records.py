@@ -2,15 +2,15 @@
 
     key      | kind: i16 (0 snapshot, 1 update) | group: string | topic id: 16 bytes | partition: i32 |
     snapshot | version: i16 = 0 | snapshot epoch: i32 | state epoch: i32 | leader epoch: i32 | start: i64 |
-               made ms: i64 | written ms: i64 | batches | tags |
+               created ms: i64 | written ms: i64 | batches | tags |
     update   | version: i16 = 0 | snapshot epoch: i32 | leader epoch: i32 | start: i64 (-1: unchanged) | batches |
                tags |
-    batches  | compact array of | first: i64 | last: i64 | state: i8 | takings: i16 | tags | |
+    batches  | compact array of | first: i64 | last: i64 | state: i8 | acquisitions: i16 | tags | |
 
 Tag 0 of both values is the number of finished jobs from ``start`` on (i32). Kafka has none of these tags, and ignores
 them: 1003 of a value is the number of the leader's last write (i64), and 1004 the epoch of that leader (i32), if it is
-not the value's leader epoch. 1000 of a batch says that the jobs are held (i8),
-1001 is the time before which they are not available (ms, i64), and 1002 the number of takings that do not count (i16).
+not the value's leader epoch. 1000 of a batch says that the jobs are held (i8), 1001 is the time before which they are
+not available (ms, i64), and 1002 the number of acquisitions that do not count (i16).
 """
 
 from bisect import bisect_left
@@ -31,7 +31,7 @@ _UNCHANGED = -1
 
 
 class ShareSnapshot(NamedTuple):
-    """The whole state of a share partition. ``made_ms`` is the time of its birth, which names it for ever.
+    """The whole state of a share partition. ``made_ms`` is its creation time, which identifies it permanently.
 
     ``leader_epoch`` is that of the last leader that loaded the state, and ``written_epoch`` that of the last one that
     wrote something.
@@ -162,12 +162,11 @@ def _number(tagged: dict[int, bytes], tag: int) -> int:
     return int.from_bytes(tagged[tag], "big", signed=True) if tag in tagged else 0
 
 
-# --- ranges -----------------------------------------------------------------------------------------------------------
-# The jobs of a share partition as sorted ranges, where a newer range replaces what older ones say. No I/O.
+# --- state batches ----------------------------------------------------------------------------------------------------
 
 
 class StateBatches:
-    """Sorted ranges that do not overlap. Offsets outside of them were never taken."""
+    """Sorted ranges that do not overlap. Offsets outside of them were never acquired."""
 
     def __init__(self, ranges: Iterable[StateBatch] = ()) -> None:
         self._ranges: list[StateBatch] = list(ranges)
@@ -179,7 +178,7 @@ class StateBatches:
         return len(self._ranges)
 
     def put(self, new: StateBatch) -> None:
-        """Replace the state of some jobs. A range of jobs that were never taken removes them."""
+        """Replace the state of some jobs. A range of jobs that were never acquired removes them."""
         ranges = self._ranges
         at = bisect_left(ranges, new.first, key=_last)  # the first range that does not end before the new one
         end = at

@@ -1,7 +1,7 @@
-"""The progress of share groups in one partition of `__share_group_state`: decides on operations. No I/O.
+"""The share state of share groups in one partition of `__share_group_state`: decides on operations. No I/O.
 
 A state belongs to the leader that loaded it last. Writes of any other leader are refused, so a leader that was deposed
-and does not know it can hand out and acknowledge nothing.
+and does not know it can deliver and acknowledge nothing.
 """
 
 from dataclasses import dataclass, field
@@ -25,9 +25,9 @@ from ..state_machine import Timers
 from .records import ShareSnapshot, ShareUpdate, StateBatches, StateRecord
 
 UPDATES_MAX = 500
-"""After this many updates a state is written as a whole."""
+"""After this many updates a snapshot is written."""
 SNAPSHOT_MS = 300_000
-"""A state with updates is written as a whole at least this often, so that the log below can be deleted."""
+"""A state with updates gets a snapshot at least this often, so that the log below can be deleted."""
 NO_LEADER = LeaderEpoch(-1)
 
 RecordAtOffset = tuple[StateRecord, Offset]
@@ -37,7 +37,7 @@ ShareResult = state_machine.CoordinatorResult[StateRecord, tuple[StateResult, ..
 
 @dataclass(slots=True)
 class SharePartitionState:
-    """The progress of one share group in one partition. See ``records.ShareSnapshot``."""
+    """The share state of one share group in one partition. See ``records.ShareSnapshot``."""
 
     snapshot_epoch: int
     state_epoch: int
@@ -86,9 +86,9 @@ class ShareCoordinatorShard:
     """The states of one partition. Only replayed records change them."""
 
     def __init__(self) -> None:
-        self.timers: Timers[Any] = Timers()  # keepers have no timeouts
+        self.timers: Timers[Any] = Timers()  # the share coordinator has no timeouts
         self.states: dict[SharePartitionKey, SharePartitionState] = {}
-        self._newest_ms = 0  # the latest birth of a state
+        self._newest_ms = 0  # the latest creation time of a state
 
     # --- records -----------------------------------------------------------------------------------------------------
 
@@ -184,7 +184,7 @@ class ShareCoordinatorShard:
     ) -> tuple[StateResult, StateRecord | None]:
         if state is not None and state.state_epoch >= asked.state_epoch:
             return state.summary(), None
-        made_ms = max(now_ms, self._newest_ms + 1)  # two states never have the same birth
+        made_ms = max(now_ms, self._newest_ms + 1)  # no two states have the same creation time
         epoch, leader = (0, NO_LEADER) if state is None else (state.snapshot_epoch + 1, state.leader_epoch)
         snapshot = ShareSnapshot(epoch, asked.state_epoch, leader, asked.start, made_ms, now_ms, (), 0, 0, NO_LEADER)
         result = StateResult(
@@ -194,9 +194,9 @@ class ShareCoordinatorShard:
 
 
 def _load(asked: ReadState, state: SharePartitionState) -> tuple[StateResult, StateRecord | None]:
-    """Fence all other leaders. This is written even if the epoch is the present one.
+    """Fence all other leaders. This is written even if the epoch is the current one.
 
-    Only a coordinator that is not deposed can commit it, so the answer is the newest state.
+    Only a coordinator that is not deposed can commit it, so the response is the newest state.
     """
     if asked.leader_epoch < state.leader_epoch:
         return _fenced(state), None

@@ -1,5 +1,5 @@
 """The transaction coordinator: the producer of each transactional id, and its transaction.
 
-records.py, shard.py and shard.py decide without I/O. coordinator.py writes the decisions to `__transaction_state`, and
-markers.py tells the partitions how their transactions ended.
+shard.py decides without I/O. coordinator.py writes the decisions to `__transaction_state` in the format of records.py,
+and markers.py sends the commit and abort markers to the partitions.
 """

@@ -1,8 +1,8 @@
-"""Lets the partitions of a producer's transaction share the requests to its coordinator.
+"""Adds partitions to transactions, in batched requests (Kafka's AddPartitionsToTxnManager).
 
-Each partition must be in the transaction before its first batch. Many producers use the same partitions in every
-transaction. So a request names all partitions of this broker that wait at the moment, and those that the producer has
-used in both of its last two transactions.
+Each partition must be in the previous transaction its first batch; otherwise no marker would ever end the transaction
+there. Many producers use the same partitions in every transaction. So a request names all partitions of this broker
+that are waiting, and those that the producer has used in both of its last two transactions.
 """
 
 import asyncio
@@ -19,13 +19,10 @@ from ottla.protocol.transactions import AddToTransactionRequest, TransactionResp
 from ...errors import ApiError
 from ...replication.replica import Replica
 
-# --- joining ----------------------------------------------------------------------------------------------------------
-# Makes sure that a partition is in a producer's transaction before it gets records of it.
-#
-# Without that, nobody would end the transaction in this partition.
+# --- one partition ----------------------------------------------------------------------------------------------------
 
 AddPartitions = Callable[[AddToTransactionRequest], Awaitable[TransactionResponse]]
-"""Asks the coordinator of a transactional id. Raises ApiError if there is none."""
+"""Sends a request to the coordinator of a transactional id. Raises ApiError if there is none."""
 
 _FINAL = frozenset(
     {
@@ -70,7 +67,7 @@ async def join_transaction(
             )
         if replica.log.markers_of(producer) == ended:
             return
-        # The transaction about which the coordinator spoke may have ended here meanwhile.
+        # The transaction that the coordinator confirmed may have ended here meanwhile.
 
 
 def _told(error: ErrorCode, retry: ErrorCode) -> ErrorCode:
@@ -79,7 +76,7 @@ def _told(error: ErrorCode, retry: ErrorCode) -> ErrorCode:
     return error if error in _FINAL else retry
 
 
-# --- shared joins -----------------------------------------------------------------------------------------------------
+# --- batching ---------------------------------------------------------------------------------------------------------
 
 PRODUCERS_MAX = 1_000
 """The number of producers that are remembered. Beyond it, the one whose last transaction is oldest is forgotten."""
@@ -101,7 +98,7 @@ class _Transaction:
 
 
 class AddPartitionsManager:
-    """Adds partitions to transactions. ``join`` asks the coordinator."""
+    """Adds partitions to transactions. ``join`` sends a request to the coordinator."""
 
     def __init__(self, join: AddPartitions) -> None:
         self._join = join
@@ -125,7 +122,7 @@ class AddPartitionsManager:
         return transaction
 
     async def join(self, replica: Replica, request: AddToTransactionRequest) -> TransactionResponse:
-        """Return the coordinator's response to a request for one partition. Raises Refused."""
+        """Return the coordinator's response to a request for one partition. Raises ApiError."""
         known = self._newest.get(request.producer_id)
         if known is None or known.epoch != request.producer_epoch:
             return await self._join(request)

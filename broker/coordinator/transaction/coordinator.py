@@ -49,11 +49,10 @@ from .shard import RAISES_EPOCH, ProducerIdentity, TransactionLimits, Transactio
 log = structlog.get_logger(__name__)
 
 
-# --- hosted -----------------------------------------------------------------------------------------------------------
-# The transactional ids of one partition of `__transaction_state` on the broker that leads it.
+# --- coordinator context ----------------------------------------------------------------------------------------------
 
 CompleteTransaction = Callable[[str, TransactionMetadata, int, Callable[[], bool]], Awaitable[bool]]
-"""See MarkerSender.end."""
+"""Writes the markers of a decided transaction; see ``MarkerSender.end``."""
 
 
 class TransactionCoordinatorContext(
@@ -81,7 +80,7 @@ class TransactionCoordinatorContext(
 
     @staticmethod
     def decode(data: bytes) -> tuple[list[tuple[TransactionRecord, int]], Offset]:
-        """See CoordinatorContext.decode. Records of later releases are passed over."""
+        """Decode whole batches. Records of later releases are skipped."""
         found, end = read_records(data, decode_record, "transactions.bad_record")
         return [(record, time_ms) for record, _, time_ms in found], end
 
@@ -89,7 +88,7 @@ class TransactionCoordinatorContext(
         return TransactionResponse(error, message=message)
 
     async def load(self, run_blocking: RunBlocking) -> bool:
-        """See CoordinatorContext.load. Transactions that were decided are ended again."""
+        """Replay the log, and send the markers of decided transactions again."""
         loaded = await super().load(run_blocking)
         if loaded:
             self._end_decided(list(self.state.decided))
@@ -100,7 +99,7 @@ class TransactionCoordinatorContext(
         self._end_decided([record.transactional_id for record in records])
 
     def _end_decided(self, names: list[str]) -> None:
-        """Tell the partitions how these transactions ended, once the decisions are committed."""
+        """Send the markers of these transactions, once the decisions are committed."""
         decided = [name for name in names if name in self.state.decided]
         if decided:
             self.replica.when_committed(self.end, _Decided(self._begin_ending, decided))
@@ -138,9 +137,9 @@ class TransactionCoordinatorContext(
                 self._ask_again(waiter)
 
     def decide(self, request: TransactionRequest, until_s: float, waiter: ResponseHandle) -> TransactionResult:
-        """Decide on a request. If the transaction before has not ended, this happens when it has. Raises ApiError.
+        """Decide on a request. If the previous transaction has not ended, this happens when it has. Raises ApiError.
 
-        If it has not ended at ``until_s``, the answer is CONCURRENT_TRANSACTIONS.
+        If it has not ended at ``until_s``, the response is CONCURRENT_TRANSACTIONS.
         """
         now_s = self._clock.monotonic()
         try:
@@ -158,7 +157,7 @@ class TransactionCoordinatorContext(
             self._ask_again(waiter)
 
     def _ask_again(self, waiter: ResponseHandle) -> None:
-        """Answer CONCURRENT_TRANSACTIONS to a request on which nothing was decided."""
+        """Respond with CONCURRENT_TRANSACTIONS to a request on which nothing was decided."""
         if not waiter.done() and waiter not in self._promised:
             message = "the transaction before has not ended in all partitions yet"
             waiter.set_result(TransactionResponse(ErrorCode.CONCURRENT_TRANSACTIONS, message=message))
@@ -202,15 +201,15 @@ TRANSACTION_TOPIC_CONFIGS = {
     "unclean.leader.election.enable": "false",
 }
 HOLD_S = 0.5
-"""How long a request waits for the end of the transaction before. Kafka's clients ask again after fixed pauses."""
+"""How long a request waits for the end of the previous transaction. Kafka's clients retry after fixed pauses."""
 
 
 class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
     """Coordinates the transactions of this broker's transactional ids.
 
-    ``end`` writes the markers of a decided transaction. ``new_id`` returns a producer id that nobody has, and raises
-    Refused. ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError.
-    Commits wait while ``hold`` says so.
+    ``end`` writes the markers of a decided transaction. ``new_id`` returns an unused producer id, and raises ApiError.
+    ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError. Commits
+    wait while ``hold`` is active.
     """
 
     topic_name = TRANSACTION_TOPIC
@@ -250,13 +249,13 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         return ended
 
     async def handle(self, request: TransactionRequest) -> TransactionResponse:
-        """Answer a request. If the transaction before has not ended everywhere yet, this waits a moment for it."""
+        """Handle a request. If the previous transaction has not ended everywhere yet, this waits briefly for it."""
         name, clock = request.transactional_id, self.clock
         until_s = clock.monotonic() + HOLD_S
         while True:
             try:
                 if isinstance(request, AddToTransactionRequest) and request.verifies:
-                    await self._confirm()  # the answer needs no append, which a deposed coordinator could not commit
+                    await self._confirm()  # the response needs no append, which a deposed coordinator could not commit
                 shard = self.context(name)
                 await self._give_spare(shard)
             except ApiError as refused:
@@ -268,7 +267,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 return response
 
     async def certain(self, numbers: Iterable[int]) -> list[TransactionShard]:
-        """Return the states of partitions that this broker certainly coordinates at this moment. Raises ApiError."""
+        """Return the states of partitions that this broker certainly coordinates now. Raises ApiError."""
         await self._confirm()
         return [self.context_at(number).state for number in numbers]
 
@@ -279,7 +278,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 shard.state.spare_id = spare
 
     def look(self) -> None:
-        """See CoordinatorRuntime.look. Each shard gets a spare producer id, because timeouts may need one too."""
+        """Load and unload shards. Each shard gets a spare producer id, because timeouts may need one too."""
         super().look()
         lacking = [shard for shard in self._shards.values() if shard.loaded and shard.state.spare_id is None]
         if lacking and (self._refilling is None or self._refilling.done()):
@@ -317,8 +316,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         await super().stop()
 
 
-# --- known transactions -----------------------------------------------------------------------------------------------
-# Tells the leaders of partitions what a coordinator knows of transactions that are open there.
+# --- lookup of open transactions, for the leaders of partitions -------------------------------------------------------
 
 
 async def find_transactions(
@@ -346,7 +344,7 @@ def _known(name: str, transaction: TransactionMetadata, asked: OpenInPartition) 
     if is_open and transaction.producer_id == asked.producer_id:
         there = TopicPartition(asked.topic, asked.partition) in transaction.partitions
         return KnownTransaction(name, is_committed=False) if there else None
-    # Only if each transaction has an epoch of its own, the last one is certainly the one that is asked about.
+    # Only if each transaction has an epoch of its own, the last one is certainly the requested one.
     is_committed = transaction.state is TransactionState.COMPLETE_COMMIT and transaction.version == RAISES_EPOCH
     is_last = ProducerIdentity(asked.producer_id, asked.producer_epoch) == _identity_before(transaction)
     return KnownTransaction(name, is_committed=True) if is_committed and is_last else None

@@ -1,8 +1,8 @@
 """Finds and aborts hanging transactions: open in a partition that this broker leads, but unknown to all coordinators.
 
 A coordinator adds a partition to a transaction before the partition gets its first record, and forgets it only after
-the partition has committed the marker. So if a transaction was open before the question and still is after the answers,
-and every coordinator says that it does not know it, nobody will ever end it.
+the partition has committed the marker. So if a transaction was open before the requests and still is after the
+responses, and no coordinator knows it, it will never end.
 """
 
 import asyncio
@@ -69,7 +69,10 @@ def open_in(replica: Replica) -> list[OpenPartitionTransaction]:
 
 
 class HangingTransactions:
-    """The hanging transactions of this broker's partitions. ``ask`` asks another broker, and raises LinkLost."""
+    """The hanging transactions of this broker's partitions.
+
+    ``send`` sends a request to another broker, and raises LinkLost.
+    """
 
     def __init__(
         self,
@@ -86,7 +89,7 @@ class HangingTransactions:
         self._commit_timeout_s = commit_timeout_s
 
     async def find(self) -> list[HangingTransaction]:
-        """Return all hanging transactions. Raises ApiError if not every coordinator answers."""
+        """Return all hanging transactions. Raises ApiError if not every coordinator responds."""
         found = [each for replica in self._manager.led for each in open_in(replica)]
         known = await self.known(found)
         hanging = [each for each, name in zip(found, known, strict=True) if name is None and each.is_unchanged]
@@ -133,7 +136,7 @@ class HangingTransactions:
     async def known(self, transactions: Sequence[OpenPartitionTransaction]) -> list[KnownTransaction | None]:
         """Return what the coordinators know of each transaction; None if it is unknown to all.
 
-        Raises ApiError if not every coordinator answers.
+        Raises ApiError if not every coordinator responds.
         """
         known: list[KnownTransaction | None] = []
         for start in range(0, len(transactions), FIND_MAX):
@@ -193,8 +196,8 @@ class HangingTransactions:
             raise ApiError(error, f"{replica.name} has not committed the end of the transaction: {error.name}")
 
 
-# --- hanging watch ----------------------------------------------------------------------------------------------------
-# Ends hanging transactions by itself, so that readers of committed records do not wait for ever.
+# --- monitor ----------------------------------------------------------------------------------------------------------
+# Ends hanging transactions automatically, so that read_committed consumers do not wait for ever.
 
 LOOK_S = 5.0
 GRACE_S = 300.0
@@ -204,10 +207,10 @@ _Key = tuple[Replica, LeaderEpoch, ProducerId, Offset]
 
 
 class HangingTransactionMonitor:
-    """Asks the coordinators about old transactions in the partitions that this broker leads.
+    """Queries the coordinators about old transactions in the partitions that this broker leads.
 
-    A new leader asks at once about those that began under an earlier one, because an unclean election may have lost
-    their markers. ``timeout_max_s`` is the longest timeout that a producer may ask for.
+    A new leader checks at once those that began under an earlier one, because an unclean election may have lost their
+    markers. ``timeout_max_s`` is the longest timeout that a producer may request.
     """
 
     def __init__(self, manager: ReplicaManager, hanging: HangingTransactions, timeout_max_s: float) -> None:
@@ -217,18 +220,18 @@ class HangingTransactionMonitor:
         self._ask_at_s: dict[_Key, float] = {}
 
     async def run(self) -> None:
-        """Look regularly until cancelled."""
+        """Check periodically until cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
             try:
                 await self.look()
-            except ApiError as refused:  # the next look asks again
+            except ApiError as refused:  # the next check retries
                 log.info("transactions.not_compared", problem=str(refused))
             except Exception:  # a bug; the node can do without this
                 log.exception("transactions.not_compared")
 
     async def look(self) -> None:
-        """End the hanging ones among the transactions that are due. Raises ApiError if a coordinator cannot tell.
+        """End the hanging ones among the transactions that are due. Raises ApiError if a coordinator is unavailable.
 
         One that is certainly committed has only lost its marker, and gets it again.
         """
@@ -247,7 +250,7 @@ class HangingTransactionMonitor:
         )
 
     async def _due(self) -> list[OpenPartitionTransaction]:
-        """Return the transactions about which to ask now."""
+        """Return the transactions that are due for a check."""
         before, self._ask_at_s = self._ask_at_s, {}
         now_s = self._manager.clock.monotonic()
         due = []

@@ -1,4 +1,7 @@
-"""Tells the partitions of a decided transaction how it ended, again and again until all of them have committed it."""
+"""Transaction markers (Kafka's WriteTxnMarkers): the coordinator's sender, and the writer on a partition's leader.
+
+The markers of a decided transaction are sent again until all its partitions have committed them.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -33,7 +36,8 @@ Written = asyncio.Future[ErrorCode]
 class MarkerSender:
     """Sends markers to the leaders of partitions, with one message per broker and turn of the event loop.
 
-    ``count`` asks the quorum how many partitions a topic has. That is 0 if it was deleted, and None without an answer.
+    ``count`` returns a topic's number of partitions from the quorum. That is 0 if it was deleted, and None without a
+    response.
     """
 
     def __init__(
@@ -119,7 +123,7 @@ class MarkerSender:
     async def _deleted(self, partitions: Iterable[TopicPartition]) -> set[TopicPartition]:
         """Return the partitions that were deleted with their topic, which may exist again with fewer partitions.
 
-        This node's metadata may only lag, so the quorum is asked.
+        This node's metadata may only lag, so the quorum is queried.
         """
         image = self._image()
         missing = [each for each in partitions if not _exists(image, each)]
@@ -142,11 +146,10 @@ def _leader(image: MetadataImage, partition: TopicPartition) -> BrokerId | None:
     return image.topics[partition.topic].partitions[partition.partition].leader if _exists(image, partition) else None
 
 
-# --- marker writer ----------------------------------------------------------------------------------------------------
-# Writes the markers that end transactions into the partitions that this broker leads.
+# --- writing markers, on the leader -----------------------------------------------------------------------------------
 
 AppendMarker = Callable[[Replica, PartitionMarker], Offset]
-"""Appends a marker and returns the log's end. Raises ApiError or ApiError."""
+"""Appends a marker and returns the log's end. Raises ApiError."""
 
 
 class _Commit:

@@ -50,7 +50,7 @@ class TransactionState(IntEnum):
 
     @property
     def is_decided(self) -> bool:
-        """Whether a transaction is decided, but not all of its partitions know it yet."""
+        """Whether a transaction is decided, but not all of its partitions have its marker yet."""
         return self in (TransactionState.PREPARE_COMMIT, TransactionState.PREPARE_ABORT)
 
 
@@ -66,10 +66,10 @@ STATE_NAMES: Mapping[TransactionState, str] = {
 
 
 class TransactionMetadata(NamedTuple):
-    """The present transaction of one transactional id, or the last one.
+    """The current transaction of one transactional id, or the last one.
 
     ``version`` is 2 if the end of the transaction raises the epoch (KIP-890), and 0 otherwise. ``last_epoch`` is the
-    epoch that a client had when it asked for the present one, because it may not have got the answer (KIP-360).
+    epoch that a client had when it requested the current one, because it may not have got the response (KIP-360).
     ``next_producer_id`` replaces the producer id, whose epochs are used up, when the transaction has ended.
     """
 

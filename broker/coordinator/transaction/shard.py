@@ -17,17 +17,19 @@ from .. import state_machine
 from ..state_machine import ResponseHandle, Timers
 from .records import EPOCH_MAX, NO_EPOCH, NO_PRODUCER, TransactionMetadata, TransactionRecord, TransactionState
 
-# --- table ------------------------------------------------------------------------------------------------------------
-# The decisions about one transactional id: its state and a request give its next state and the answer. No I/O.
+# O.
+#
+# ``new_id`` is a producer id that nobody has/--- transitions of one transactional id ``new_id`` is an unused producer
+# id/O.
 #
 # ``new_id`` is a producer id that nobody has, or None while there is none. The decisions follow Kafka's, except where a
 # comment says so. ``ApiError`` has the error for the client:
 #
 #     INVALID_PRODUCER_ID_MAPPING   the producer id does not belong to the transactional id
 #     PRODUCER_FENCED               another producer has taken over the transactional id
-#     CONCURRENT_TRANSACTIONS       the transaction before is decided, but not all partitions know it yet
+#     CONCURRENT_TRANSACTIONS       the previous transaction is decided, but not all partitions have its marker yet
 #     INVALID_TXN_STATE             there is no transaction that could end so
-#     TRANSACTION_ABORTABLE         the transaction was aborted, or lacks the partition: abort it, then go on
+#     TRANSACTION_ABORTABLE         the transaction was aborted, or lacks the partition: abort it, then continue
 
 RAISES_EPOCH = 2
 """Version of a transaction whose end raises the producer's epoch (KIP-890)."""
@@ -41,9 +43,9 @@ class ProducerIdentity(NamedTuple):
 
 
 class Transition(NamedTuple):
-    """The next state, or None if nothing must be written, and the answer.
+    """The next state, or None if nothing must be written, and the response.
 
-    An unchanged state is written again if the answer rests on it alone and a producer's epoch would not show that it
+    An unchanged state is written again if the response rests on it alone and a producer's epoch would not show that it
     is outdated. A broker that was replaced as coordinator, and does not know this yet, cannot commit that record. So it
     cannot confirm a transaction with the end of the one before.
 
@@ -61,7 +63,7 @@ def init(
     new_id: ProducerId | None,
     now_ms: int,
 ) -> Transition:
-    """Give the transactional id to a producer. ``asker`` is the identity that it already had, or None."""
+    """Give the transactional id to a producer. ``requester`` is the identity that it already had, or None."""
     if known is None:
         made = TransactionMetadata(_needed(new_id), 0, timeout_ms, updated_ms=now_ms)
         return Transition(made, identity_of(made))
@@ -71,10 +73,10 @@ def init(
     if asker is not None and not is_current:
         # Kafka compares only the producer id while a transaction is open, and so lets a fenced producer abort it.
         if known.state is not TransactionState.ONGOING and _had(known, asker):
-            return Transition(None, identity_of(known))  # it did not get the answer
+            return Transition(None, identity_of(known))  # it did not get the response
         _fenced(known, asker)
     if known.state is TransactionState.ONGOING:
-        # If the present producer asks, it must recognise itself when the request is decided again.
+        # If the request is the current producer's, it must be recognised when it is decided again.
         had = known.epoch if is_current else NO_EPOCH
         return Transition(aborted(known, new_id, now_ms)._replace(last_epoch=had), None)
     raised = _with_next_epoch(known, new_id)._replace(
@@ -99,7 +101,7 @@ def add(
     known = _checked(known, asker)
     if known.state is TransactionState.ONGOING:
         if known.partitions.issuperset(partitions):
-            return Transition(known, asker)  # written again, see Step
+            return Transition(known, asker)  # written again, see Transition
         return Transition(known._replace(partitions=known.partitions.union(partitions), updated_ms=now_ms), asker)
     begun = known._replace(
         state=TransactionState.ONGOING,
@@ -130,7 +132,7 @@ def end(
     new_id: ProducerId | None,
     now_ms: int,
 ) -> Transition:
-    """Commit or abort the transaction, as its producer asks."""
+    """Commit or abort the transaction, as its producer requests."""
     if version == RAISES_EPOCH:
         return _end_and_raise(known, asker, commits=commits, new_id=new_id, now_ms=now_ms)
     known = _checked(known, asker)
@@ -140,7 +142,7 @@ def end(
     # Kafka declines to abort if nothing was begun, which ends librdkafka's producer.
     done = TransactionState.COMPLETE_COMMIT if commits else TransactionState.COMPLETE_ABORT
     if known.state is done or (known.state is TransactionState.EMPTY and not commits):
-        return Transition(known, asker)  # written again, see Step
+        return Transition(known, asker)  # written again, see Transition
     _no_transaction(known, commits)
 
 
@@ -160,24 +162,24 @@ def _end_and_raise(
 
 
 def _identity_after(known: TransactionMetadata, commits: bool) -> ProducerIdentity:
-    """Return the answer that a producer did not get, if its transaction ended as it now asks."""
+    """Return the response that a producer did not get, if its transaction ended as it now requests."""
     if known.state in (TransactionState.EMPTY, TransactionState.ONGOING):
         raise ApiError(ErrorCode.PRODUCER_FENCED, "another producer has taken over this transactional id")
     committed = known.state in (TransactionState.PREPARE_COMMIT, TransactionState.COMPLETE_COMMIT)
     if committed == commits:
         return next_identity(known)
-    if commits:  # Kafka answers that the state is invalid, which producers take as final
+    if commits:  # Kafka responds with INVALID_TXN_STATE, which producers treat as fatal
         raise ApiError(ErrorCode.TRANSACTION_ABORTABLE, "the transaction was aborted; abort it here too, then go on")
     raise ApiError(ErrorCode.INVALID_TXN_STATE, "the transaction is committed")
 
 
 def aborted(known: TransactionMetadata, new_id: ProducerId | None, now_ms: int) -> TransactionMetadata:
-    """Abort what is open, and raise the epoch, so that nothing of the present producer is stored any more."""
+    """Abort what is open, and raise the epoch, so that nothing of the current producer is stored any more."""
     return _ending(known, TransactionState.PREPARE_ABORT, new_id, now_ms)
 
 
 def completed(known: TransactionMetadata, now_ms: int) -> TransactionMetadata:
-    """Return the state after all partitions have learned how the transaction ended."""
+    """Return the state after all partitions have committed the transaction's marker."""
     done = (
         TransactionState.COMPLETE_COMMIT
         if known.state is TransactionState.PREPARE_COMMIT
@@ -195,12 +197,12 @@ def completed(known: TransactionMetadata, now_ms: int) -> TransactionMetadata:
 
 
 def identity_of(known: TransactionMetadata) -> ProducerIdentity:
-    """Return the identity of the id's present producer."""
+    """Return the identity of the id's current producer."""
     return ProducerIdentity(known.producer_id, known.epoch)
 
 
 def next_identity(known: TransactionMetadata) -> ProducerIdentity:
-    """Return the identity with which the producer goes on after this transaction."""
+    """Return the identity with which the producer continues after this transaction."""
     return identity_of(known) if known.next_producer_id == NO_PRODUCER else ProducerIdentity(known.next_producer_id, 0)
 
 
@@ -233,7 +235,7 @@ def _needed(new_id: ProducerId | None) -> ProducerId:
 
 
 def _checked(known: TransactionMetadata | None, asker: ProducerIdentity) -> TransactionMetadata:
-    """Return the state if ``asker`` is the present producer and no end is under way. Raises ApiError."""
+    """Return the state if ``requester`` is the current producer and no end is under way. Raises ApiError."""
     if known is None:
         raise ApiError(ErrorCode.INVALID_PRODUCER_ID_MAPPING, "this transactional id has no producer")
     if known.state.is_decided and asker in (identity_of(known), next_identity(known)):
@@ -249,13 +251,13 @@ def _checked(known: TransactionMetadata | None, asker: ProducerIdentity) -> Tran
 
 
 def _had(known: TransactionMetadata, asker: ProducerIdentity) -> bool:
-    """Return whether ``asker`` is the identity with which the present producer asked for its present one."""
+    """Return whether ``requester`` is the identity with which the current producer requested its current one."""
     before = known.producer_id if known.previous_producer_id == NO_PRODUCER else known.previous_producer_id
     return known.last_epoch != NO_EPOCH and asker == ProducerIdentity(before, known.last_epoch)
 
 
 def _asks_again(known: TransactionMetadata, asker: ProducerIdentity) -> bool:
-    """Return whether ``asker`` is the identity before the present one, whose last request may have had no answer."""
+    """Return whether this is a retry: ``requester`` is the previous identity, whose last response may have been lost."""
     if known.version != RAISES_EPOCH:
         return False  # the transaction's end has not raised the epoch, so another producer has
     if known.epoch:
@@ -290,7 +292,7 @@ TransactionResult = state_machine.CoordinatorResult[TransactionRecord, Transacti
 
 
 class TransactionLimits(NamedTuple):
-    """The longest transaction that a producer may ask for, and how long an id without one is remembered."""
+    """The longest transaction that a producer may request, and how long an id without one is remembered."""
 
     timeout_max_ms: int = 15 * 60_000
     retention_ms: int = 7 * 24 * 3_600_000
@@ -299,13 +301,13 @@ class TransactionLimits(NamedTuple):
 class TransactionShard:
     """Decides on the requests to all transactional ids of one partition.
 
-    ``spare_id`` is a producer id that nobody has. Its owner replaces it after it was used.
+    ``spare_id`` is an unused producer id. Its owner replaces it after it was used.
     """
 
     def __init__(self, limits: TransactionLimits) -> None:
         self._limits = limits
         self.transactions: dict[str, TransactionMetadata] = {}
-        self.decided: dict[str, TransactionMetadata] = {}  # ended, but not all partitions know it yet
+        self.decided: dict[str, TransactionMetadata] = {}  # decided, but not all markers are committed yet
         self.timers: Timers[str] = Timers()  # of open transactions
         self.spare_id: ProducerId | None = None
 
@@ -348,10 +350,10 @@ class TransactionShard:
     def completed(
         self, name: str, waiting: Iterable[tuple[TransactionRequest, ResponseHandle]], now_s: float, now_ms: int
     ) -> TransactionResult:
-        """Note that all partitions know how the transaction ended, and decide on the requests that waited for this.
+        """Note that all markers of the transaction are committed, and decide on the requests that waited for this.
 
         Only one record is written, which has the state after all of them. If a request ends the next transaction, it
-        and those behind it get no answer yet.
+        and those behind it get no response yet.
         """
         known = completed(self.decided[name], now_ms)
         replies: list[tuple[ResponseHandle, TransactionResponse]] = []

@@ -1,1 +1,1 @@
-"""Share groups (KIP-932), whose members work on the same partitions and settle each record by itself."""
+"""Share groups (KIP-932), whose members work on the same partitions and acknowledge records individually."""

@@ -1,4 +1,8 @@
-"""Decides on the requests that show, change and remove how far a share group is. No I/O."""
+"""The share state that a group needs, and the requests that describe, alter and delete its offsets. No I/O.
+
+A decision only records which state must be initialized or deleted. ``ShareStateInitializer`` does that, and a second
+decision records the completion. So a crash in between causes a repetition, never a gap.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
@@ -24,29 +28,24 @@ from ..records import GroupRecord
 from .records import GROUP, PROGRESS, ProgressValue, ShareGroupValue, TopicProgress
 from .state import ShareGroupDecision, ShareGroupState
 
-# --- progress ---------------------------------------------------------------------------------------------------------
-# Decides in which partitions a share group needs stored progress. No I/O.
-#
-# A decision only notes what must be made or removed. ``upkeep`` does that, and a further decision notes that it is
-# done. So a crash in between leads to a repetition, and not to a gap.
+# --- pending state changes --------------------------------------------------------------------------------------------
 
 _EPOCHS = 2**30
 
 
 def first_epoch(now_ms: int) -> int:
-    """Return a state epoch for new progress.
+    """Return a state epoch for new share state.
 
-    It differs from the epochs of the same partition before the group was deleted, so that a late write of then does not
-    count.
+    It differs from the partition's epochs before the group was deleted, so that a delayed write of that time is fenced.
     """
     return 1 + now_ms % _EPOCHS
 
 
 def begin(decision: ShareGroupDecision, names: Iterable[str], find_topic: FindTopic, start: str, now_ms: int) -> None:
-    """Note the partitions of these topics in which the group has no progress yet.
+    """Note the partitions of these topics in which the group has no share state yet.
 
-    It begins where ``start`` says (see ``share_starts``), and in partitions that were added to a known topic at their
-    first record. Topics that do not exist, and those whose progress is still being removed, are left out.
+    The group starts at ``start`` (see ``share_starts``); in partitions that were added to a known topic, at their first
+    record. Topics that do not exist, and those whose share state is still being removed, are left out.
     """
     ago_ms = duration_ms(start)
     first: ShareStartPosition = start if ago_ms is None else SinceTimestamp(max(0, now_ms - ago_ms))
@@ -65,20 +64,20 @@ def begin(decision: ShareGroupDecision, names: Iterable[str], find_topic: FindTo
 
 
 def seek(decision: ShareGroupDecision, topic_id: TopicId, starts: Mapping[int, ShareStartPosition]) -> None:
-    """Note that partitions of a topic with progress begin anew."""
+    """Record that the share state of these partitions is to be reset."""
     topic = decision.group.progress[topic_id]
     epochs = tuple(epoch + (number in starts) for number, epoch in enumerate(topic.state_epochs))
     _write(decision, {topic_id: replace(topic, state_epochs=epochs, making={**topic.making, **starts})})
 
 
 def remove(decision: ShareGroupDecision, topic_ids: Iterable[TopicId]) -> None:
-    """Note that the progress in some topics must be removed."""
+    """Note that the share state in some topics must be removed."""
     progress = decision.group.progress
     _write(decision, {each: replace(progress[each], making={}, deleting=True) for each in topic_ids})
 
 
 def expired(group: ShareGroupState, find_topic: FindTopic) -> list[GroupRecord]:
-    """Note that the progress in topics that do not exist any more must be removed."""
+    """Note that the share state in topics that do not exist any more must be removed."""
     decision = ShareGroupDecision(group)
     remove(
         decision,
@@ -97,11 +96,11 @@ def _write(decision: ShareGroupDecision, changed: Mapping[TopicId, TopicProgress
         decision.write_group(PROGRESS, ProgressValue({each: topic for each, topic in topics.items() if topic}))
 
 
-# --- what the upkeep does --------------------------------------------------------------------------------------------
+# --- the work of ShareStateInitializer --------------------------------------------------------------------------------
 
 
 class StateInitialization(NamedTuple):
-    """Progress that must be made."""
+    """Share state that must be initialized."""
 
     partition: TopicIdPartition
     state_epoch: int
@@ -109,14 +108,14 @@ class StateInitialization(NamedTuple):
 
 
 class StateDeletion(NamedTuple):
-    """Progress that must be removed."""
+    """Share state that must be removed."""
 
     partition: TopicIdPartition
     state_epoch: int
 
 
 class StateChanges(NamedTuple):
-    """The stored progress that must be made and removed, or that has been."""
+    """The share state that must be, or has been, initialized and deleted."""
 
     make: tuple[StateInitialization, ...] = ()
     remove: tuple[StateDeletion, ...] = ()
@@ -173,7 +172,7 @@ def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
 def places(
     group: ShareGroupState, request: DescribeShareOffsetsRequest, find_topic: FindTopic
 ) -> dict[TopicPartitionKey, TopicId | None]:
-    """Return the partitions that a request asks about, and their topics' ids. None: there is no such partition."""
+    """Return the partitions that a request names, and their topics' ids. None: there is no such partition."""
     if request.partitions is None:
         return {
             (topic.name, number): topic_id
@@ -194,9 +193,9 @@ def alter(
     limits: GroupLimits,
     now_ms: int,
 ) -> AlterShareOffsetsResponse:
-    """Let the group begin anew where the request says.
+    """Reset the group's start offsets to those of the request.
 
-    In a topic that is new for the group, the other partitions begin where the group is set to begin.
+    In a topic that is new for the group, the other partitions start at the group's configured start position.
     """
     results: list[ShareOffset] = []
     starts: dict[TopicId, dict[int, ShareStartPosition]] = {}
@@ -218,7 +217,7 @@ def alter(
 def delete(
     decision: ShareGroupDecision, request: DeleteShareOffsetsRequest, find_topic: FindTopic
 ) -> DeleteShareOffsetsResponse:
-    """Remove the group's progress in the topics of the request."""
+    """Remove the group's share state in the topics of the request."""
     results, gone = [], set()
     for name in request.topics:
         topic_id = (find_topic(name) or (None,))[0]

@@ -36,8 +36,7 @@ from .offsets import StateChanges, begin, note_done, remove, work_of
 from .records import CURRENT, GROUP, TARGET, TARGET_MEMBER, ShareCurrentValue, ShareGroupValue
 from .state import ShareGroupDecision, ShareGroupState, admit, forget, note_member, remove_member, unknown_member
 
-# --- assignor ---------------------------------------------------------------------------------------------------------
-# The assignor of share groups. It is deterministic and does no I/O.
+# --- assignor (deterministic) -----------------------------------------------------------------------------------------
 
 NAME = "simple"
 """The name that Kafka's tools show."""
@@ -50,8 +49,9 @@ def assign(
 ) -> TargetAssignment:
     """Return the partitions of each member.
 
-    In a small group all members work on all partitions, so that nobody's long job holds others up. In a large one, each
-    partition has at least one member and each member at least one partition, and they are spread evenly.
+    In a small group all members work on all partitions, so that one member's long job does not block a partition. In a
+    large one, each partition has at least one member and each member at least one partition, and they are spread
+    evenly.
     """
     sizes = (sum(counts.get(topic_id, 0) for topic_id in topics) for topics in subscriptions.values())
     if sum(sizes) <= ALL_MAX:
@@ -69,7 +69,7 @@ def _share(
 ) -> None:
     """Give each member without a partition the one of its topics that has the fewest members.
 
-    It keeps its present one if that has not more members than others.
+    It keeps its current one if that has not more members than others.
     """
     members = Counter(partition for owned in target.values() for partition in owned)
     limit = -(-len(target) // max(1, len(members)))
@@ -95,15 +95,13 @@ def _share(
         members[least] += 1
 
 
-# --- heartbeat --------------------------------------------------------------------------------------------------------
-# Heartbeats of members of share groups (KIP-932): decides which partitions they work on. No I/O.
-#
+# --- heartbeats -------------------------------------------------------------------------------------------------------
 # Decisions return records, and only replaying these changes the group. Several members may have the same partition, so
-# nobody has to give one up before another one gets it.
+# there is no revocation (KIP-932).
 
 
 def check_request(request: ShareGroupHeartbeatRequest) -> None:
-    """Raise ApiError, INVALID_REQUEST, if a member cannot say this."""
+    """Raise ApiError, INVALID_REQUEST, if the request is invalid."""
     problem = None
     if not request.member_id:
         problem = "the member id is empty"
@@ -128,7 +126,7 @@ def heartbeat(
     *,
     topics_changed: bool,
 ) -> ShareGroupHeartbeatResponse:
-    """Decide on the heartbeat of a new or present member. Raises ApiError.
+    """Decide on the heartbeat of a new or existing member. Raises ApiError.
 
     ``topics_changed`` is true if topics may have changed since the last heartbeat.
     """
@@ -188,7 +186,7 @@ def _retarget(decision: ShareGroupDecision, find_topic: FindTopic, *, changed: b
 # --- protocol ---------------------------------------------------------------------------------------------------------
 
 NOT_SETTLED = ErrorCode.REQUEST_TIMED_OUT
-"""The error while progress must still be stored or removed. The same request succeeds after that."""
+"""The error while share state must still be initialized or deleted. The same request succeeds after that."""
 
 
 class ShareProtocol:
@@ -272,7 +270,7 @@ class ShareProtocol:
     def open_queue(self, request: OpenQueueRequest, waiter: ResponseHandle, now_ms: int) -> GroupResult:
         """Decide on an OpenQueue request. Raises ApiError.
 
-        The error of the answer is NOT_SETTLED while the progress in one of the topics is not stored.
+        The error of the response is NOT_SETTLED while the share state in one of the topics is not stored.
         """
         start = request.start or self._table.configs_of(request.group_id).get("share.auto.offset.reset", EARLIEST)
         if not is_start(start):
@@ -303,7 +301,7 @@ class ShareProtocol:
     def delete(self, group_id: str, waiter: ResponseHandle) -> GroupResult:
         """Decide on the deletion of a group. Raises ApiError.
 
-        The error of the answer is NOT_SETTLED while the group's progress is not removed.
+        The error of the response is NOT_SETTLED while the group's share state is not removed.
         """
         group = self.existing(group_id, idle=True)
         if not group.progress:
@@ -316,9 +314,9 @@ class ShareProtocol:
     def change_offsets(
         self, request: AlterShareOffsetsRequest | DeleteShareOffsetsRequest, waiter: ResponseHandle, now_ms: int
     ) -> GroupResult:
-        """Decide where a group begins anew, or what it forgets. Raises ApiError.
+        """Decide on a request that alters or deletes offsets. Raises ApiError.
 
-        The error of the answer is NOT_SETTLED if nothing is decided, because an earlier decision is not carried out.
+        The response has the error NOT_SETTLED if nothing is decided, because an earlier change is still pending.
         """
         group, find_topic = self.existing(request.group_id, idle=True), self._table.find_topic
         if not group.settled:
@@ -334,10 +332,10 @@ class ShareProtocol:
             response = offsets.alter(decision, request, find_topic, limits, now_ms)
         return GroupResult([] if request.validate_only else decision.records, [(waiter, response)])
 
-    # --- progress ----------------------------------------------------------------------------------------------------
+    # --- share state --------------------------------------------------------------------------------------------------
 
     def done(self, group_id: str, done: StateChanges, waiter: ResponseHandle, left: list[StateChanges]) -> GroupResult:
-        """Note what progress was stored and removed. Appends what is left to ``left``."""
+        """Note what share state was initialized and deleted. Appends what is left to ``left``."""
         group = self._table.groups.get(group_id)
         if not isinstance(group, ShareGroupState):
             return GroupResult(replies=[(waiter, _opened(ready=True))])
@@ -358,7 +356,6 @@ def _opened(*, ready: bool) -> OpenQueueResponse:
 
 
 # --- describe ---------------------------------------------------------------------------------------------------------
-# Describes share groups for clients that ask. No I/O.
 
 
 def describe(group: ShareGroupState) -> DescribedShareGroup:

@@ -45,7 +45,7 @@ class ShareGroupValue(msgspec.Struct, frozen=True):
 
 
 class ShareCurrentValue(msgspec.Struct, frozen=True):
-    """The present assignment of a member. Other members may have the same partitions."""
+    """The current assignment of a member. Other members may have the same partitions."""
 
     epoch: int
     previous_epoch: int
@@ -53,11 +53,11 @@ class ShareCurrentValue(msgspec.Struct, frozen=True):
 
 
 class TopicProgress(msgspec.Struct, frozen=True):
-    """The partitions of a topic for which a share group's progress is stored.
+    """The partitions of a topic for which a share group has share state.
 
-    ``state_epochs`` has the state epoch of each partition, by number. A higher one begins the partition anew.
-    ``making`` has the partitions whose progress may not be stored yet, and where it begins. If ``deleting`` is true,
-    the progress in all partitions is being removed.
+    ``state_epochs`` has the state epoch of each partition, by number. A higher one resets the partition. ``making`` has
+    the partitions that may not be initialized yet, with their start positions. If ``deleting`` is true, the state of
+    all partitions is being deleted.
     """
 
     name: str
@@ -67,7 +67,7 @@ class TopicProgress(msgspec.Struct, frozen=True):
 
     @property
     def made(self) -> frozenset[int]:
-        """The partitions in which progress is stored for certain."""
+        """The partitions that are certainly initialized."""
         return frozenset() if self.deleting else frozenset(range(len(self.state_epochs))) - self.making.keys()
 
     @property
@@ -77,12 +77,12 @@ class TopicProgress(msgspec.Struct, frozen=True):
 
     @property
     def settled(self) -> bool:
-        """Whether nothing is left to be done."""
+        """Whether no initialization or deletion is pending."""
         return not self.making and not self.deleting
 
 
 class ProgressValue(msgspec.Struct, frozen=True):
-    """The topics in which a share group has stored progress."""
+    """The topics in which a share group has share state."""
 
     topics: Mapping[TopicId, TopicProgress] = MappingProxyType({})
 
@@ -93,10 +93,10 @@ ShareValue: TypeAlias = ShareMemberValue | ShareGroupValue | ShareCurrentValue |
 # --- record codec -----------------------------------------------------------------------------------------------------
 # Encodes and decodes the values of records about share groups, in Kafka's format. No I/O.
 #
-# ShareGroupStatePartitionMetadataValue is a topic's progress. Kafka has no place for state epochs and first offsets, so
-# these are in tagged fields, which Kafka ignores:
+# ShareGroupStatePartitionMetadataValue is a topic's share state. Kafka has no fields for state epochs and first
+# offsets, so these are in tagged fields, which Kafka ignores:
 #
-#     version: i16 = 0 | partitions being made | made partitions | topics being deleted | tags |
+#     version: i16 = 0 | initializing partitions | initialized partitions | topics being deleted | tags |
 #     partitions: compact array of | topic id | name | numbers: compact array of i32 | tags: 1000, 1001 |
 #     topics:     compact array of | topic id | name | tags: 1000 |
 #

@@ -1,4 +1,4 @@
-"""Answers the requests about share groups. An answer waits until the group's progress is stored or removed."""
+"""Handles the requests about share groups. A response waits until the group's share state is initialized or deleted."""
 
 import asyncio
 import contextlib
@@ -40,18 +40,18 @@ ResponseT = TypeVar(
 
 
 JOIN_S = 2.0
-"""How long a heartbeat waits for the group's progress. The next heartbeat gets the partitions in any case."""
+"""How long a heartbeat waits for the group's share state. The next heartbeat gets the partitions in any case."""
 SETTLE_S = 10.0
-"""How long a request waits for the group's progress. The work continues after that."""
+"""How long a request waits for the group's share state. The work continues after that."""
 DecideShareRequest = Callable[[GroupCoordinatorContext, Any], GroupResult]
 """Decides on a request with a shard, for a waiter."""
 
 
 class ShareService:
-    """Answers requests about share groups.
+    """Handles requests about share groups.
 
-    ``level`` returns the cluster's level, and ``confirm`` waits until this node has the newest metadata and is still
-    the coordinator. It raises ApiError if it cannot.
+    ``level`` returns the cluster's feature level, and ``confirm`` waits until this node has the newest metadata and is
+    still the coordinator. It raises ApiError if it cannot.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class ShareService:
         self._confirm = confirm
 
     async def handle(self, request: ShareRequest) -> GroupResponse:
-        """Answer a request. Errors are part of the response."""
+        """Handle a request. Errors are part of the response."""
         try:
             self._check()
             match request:
@@ -86,7 +86,7 @@ class ShareService:
             )
 
     async def _heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
-        """Answer a heartbeat. A new member gets its partitions at once if the group's progress is stored soon."""
+        """Handle a heartbeat. A new member gets its partitions at once if the group's share state is stored soon."""
         check_request(request)
         shard, clock = self._coordinator.shard_of(request.group_id), self._coordinator.clock
 
@@ -116,7 +116,7 @@ class ShareService:
         return response
 
     async def delete(self, group_id: str) -> ErrorCode:
-        """Delete a group and its progress, and return the error. Raises ApiError."""
+        """Delete a group and its share state, and return the error. Raises ApiError."""
 
         def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
             return shard.state.share.delete(group_id, waiter)
@@ -164,10 +164,10 @@ class ShareService:
             *place, ErrorCode.NONE, found.start, end, lag, self._coordinator.leader_epoch(topic_id, place[1])
         )
 
-    # --- progress ----------------------------------------------------------------------------------------------------
+    # --- share state --------------------------------------------------------------------------------------------------
 
     async def _settled(self, request: OneGroupRequest, decide: DecideShareRequest, reply: type[ResponseT]) -> ResponseT:
-        """Decide on a request again and again until the group's progress is as it must be, or the time is over."""
+        """Retry a request until the group's pending state changes are complete, or until the timeout."""
         clock = self._coordinator.clock
         until_s = clock.monotonic() + SETTLE_S
         while True:

@@ -1,4 +1,4 @@
-"""The state of a share group (KIP-932), as its records define it: members, target and stored progress. No I/O."""
+"""The state of a share group (KIP-932), as its records define it: members, target and share state. No I/O."""
 
 from typing import Any
 
@@ -43,8 +43,8 @@ class ShareMember(msgspec.Struct, frozen=True):
 class ShareGroupState:
     """A share group.
 
-    ``epoch`` rises when members, topics or the stored progress change. ``target_epoch`` is the epoch for which the
-    target assignment was computed. ``progress`` has the topics in which the group has stored progress.
+    ``epoch`` rises when members, topics or the share state change. ``target_epoch`` is the epoch for which the target
+    assignment was computed. ``progress`` has the topics in which the group has share state.
     """
 
     def __init__(self, group_id: str) -> None:
@@ -104,12 +104,12 @@ class ShareGroupState:
 
     @property
     def in_use(self) -> bool:
-        """Whether the group has members or progress."""
+        """Whether the group has members or share state."""
         return bool(self.members or self.progress)
 
     @property
     def settled(self) -> bool:
-        """Whether all progress is stored or removed as the records say."""
+        """Whether no initialization or deletion of share state is pending."""
         return all(topic.settled for topic in self.progress.values())
 
 
@@ -121,11 +121,10 @@ class ShareGroupDecision(DecisionBuilder[ShareGroupState]):
 
 
 # --- membership -------------------------------------------------------------------------------------------------------
-# Members of share groups: how they join and leave (KIP-932). No I/O.
 
 
 def admit(group: ShareGroupState, request: ShareGroupHeartbeatRequest, limits: GroupLimits) -> None:
-    """Check that a new member may join, or the epoch of a present one. Raises ApiError."""
+    """Check that a new member may join, or the epoch of an existing one. Raises ApiError."""
     member = group.members.get(request.member_id)
     joins = request.member_epoch == JOIN_EPOCH
     if member is not None and not joins:
@@ -145,7 +144,7 @@ def unknown_member(member_id: str) -> ApiError:
 
 
 def note_member(decision: ShareGroupDecision, request: ShareGroupHeartbeatRequest) -> bool:
-    """Write a record if the member's description has changed. Returns whether partitions must be assigned anew."""
+    """Write a record if the member's description has changed. Returns whether partitions must be reassigned."""
     member = decision.group.members.get(request.member_id)
     subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     names = request.subscribed_topic_names
@@ -173,7 +172,7 @@ def remove_member(group: ShareGroupState, member_id: str) -> list[GroupRecord]:
 
 
 def forget(group: ShareGroupState) -> list[GroupRecord]:
-    """Return tombstones for a whole group without progress. The last one is that of its epoch."""
+    """Return tombstones for a whole group without share state. The last one is that of its epoch."""
     decision = ShareGroupDecision(group)
     for member_id in list(group.members):
         for kind in (CURRENT, TARGET_MEMBER, MEMBER):

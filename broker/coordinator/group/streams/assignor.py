@@ -21,7 +21,7 @@ def assign(
     """Return the tasks of each member.
 
     ``processes`` has each member's process, ``counts`` the number of tasks of each subtopology, and ``current`` the
-    present target assignment. Each task of a ``stateful`` subtopology gets ``standbys`` standby tasks if there are
+    current target assignment. Each task of a ``stateful`` subtopology gets ``standbys`` standby tasks if there are
     enough processes.
     """
     members: dict[str, list[str]] = {}

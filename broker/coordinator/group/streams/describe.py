@@ -1,4 +1,4 @@
-"""Describes streams groups: for clients that ask, and to members that query each other's state. No I/O."""
+"""Describes streams groups: for admin clients, and for members that query each other's state. No I/O."""
 
 import zlib
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Answers the heartbeats of the streams protocol, and watches the members' sessions. No I/O."""
+"""The streams protocol (KIP-1071): membership, reconciliation, heartbeats, sessions and commit checks. No I/O."""
 
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -52,8 +52,7 @@ from .records import (
 from .state import EMPTY_SUBSCRIPTION, NOTHING, StreamsGroupState
 from .topology import ConfiguredTopology, make_plan
 
-# --- membership -------------------------------------------------------------------------------------------------------
-# Members of streams groups: how they join, come back and leave (KIP-1071, KIP-345). No I/O.
+# --- membership (KIP-345 for static members) --------------------------------------------------------------------------
 
 
 class StreamsGroupDecision(DecisionBuilder[StreamsGroupState]):
@@ -69,7 +68,7 @@ def admit(
     owned: TasksByRole | None,
     limits: GroupLimits,
 ) -> None:
-    """Check that a new member may join, or the epoch of a present one."""
+    """Check that a new member may join, or the epoch of a current one."""
     group, member_id = decision.group, request.member_id
     joins = request.member_epoch == JOIN_EPOCH
     other = None if request.instance_id is None else group.instances.get(request.instance_id)
@@ -111,12 +110,12 @@ def _take_over(decision: StreamsGroupDecision, old: str, new: str) -> None:
 
 
 def _returned(away: StreamsCurrentValue) -> StreamsCurrentValue:
-    """Return the assignment of a static member that is back. It joins anew, and need not give up anything."""
+    """Return the assignment of a static member that is back. It rejoins, and need not give up anything."""
     return StreamsCurrentValue(JOIN_EPOCH, JOIN_EPOCH, NOTHING.state, away.held, since=away.since)
 
 
 def note_member(decision: StreamsGroupDecision, request: StreamsGroupHeartbeatRequest) -> bool:
-    """Write a record if the member's description has changed. Returns whether tasks must be assigned anew."""
+    """Write a record if the member's description has changed. Returns whether tasks must be reassigned."""
     member = decision.group.members.get(request.member_id)
     subscription = member.subscription if member is not None else EMPTY_SUBSCRIPTION
     endpoint, tags = request.user_endpoint, request.client_tags
@@ -251,7 +250,7 @@ def _is_beside(group: StreamsGroupState, member_id: str, process: str, task: Tas
 FIRST_EPOCH = 2
 """Members that wait for the first assignment have epoch 1."""
 ConfigureTopology = Callable[[Topology], ConfiguredTopology]
-"""Returns the plan for a topology and the present topics. Raises ApiError."""
+"""Returns the plan for a topology and the current topics. Raises ApiError."""
 
 
 def heartbeat(
@@ -262,7 +261,7 @@ def heartbeat(
     *,
     delayed: bool = False,
 ) -> tuple[list[GroupRecord], StreamsGroupHeartbeatResponse]:
-    """Decide on the heartbeat of a new or present member. Raises ApiError.
+    """Decide on the heartbeat of a new or existing member. Raises ApiError.
 
     While the assignment is ``delayed``, members get no tasks, so that more of them can join first.
     """
@@ -352,7 +351,7 @@ def start_epoch(
 
 
 def retarget(decision: StreamsGroupDecision, plan: ConfiguredTopology, limits: GroupLimits) -> None:
-    """Compute the target assignment of the present group epoch, unless that is done."""
+    """Compute the target assignment of the current group epoch, unless that is done."""
     group = decision.group
     if group.target_epoch >= group.epoch:
         return
@@ -374,7 +373,7 @@ def _note_topology(decision: StreamsGroupDecision, request: StreamsGroupHeartbea
         return False
     if group.topology is not None and len(group.members) > 1:
         if new.epoch < group.topology.epoch:
-            return False  # the member is told that its topology is stale
+            return False  # the response reports that the member's topology is stale
         raise ApiError(
             ErrorCode.INVALID_REQUEST, "the group's members have another topology: stop all of them to change it"
         )
@@ -382,12 +381,11 @@ def _note_topology(decision: StreamsGroupDecision, request: StreamsGroupHeartbea
     return True
 
 
-# --- rules ------------------------------------------------------------------------------------------------------------
-# The rules for requests of the streams protocol (KIP-1071). No I/O.
+# --- request validation -----------------------------------------------------------------------------------------------
 
 
 def check_request(request: StreamsGroupHeartbeatRequest) -> None:
-    """Raise ApiError, INVALID_REQUEST or STREAMS_INVALID_TOPOLOGY, if a member cannot say this."""
+    """Raise ApiError, INVALID_REQUEST or STREAMS_INVALID_TOPOLOGY, if the request is invalid."""
     joins = request.member_epoch == JOIN_EPOCH
     problem = None
     if not request.member_id:
@@ -407,7 +405,7 @@ def check_request(request: StreamsGroupHeartbeatRequest) -> None:
 
 
 def _why_illegal(topology: Topology) -> str | None:
-    """Return why no application can have this topology, or None."""
+    """Return the reason why the topology is invalid, or None."""
     ids = [each.subtopology_id for each in topology.subtopologies]
     if not ids or len(ids) != len(set(ids)):
         return "a topology has subtopologies, each with an id of its own"
@@ -436,7 +434,7 @@ def _why_illegal_part(part: Subtopology) -> str | None:
 # --- protocol ---------------------------------------------------------------------------------------------------------
 
 START = "start"
-"""Purpose of a timeout: the first assignment of a group that was empty."""
+"""Kind of a timeout: the first assignment of a group that was empty."""
 
 
 class StreamsProtocol:
@@ -467,7 +465,7 @@ class StreamsProtocol:
             self._watch(group, member_id, now_s)
 
     def plan_of(self, group: StreamsGroupState, topology: Topology) -> ConfiguredTopology:
-        """Return the plan for a topology and the present topics. Raises GroupRefused."""
+        """Return the plan for a topology and the current topics. Raises ApiError."""
         version = self._topics_version()
         if group.planned is None or group.planned[0] != version or group.planned[1] is not topology:
             group.planned = (version, topology, make_plan(topology, self._topics.find))
@@ -478,7 +476,7 @@ class StreamsProtocol:
     def handle(
         self, group: StreamsGroupState, request: StreamsGroupHeartbeatRequest, waiter: ResponseHandle, now_s: float
     ) -> GroupResult:
-        """Decide on a heartbeat. Raises GroupRefused."""
+        """Decide on a heartbeat. Raises ApiError."""
         check_request(request)
         if request.member_epoch in (LEAVE_EPOCH, STATIC_LEAVE_EPOCH):
             return self._leave(group, request, waiter)
@@ -543,7 +541,7 @@ class StreamsProtocol:
     def _watch(self, group: StreamsGroupState, member_id: str, now_s: float, *, anew: bool = False) -> None:
         """Restart a member's session, and start or cancel its time limit for giving up tasks.
 
-        ``anew`` restarts the limit, because it must give up other tasks.
+        ``restart`` restarts the limit, because it must give up other tasks.
         """
         member = group.members[member_id]
         session_s = self._limits_of(group.group_id).streams_session_s
@@ -578,8 +576,7 @@ class StreamsProtocol:
         return []
 
 
-# --- commits ----------------------------------------------------------------------------------------------------------
-# Checks who may commit and read the offsets of a streams group. No I/O.
+# --- offset commits and fetches ---------------------------------------------------------------------------------------
 
 
 def check_commit(
@@ -606,7 +603,7 @@ def check_commit(
 
 
 def check_fetch(group: StreamsGroupState, member_id: str, epoch: int) -> None:
-    """Raise ApiError unless a fetch of offsets comes from a member with the present epoch."""
+    """Raise ApiError unless a fetch of offsets comes from a member with the current epoch."""
     if epoch != (current := _current_epoch(group, member_id)):
         raise ApiError(ErrorCode.STALE_MEMBER_EPOCH, f"member epoch {epoch} is not the present one, {current}")
 

@@ -12,8 +12,7 @@ from ottla.protocol.streams_groups import CopartitionGroup, StreamsTopic, Subtop
 
 from ...record_format import RecordCursor, compact, compact_array, i8, i16, i32, i64, tags
 
-# --- tasks ------------------------------------------------------------------------------------------------------------
-# Tasks of an application, and the three roles in which a member can have them. No I/O.
+# --- tasks and their roles --------------------------------------------------------------------------------------------
 
 
 class TaskId(NamedTuple):
@@ -138,7 +137,7 @@ waits for tasks that others must give up."""
 
 
 class StreamsCurrentValue(msgspec.Struct, frozen=True):
-    """The present assignment of a member.
+    """The current assignment of a member.
 
     ``revoking`` has tasks that it owns until it confirms that it has given them up. ``since`` has the member epoch from
     which on it has each active task, in both.
@@ -161,9 +160,6 @@ StreamsValue: TypeAlias = (
     StreamsGroupValue | StreamsMemberValue | StreamsTargetValue | StreamsCurrentValue | TopologyValue
 )
 
-
-# --- record codec -----------------------------------------------------------------------------------------------------
-# Encodes and decodes the values of records about streams groups, in Kafka's format. No I/O.
 
 StringPairs = tuple[tuple[str, str], ...]
 

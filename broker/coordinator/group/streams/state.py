@@ -50,7 +50,8 @@ class StreamsGroupState:
     """A group with the streams protocol.
 
     ``epoch`` rises when members, topics or settings change. ``target_epoch`` is the epoch for which the target
-    assignment was computed. ``shutdown_by`` is the member that has asked all others to stop; no record has it.
+    assignment was computed. ``shutdown_by`` is the member that has requested the application's shutdown; no record has
+    it.
     """
 
     def __init__(self, group_id: str) -> None:

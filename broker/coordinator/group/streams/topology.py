@@ -1,7 +1,7 @@
 """Counts the internal topics that an application needs, their partitions, and its tasks. No I/O.
 
 A repartition topic gets as many partitions as the largest source of the subtopologies that write to it, unless the
-application or a join says how many. A changelog gets as many as its subtopology has tasks.
+application or a join fixes the number. A changelog gets as many as its subtopology has tasks.
 """
 
 import hashlib
@@ -28,9 +28,9 @@ NAMES_SHOWN = 3
 
 
 class ConfiguredTopology(msgspec.Struct, frozen=True):
-    """The tasks and internal topics that follow from a topology and the present topics.
+    """The tasks and internal topics that follow from a topology and the current topics.
 
-    ``tasks`` has the number of tasks of each subtopology. It is empty, and ``problem`` says why, while topics are
+    ``tasks`` has the number of tasks of each subtopology. It is empty, and ``problem`` has the reason, while topics are
     missing or have the wrong number of partitions. ``missing`` are the internal topics to create. ``topology`` has the
     number of partitions of each internal topic, once they are known.
     """
@@ -100,7 +100,7 @@ def _shown(names: list[str]) -> str:
 
 
 def _counter(decided: Mapping[str, int], find_topic: FindTopic) -> Callable[[str], int]:
-    """Return a function that returns a topic's number of partitions: the present one, or the one it will have."""
+    """Return a function that returns a topic's number of partitions: the current one, or the one it will have."""
 
     def count(name: str) -> int:
         found = find_topic(name)
