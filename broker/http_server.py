@@ -42,7 +42,7 @@ from .metrics.clients import OpenConnection
 from .metrics.node_metrics import CONTENT_TYPE, Metrics
 from .network.http_listener import HttpListener, limiter_middleware
 from .network.sdk_handshake import SdkAcceptor
-from .peers.node_streams import CLIENT_PATH, CONTROL_PATH, REPLICA_PATH, TRANSACTION_PATH
+from .peers.node_streams import CLIENT_PATH, CONTROL_PATH, COORDINATOR_PATH, REPLICA_PATH
 from .resources.file_budget import Budgets
 from .security.http_logins import HttpLogins
 from .server.components import Components
@@ -160,7 +160,7 @@ class HttpServer:
         app.router.add_get(SNAPSHOT_PATH, self._snapshot)
         app.router.add_get(TAIL_PATH, self._tail)
         app.router.add_get(CONTROL_PATH, self._control)
-        app.router.add_get(TRANSACTION_PATH, self._transaction)
+        app.router.add_get(COORDINATOR_PATH, self._transaction)
         app.router.add_get(REPLICA_PATH, self._replica)
         app.router.add_get(CLIENT_PATH, self._node_stream)
         app.router.add_get(STREAM_PATH, self._stream)

@@ -51,9 +51,9 @@ from .server.startup import (
     NodeStopped,
     RestartRequired,
     check_secrets_are_hidden,
+    free_space,
     lock_directory,
-    make_desk,
-    make_room,
+    make_bootstrap_handler,
     read_secret,
 )
 from .server.unsafe_recovery import UnsafeRecovery
@@ -143,8 +143,8 @@ class Node:
         """Start the node and wait until it is ready. Raises OttlaError with a code if it cannot start."""
         secret = read_secret(self.settings, self.storage)
         directory = lock_directory(self._stack, self.path, self.storage, self.rng)
-        make_room(self.settings, self.storage)
-        handler = make_desk(self.settings, directory, secret, self.rng)
+        free_space(self.settings, self.storage)
+        handler = make_bootstrap_handler(self.settings, directory, secret, self.rng)
         joining = JoinHandler(secret)
         recovery = RecoveryHandler(secret, self.rng)
         mode = RememberedMode(self.storage, self.path, self._security)
@@ -189,7 +189,9 @@ class Node:
         self._spawn(self._watch_generation(handler, components, self._session).run(), "generation")
         self._spawn(components.controller.run(), "controller")
         self._spawn(downgrade_guard.run(), "seal")
-        self._spawn(components.watch_seat(), "quorum-seat")  # the quorum may have removed this node while it was away
+        self._spawn(
+            components.watch_membership(), "quorum-seat"
+        )  # the quorum may have removed this node while it was away
         await catch_up(components, self._on_done)
         run = self._run = RunRegistration(components, local, self.settings, self.storage, self._workers.run_for_logs)
         unclean = await run.recover()

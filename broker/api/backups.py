@@ -142,7 +142,7 @@ class BackupApi:
             case ReadMetadataRequest():
                 return MetadataRead(*await self._read_metadata()), []
             case BackupMadeRequest():
-                self._hold.made()
+                self._hold.backup_completed()
                 return MadeNoted(), []
             case RestoreLogRequest():
                 replica = self._manager.require(request.topic_id, request.partition)

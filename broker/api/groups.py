@@ -67,8 +67,8 @@ from ..coordinator.group.coordinator import (
     GroupCoordinator,
     GroupCoordinatorContext,
     GroupProgress,
+    group_id_error,
     progress_of,
-    why_illegal_id,
 )
 from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupResult, leaderless, refusal
 from ..coordinator.group.offsets import OffsetMetadataManager
@@ -98,7 +98,7 @@ async def fetch_in_steps(
 
     ``reply`` handles a request with few partitions. Commits between the steps may be seen by the later ones.
     """
-    held = offsets.places(request.group_id)
+    held = offsets.partitions_of(request.group_id)
     if len(held if request.partitions is None else request.partitions) <= STEP:
         return await reply(request)
     wanted = iter(_sorted(held) if request.partitions is None else request.partitions)
@@ -232,13 +232,13 @@ class GroupsApi:
         return FindCoordinatorResponse(tuple([await self._find_one(group_id) for group_id in request.group_ids]))
 
     async def _find_one(self, group_id: str) -> Coordinator:
-        if (reason := why_illegal_id(group_id, may_be_empty=True)) is not None:
+        if (reason := group_id_error(group_id, may_be_empty=True)) is not None:
             return Coordinator(group_id, ErrorCode.INVALID_GROUP_ID, message=reason)
         try:
             topic = await self._coordinator.require_topic()
         except ApiError as refused:
             return Coordinator(group_id, ErrorCode.COORDINATOR_NOT_AVAILABLE, message=str(refused))
-        leader = self._coordinator.place_of(group_id, topic).leader
+        leader = self._coordinator.partition_for(group_id, topic).leader
         broker = None if leader is None else self._manager.image.brokers.get(leader)
         if broker is None:
             return Coordinator(

@@ -61,7 +61,7 @@ class ShareApi:
             case SettleJobsRequest():
                 keys = (SharePartitionKey(request.group_id, request.topic_id, n) for n in request.renewed_partitions)
                 await self.queues.renew(keys, request.member_id)
-                errors = await self.queues.settle(_acknowledgements(request))
+                errors = await self.queues.acknowledge(_acknowledgements(request))
                 return SettleJobsResponse(errors), []
             case StopWaitingRequest():
                 self.queues.stop_waiting(request.wait_id)
@@ -94,7 +94,7 @@ class ShareApi:
                 TakeResult(share_partition.key.partition, ErrorCode.NONE, size, share_partition.made_ms, ranges)
             )
             batches += parts
-        return TakeJobsResponse(tuple(results), _lock_ms(fetched), fetched.settled), batches
+        return TakeJobsResponse(tuple(results), _lock_ms(fetched), fetched.acknowledged), batches
 
     def _refusal(self, request: TakeJobsRequest, partition: int, refused: ApiError) -> TakeResult:
         leader, epoch = self._manager.leader_of(request.topic_id, partition)
@@ -121,7 +121,7 @@ class ShareApi:
             if job.offset < share_partition.replica.log.log_start_offset:
                 return ErrorCode.OFFSET_OUT_OF_RANGE
             revived = jobs.revive(Offset(job.offset), job.taking, self.queues.clock.now_ms())
-            share_partition.settled()
+            share_partition.state_changed()
             await share_partition.committed()
         except ApiError as refused:
             return refused.error
@@ -152,7 +152,7 @@ def _lock_ms(fetched: ShareFetchResult) -> int:
 
 
 def _described(share_partition: SharePartition) -> DescribedJobs:
-    jobs = share_partition.jobs
+    jobs = share_partition.in_flight
     assert jobs is not None
     now_s = share_partition.clock.monotonic()
     held = [
@@ -168,7 +168,7 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
         held_count=jobs.held,
         delayed=jobs.delayed,
         dying=len(jobs.dying),
-        oldest_ms=share_partition.stored.timestamp_ms(jobs.start),
+        oldest_ms=share_partition.reader.timestamp_ms(jobs.start),
         held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
     )
 

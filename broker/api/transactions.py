@@ -39,10 +39,10 @@ from ..peers.coordinator_messages import (
     CoordinatorResponse,
     FindTransactionsRequest,
     PartitionMarker,
+    TransactionPeerRequest,
     WriteMarkersRequest,
     WriteMarkersResponse,
 )
-from ..peers.share_messages import FindEndResponse, ShareRequest, ShareResponse
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 
@@ -64,7 +64,6 @@ class TransactionsApi:
         self._groups = groups
         self._send = send
         self._commit_timeout_s = commit_timeout_s
-        self.handle_share_request: Callable[[ShareRequest], Awaitable[ShareResponse]] = _not_yet
         self.hanging = HangingTransactions(manager, coordinator, send, self._append, commit_timeout_s)
 
     async def handle(self, request: TransactionRequest) -> TransactionResponse:
@@ -99,10 +98,8 @@ class TransactionsApi:
         self._check_level()
         return AbortHangingResponse(await self.hanging.abort(request))
 
-    async def handle_broker_request(self, request: CoordinatorRequest) -> CoordinatorResponse:
-        """Handle a request of another broker, or of this one."""
-        if isinstance(request, ShareRequest):
-            return await self.handle_share_request(request)
+    async def handle_broker_request(self, request: TransactionPeerRequest) -> CoordinatorResponse:
+        """Handle a request about transactions from another broker, or from this one."""
         if isinstance(request, WriteMarkersRequest):
             errors = await write_markers(self._manager, request.markers, self._append, self._commit_timeout_s)
             return WriteMarkersResponse(tuple(errors))
@@ -141,7 +138,7 @@ class TransactionsApi:
     async def _leader(self, transactional_id: str) -> BrokerId:
         self._check_level()
         topic = await self._coordinator.require_topic()
-        leader = self._coordinator.place_of(transactional_id, topic).leader
+        leader = self._coordinator.partition_for(transactional_id, topic).leader
         if leader is None:
             raise ApiError(
                 ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition that stores this transactional id has no leader"
@@ -159,11 +156,6 @@ class TransactionsApi:
                 ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
                 f"transactions need level {TRANSACTIONS_LEVEL} of the cluster: ottla upgrade finalize",
             )
-
-
-async def _not_yet(request: ShareRequest) -> ShareResponse:
-    """Respond to a request that arrives before the node's share coordinator exists."""
-    return FindEndResponse(ErrorCode.COORDINATOR_NOT_AVAILABLE, None, "this node is starting")
 
 
 def _listed(name: str, transaction: TransactionMetadata) -> ListedTransaction:

@@ -69,12 +69,12 @@ class DeferredResponses:
     def committed(self, replica: Replica) -> None:
         """Send the responses, because everything on which they are based is committed."""
         for future, response, _ in self._take():
-            _tell(future, response)
+            _respond(future, response)
 
     def lost(self, replica: Replica, error: ErrorCode) -> None:
         """Send errors, because the leader changed before the commit. The records may survive or not."""
-        for future, _, instead in self._take():
-            _tell(future, instead)
+        for future, _, not_coordinator in self._take():
+            _respond(future, not_coordinator)
 
     def _take(self) -> list[tuple[Future, Any, Any]]:
         if self.timer is not None:
@@ -170,7 +170,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         if self._timer is not None:
             self._timer.cancel()
         for future in list(self._waiting):
-            _tell(future, self._instead(future))
+            _respond(future, self._not_coordinator(future))
 
     def finish(self) -> None:
         """Send NOT_COORDINATOR to requests that wait for other members.
@@ -180,7 +180,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         reason = f"{self.what}'s coordinator is stopping"
         for future, request in list(self._waiting.items()):
             if future not in self._promised:
-                _tell(future, self.refusal(request, ErrorCode.NOT_COORDINATOR, reason))
+                _respond(future, self.refusal(request, ErrorCode.NOT_COORDINATOR, reason))
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -204,7 +204,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                 self._reply([(future, self.refusal(request, refused.error, str(refused)))])
             else:
                 try:
-                    self.carry_out(result)
+                    self.apply_result(result)
                 except ApiError as refused:
                     return self.refusal(request, self.append_error(refused.error), str(refused))
             finally:
@@ -216,7 +216,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             self._promised.discard(future)
             future.cancel()  # a group may still refer to it
 
-    def carry_out(self, outcome: CoordinatorResult[RecordT, ResponseT]) -> None:
+    def apply_result(self, outcome: CoordinatorResult[RecordT, ResponseT]) -> None:
         """Append the records of a decision, then send its responses.
 
         Raises ApiError if the records cannot be appended. Then nothing is written, and waiting requests get an error.
@@ -228,7 +228,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                 error = self.append_error(refused.error)
                 for future, _ in outcome.replies:
                     if not future.done():
-                        _tell(future, self.refusal(self._waiting[future], error, str(refused)))
+                        _respond(future, self.refusal(self._waiting[future], error, str(refused)))
                 raise
         replies = outcome.replies + (outcome.accept() if outcome.accept is not None else [])
         self._reply(replies)
@@ -243,27 +243,29 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             self.state.replay(record, now_ms)
 
     def _reply(self, replies: list[tuple[Future, ResponseT]]) -> None:
-        told = [(future, response, self._instead(future)) for future, response in replies if not future.done()]
-        if not told:
+        deferred = [
+            (future, response, self._not_coordinator(future)) for future, response in replies if not future.done()
+        ]
+        if not deferred:
             return
-        pending = DeferredResponses(told)
-        self._promised.update(future for future, _, _ in told)
+        pending = DeferredResponses(deferred)
+        self._promised.update(future for future, _, _ in deferred)
         self.replica.when_committed(self.end, pending)
         if pending.replies:
             loop = asyncio.get_running_loop()
-            pending.timer = loop.call_later(self._commit_timeout_s, self._give_up, pending)
+            pending.timer = loop.call_later(self._commit_timeout_s, self._time_out, pending)
 
-    def _instead(self, future: Future) -> ResponseT:
+    def _not_coordinator(self, future: Future) -> ResponseT:
         reason = f"{self.what} has another coordinator now"
         return self.refusal(self._waiting[future], ErrorCode.NOT_COORDINATOR, reason)
 
-    def _give_up(self, pending: DeferredResponses) -> None:
+    def _time_out(self, pending: DeferredResponses) -> None:
         """Respond with an error after the timeout. The records may still be committed later."""
         self.replica.stop_waiting(pending)
         for future, _, _ in pending.replies:
             request = self._waiting.get(future)
             if request is not None:
-                _tell(
+                _respond(
                     future,
                     self.refusal(request, ErrorCode.COORDINATOR_NOT_AVAILABLE, "the change was not committed in time"),
                 )
@@ -291,7 +293,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         now_s = self._clock.monotonic()
         for key in self.state.timers.expired(now_s):
             try:
-                self.carry_out(self.state.expire(key, now_s, self._clock.now_ms()))
+                self.apply_result(self.state.expire(key, now_s, self._clock.now_ms()))
             except ApiError as refused:
                 log.warning("coordinator.deadline_postponed", timeout=str(key), problem=str(refused))
                 self.state.timers.set(key, now_s + RETRY_S)
@@ -301,7 +303,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self._arm()
 
 
-def _tell(future: Future, response: object) -> None:
+def _respond(future: Future, response: object) -> None:
     if not future.done():
         future.set_result(response)
 
@@ -328,13 +330,13 @@ def _units(text: str) -> list[int]:
 
 # --- all partitions of an internal topic ------------------------------------------------------------------------------
 
-HostedT = TypeVar("HostedT", bound=CoordinatorContext[Any, Any, Any, Any])
+ContextT = TypeVar("ContextT", bound=CoordinatorContext[Any, Any, Any, Any])
 
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 """Interval of the check for partitions whose leadership has changed. Each request checks at once."""
 
 
-class CoordinatorRuntime(ABC, Generic[HostedT]):
+class CoordinatorRuntime(ABC, Generic[ContextT]):
     """The coordinated partitions of one internal topic.
 
     ``create_topic`` creates the topic unless it exists. It raises ApiError if that is impossible now.
@@ -348,14 +350,14 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
         self._manager = manager
         self._create_topic = create_topic
         self._sweep_s = sweep_s
-        self._shards: dict[int, HostedT] = {}
+        self._shards: dict[int, ContextT] = {}
         self._loading: dict[int, asyncio.Task[None]] = {}
         self._creating: asyncio.Task[None] | None = None
         self._finishing = False
         self._is_needed = asyncio.Event()  # ``run`` waits for it until the internal topic exists
 
     @abstractmethod
-    def _host(self, replica: Replica) -> HostedT:
+    def _create_context(self, replica: Replica) -> ContextT:
         """Return a partition's context with an empty shard, to be loaded."""
 
     @property
@@ -380,17 +382,17 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
         assert topic is not None, "an admin request is answered when this node shows the change"
         return topic
 
-    def place_of(self, name: str, topic: Topic) -> Partition:
+    def partition_for(self, name: str, topic: Topic) -> Partition:
         """Return the partition that stores this group id or transactional id, from the newest image."""
         return topic.partitions[partition_of(name, len(topic.partitions))]
 
     # --- the state of partitions -------------------------------------------------------------------------------------
 
-    def context(self, name: str) -> HostedT:
+    def context(self, name: str) -> ContextT:
         """Return the context that coordinates this group id or transactional id. See ``context_at``."""
         return self.context_at(0 if self.topic is None else partition_of(name, len(self.topic.partitions)))
 
-    def context_at(self, number: int) -> HostedT:
+    def context_at(self, number: int) -> ContextT:
         """Return the context of a partition, if this broker coordinates it.
 
         Raises ApiError: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
@@ -410,7 +412,7 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
             raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, f"{self.topic_name}-{number} is still being loaded")
         return shard
 
-    def shards(self) -> list[HostedT]:
+    def shards(self) -> list[ContextT]:
         """Return the shards of all partitions that this broker leads now, loaded or not."""
         topic = self.topic
         if topic is None:
@@ -418,7 +420,7 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
         found = (self._shard(topic.topic_id, number) for number in range(len(topic.partitions)))
         return [shard for shard in found if shard is not None]
 
-    def _shard(self, topic_id: TopicId, number: int) -> HostedT | None:
+    def _shard(self, topic_id: TopicId, number: int) -> ContextT | None:
         """Return the shard for the current leader epoch. A new one starts to load, and an outdated one is closed."""
         replica = self._manager.find(TopicIdPartition(topic_id, number))
         shard = self._shards.get(number)
@@ -429,21 +431,21 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
             shard = self._load(number, replica)
         return shard
 
-    def _load(self, number: int, replica: Replica) -> HostedT:
-        shard = self._shards[number] = self._host(replica)
+    def _load(self, number: int, replica: Replica) -> ContextT:
+        shard = self._shards[number] = self._create_context(replica)
         before = self._loading.get(number)
         if before is not None:
             before.cancel()
         self._loading[number] = asyncio.create_task(self._read(number, shard), name=f"load-{replica.name}")
         return shard
 
-    async def _read(self, number: int, shard: HostedT) -> None:
+    async def _read(self, number: int, shard: ContextT) -> None:
         try:
             await shard.load(self._manager.run_blocking)
         except Exception as error:  # of the disk, or caused by a record that this release cannot read
             unknown = None if isinstance(error, LogError | OSError) else error
             log.error("coordinator.not_loaded", partition=str(shard.replica.name), problem=str(error), exc_info=unknown)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             if self._shards.get(number) is shard:
                 self._unload(number)  # the next check tries again
 
@@ -459,9 +461,9 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
         """Load or unload shards after a newer image was applied."""
         if self.topic is not None or self._shards:
             self._is_needed.set()
-            self.look()
+            self.sync_shards()
 
-    def look(self) -> None:
+    def sync_shards(self) -> None:
         """Load and unload shards so that they match the partitions that this broker leads."""
         if self.topic is None:
             for number in list(self._shards):
@@ -477,8 +479,8 @@ class CoordinatorRuntime(ABC, Generic[HostedT]):
             if self.topic is None and not self._shards:
                 self._is_needed.clear()
                 await self._is_needed.wait()
-            await asyncio.sleep(LOOK_S)
-            self.look()
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            self.sync_shards()
             if self.clock.monotonic() >= sweep_at_s:
                 sweep_at_s = self.clock.monotonic() + self._sweep_s
                 for shard in list(self._shards.values()):
@@ -549,7 +551,7 @@ class BackupHold:
         self._clock = clock
         self._keep_until_s = self._commit_from_s = -inf
         self._changed = asyncio.Event()
-        self._made_s = clock.monotonic()  # the last backup that this node knows of, or its start
+        self._last_backup_s = clock.monotonic()  # the last backup that this node knows of, or its start
 
     @property
     def keeps(self) -> bool:
@@ -576,11 +578,11 @@ class BackupHold:
                 async with asyncio.timeout(left_s):
                     await self._changed.wait()
 
-    def made(self) -> None:
+    def backup_completed(self) -> None:
         """Note that a backup is complete."""
-        self._made_s = self._clock.monotonic()
+        self._last_backup_s = self._clock.monotonic()
 
     def gauges(self) -> list[tuple[str, str, float]]:
         """Return the gauges for `/metrics`."""
-        age_s = self._clock.monotonic() - self._made_s
+        age_s = self._clock.monotonic() - self._last_backup_s
         return [("ottla_backup_age_seconds", "Time since the last backup, or since this node started", age_s)]

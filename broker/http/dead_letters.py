@@ -34,7 +34,7 @@ class DeadLetterWriter:
     async def bury(self, served: SharePartition, offset: Offset) -> None:
         """Write the dead letter of a job. This is tried until it is stored, or another broker has to do it."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
-        while served.leads and served.jobs is not None and (job := served.jobs.dying.get(offset)) is not None:
+        while served.leads and served.in_flight is not None and (job := served.in_flight.dying.get(offset)) is not None:
             topic = served.limits().dead_letter_topic
             if not topic:
                 return
@@ -56,7 +56,7 @@ class DeadLetterWriter:
             with suppress(TopicExists):
                 await client.admin.create_topic(topic)
             self._known.add(topic)
-        record = served.stored.record(offset) if served.limits().copy_dead_records else None
+        record = served.reader.record(offset) if served.limits().copy_dead_records else None
         about = {
             "topic": served.replica.name.topic,
             "partition": str(served.replica.partition),

@@ -228,7 +228,7 @@ class InternalStreams:
         metrics: Metrics,
         handshake_s: float,
         cluster_level: Callable[[], int],
-        handle_transactions: HandleCoordinatorRequest,
+        handle_coordinator_request: HandleCoordinatorRequest,
     ) -> None:
         self._local = local
         self._secret = secret
@@ -240,7 +240,7 @@ class InternalStreams:
         self._metrics = metrics
         self._handshake_s = handshake_s
         self._cluster_level = cluster_level
-        self._handle_transactions = handle_transactions
+        self._handle_coordinator_request = handle_coordinator_request
         self._open: dict[WebSocketStream, None] = {}  # in the order of their arrival, which a set would not keep
         self._sessions: dict[BrokerId, ReplicaSession] = {}  # the newest of each follower
 
@@ -304,7 +304,9 @@ class InternalStreams:
         return response
 
     async def _serve_replica(self, stream: WebSocketStream, follower: BrokerId, epoch: BrokerEpoch) -> None:
-        session = ReplicaSession(follower, epoch, self._manager.find, self._manager.clock, self._manager.giving)
+        session = ReplicaSession(
+            follower, epoch, self._manager.find, self._manager.clock, self._manager.leader_throttle
+        )
         before, self._sessions[follower] = self._sessions.get(follower), session
         if before is not None:
             before.close()  # the rest of the old stream was sent before this one was opened
@@ -321,7 +323,7 @@ class InternalStreams:
         response, stream, peer = await self._accept(request, "transaction")
         if peer is not None:
             try:
-                await CoordinatorStream(stream, self._handle_transactions, BrokerId(peer.node_id)).run()
+                await CoordinatorStream(stream, self._handle_coordinator_request, BrokerId(peer.node_id)).run()
             finally:
                 self._open.pop(stream, None)
         return response

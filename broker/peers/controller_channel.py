@@ -252,14 +252,14 @@ class ControllerChannel:
         try:
             async with asyncio.timeout(timeout_s), self._barring:
                 while True:
-                    index = await self._ask_index(with_entry=with_entry)
+                    index = await self._request_index(with_entry=with_entry)
                     if index is not None:
                         return index
                     await asyncio.sleep(RETRY_S)
         except TimeoutError:
             raise ControllerUnavailable(f"no controller confirmed the current metadata within {timeout_s} s") from None
 
-    async def _ask_index(self, *, with_entry: bool) -> int | None:
+    async def _request_index(self, *, with_entry: bool) -> int | None:
         link = await self._connected()
         if link is None:
             return None
@@ -516,7 +516,7 @@ def may_submit(broker_id: BrokerId, command: Command) -> bool:
 
 
 _encoder = msgspec.msgpack.Encoder()
-_asks: msgspec.msgpack.Decoder[tuple[int, ControlRequest]] = msgspec.msgpack.Decoder(tuple[int, ControlRequest])
+_requests: msgspec.msgpack.Decoder[tuple[int, ControlRequest]] = msgspec.msgpack.Decoder(tuple[int, ControlRequest])
 _responses: msgspec.msgpack.Decoder[tuple[int, ControlResponse]] = msgspec.msgpack.Decoder(tuple[int, ControlResponse])
 
 
@@ -527,7 +527,7 @@ def encode(number: int, message: ControlRequest | ControlResponse) -> bytes:
 
 def decode_request(data: bytes | bytearray) -> tuple[int, ControlRequest]:
     """Decode a broker's message. Raises msgspec.MsgspecError for any other bytes."""
-    return _asks.decode(data)
+    return _requests.decode(data)
 
 
 def decode_response(data: bytes | bytearray) -> tuple[int, ControlResponse]:
@@ -547,7 +547,9 @@ class NodeIds:
     def __init__(self, channel: ControllerChannel, formed: BootstrapResult) -> None:
         self._channel = channel
         self._formed = formed
-        self._asking: dict[str, asyncio.Task[tuple[CommandResult, int]]] = {}  # by data directory id; requests share it
+        self._pending: dict[
+            str, asyncio.Task[tuple[CommandResult, int]]
+        ] = {}  # by data directory id; requests share it
 
     async def assign(self, cluster_id: str, directory_id: str) -> int:
         """Return the node id of a new node's data directory. Raises JoinDelayed or JoinRefused."""
@@ -559,7 +561,7 @@ class NodeIds:
             raise JoinRefused("this data directory belongs to a voter")
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                result, _ = await asyncio.shield(self._ask(directory_id))
+                result, _ = await asyncio.shield(self._request_id(directory_id))
         except TimeoutError:
             raise JoinDelayed("the metadata quorum does not answer") from None
         match result:
@@ -568,14 +570,14 @@ class NodeIds:
             case Refused(code, message):
                 raise JoinRefused(f"{code}: {message}")
             case other:
-                raise JoinDelayed(f"the quorum answered {type(other).__name__}")
+                raise JoinDelayed(f"the quorum responded with {type(other).__name__}")
 
-    def _ask(self, directory_id: str) -> "asyncio.Task[tuple[CommandResult, int]]":
-        task = self._asking.get(directory_id)
+    def _request_id(self, directory_id: str) -> "asyncio.Task[tuple[CommandResult, int]]":
+        task = self._pending.get(directory_id)
         if task is None:
             body = AssignNodeId(DirectoryId(directory_id), BrokerId(len(self._formed.voters) + 1))
-            task = self._asking[directory_id] = asyncio.create_task(self._channel.submit(body))
-            task.add_done_callback(lambda _: self._asking.pop(directory_id, None))
+            task = self._pending[directory_id] = asyncio.create_task(self._channel.submit(body))
+            task.add_done_callback(lambda _: self._pending.pop(directory_id, None))
         return task
 
 

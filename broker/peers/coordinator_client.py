@@ -22,21 +22,21 @@ class CoordinatorClient:
         self,
         local: BrokerId,
         dial: Callable[[BrokerId], Awaitable[CoordinatorChannel]],
-        response: Callable[[CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        handle_local: Callable[[CoordinatorRequest], Awaitable[CoordinatorResponse]],
     ) -> None:
         self._local = local
         self._dial = dial
-        self._response = response
+        self._handle_local = handle_local
         self._links: dict[BrokerId, asyncio.Task[CoordinatorChannel]] = {}
         self._closed = False
 
-    async def ask(self, broker: BrokerId, request: CoordinatorRequest) -> CoordinatorResponse:
+    async def send(self, broker: BrokerId, request: CoordinatorRequest) -> CoordinatorResponse:
         """Return a broker's response. Raises LinkLost."""
         if broker == self._local:
-            return await self._response(request)
+            return await self._handle_local(request)
         link = await self._link(broker)
         try:
-            return await link.ask(request)
+            return await link.call(request)
         except LinkLost:
             link.close()  # a stream that carries nothing may stay open for long
             raise
@@ -48,7 +48,7 @@ class CoordinatorClient:
         if dialing is not None and dialing.done() and (dialing.exception() is not None or dialing.result().closed):
             dialing = None
         if dialing is None:
-            dialing = self._links[broker] = asyncio.create_task(self._open(broker), name=f"transaction-link-{broker}")
+            dialing = self._links[broker] = asyncio.create_task(self._open(broker), name=f"coordinator-link-{broker}")
         return await asyncio.shield(dialing)
 
     async def _open(self, broker: BrokerId) -> CoordinatorChannel:

@@ -16,7 +16,7 @@ from ottla.log.model import ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
-from .share_messages import ShareRequest, ShareResponse
+from .share_messages import SharePeerRequest, SharePeerResponse
 
 MARKERS_MAX = 10_000
 FIND_MAX = 10_000
@@ -89,11 +89,14 @@ class FindTransactionsResponse(msgspec.Struct, frozen=True, tag="found"):
     message: str = ""
 
 
-CoordinatorRequest = WriteMarkersRequest | AddPartitionsRequest | FindTransactionsRequest | ShareRequest
-CoordinatorResponse = WriteMarkersResponse | AddPartitionsResponse | FindTransactionsResponse | ShareResponse
+TransactionPeerRequest = WriteMarkersRequest | AddPartitionsRequest | FindTransactionsRequest
+CoordinatorRequest = TransactionPeerRequest | SharePeerRequest
+CoordinatorResponse = WriteMarkersResponse | AddPartitionsResponse | FindTransactionsResponse | SharePeerResponse
 
 _encoder = msgspec.msgpack.Encoder()
-_asks: msgspec.msgpack.Decoder[tuple[int, CoordinatorRequest]] = msgspec.msgpack.Decoder(tuple[int, CoordinatorRequest])
+_requests: msgspec.msgpack.Decoder[tuple[int, CoordinatorRequest]] = msgspec.msgpack.Decoder(
+    tuple[int, CoordinatorRequest]
+)
 _responses: msgspec.msgpack.Decoder[tuple[int, CoordinatorResponse]] = msgspec.msgpack.Decoder(
     tuple[int, CoordinatorResponse]
 )
@@ -106,7 +109,7 @@ def encode(number: int, message: CoordinatorRequest | CoordinatorResponse) -> by
 
 def decode_request(data: bytes | bytearray) -> tuple[int, CoordinatorRequest]:
     """Decode a request. Raises msgspec.MsgspecError for any other bytes."""
-    return _asks.decode(data)
+    return _requests.decode(data)
 
 
 def decode_response(data: bytes | bytearray) -> tuple[int, CoordinatorResponse]:

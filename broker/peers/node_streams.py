@@ -38,14 +38,14 @@ from .controller_channel import LinkLost
 # --- RPC --------------------------------------------------------------------------------------------------------------
 # Requests are numbered, and their responses come in any order.
 
-AskT = TypeVar("AskT")
-AnswerT = TypeVar("AnswerT")
+RequestT = TypeVar("RequestT")
+ResponseT = TypeVar("ResponseT")
 
 RESPONSE_TIMEOUT_S = 6.0
 """A stream without a response for this long is given up. This is longer than a proposal may take."""
 
 
-class RpcChannel(Generic[AskT, AnswerT]):
+class RpcChannel(Generic[RequestT, ResponseT]):
     """The client side of a stream.
 
     ``encode`` and ``decode`` are the codec of its messages, and ``other`` names the other side in errors.
@@ -54,8 +54,8 @@ class RpcChannel(Generic[AskT, AnswerT]):
     def __init__(
         self,
         stream: WebSocketStream,
-        encode: Callable[[int, AskT], bytes],
-        decode: Callable[[bytes | bytearray], tuple[int, AnswerT]],
+        encode: Callable[[int, RequestT], bytes],
+        decode: Callable[[bytes | bytearray], tuple[int, ResponseT]],
         other: str,
     ) -> None:
         self._stream = stream
@@ -63,17 +63,17 @@ class RpcChannel(Generic[AskT, AnswerT]):
         self._encode = encode
         self._decode = decode
         self._other = other
-        self._waiting: dict[int, asyncio.Future[AnswerT]] = {}
+        self._waiting: dict[int, asyncio.Future[ResponseT]] = {}
         self._number = 0
         self._deadlines = Deadlines()
         self.closed = False
         stream.deliver(self._take, self._ended)
 
-    async def ask(self, request: AskT) -> AnswerT:
+    async def call(self, request: RequestT) -> ResponseT:
         """Send a request and return its response. Raises LinkLost."""
         self._number += 1
         number = self._number
-        future: asyncio.Future[AnswerT] = self._loop.create_future()
+        future: asyncio.Future[ResponseT] = self._loop.create_future()
         self._waiting[number] = future
         deadline = self._deadlines.add(RESPONSE_TIMEOUT_S, partial(_expire, future))
         try:
@@ -122,12 +122,13 @@ def hang_up(stream: WebSocketStream) -> None:
 
 CONTROL_PATH = "/internal/control"
 REPLICA_PATH = "/internal/replica"
-TRANSACTION_PATH = "/internal/transaction"
+COORDINATOR_PATH = "/internal/transaction"
+"""Carries the requests of the transaction and share coordinators. The route is released, so it keeps its name."""
 CLIENT_PATH = "/internal/client"
 PATHS: Mapping[StreamPurpose, str] = {
     "control": CONTROL_PATH,
     "replica": REPLICA_PATH,
-    "transaction": TRANSACTION_PATH,
+    "transaction": COORDINATOR_PATH,
     "client": CLIENT_PATH,
 }
 CONNECT_TIMEOUT_S = 2.0
@@ -204,16 +205,16 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
 
     async def submit(self, command: Command) -> "RemoteSubmitReply":
         """Submit ``command`` once. Raises LinkLost."""
-        response = await self.ask(control.SubmitRequest(command))
+        response = await self.call(control.SubmitRequest(command))
         if not isinstance(response, control.SubmitResponse) or response.outcome not in SubmitOutcome.__members__:
-            raise LinkLost(f"the controller answered {response}")
+            raise LinkLost(f"the controller responded with {response}")
         return RemoteSubmitReply(SubmitOutcome[response.outcome], response.index, response.result, response.reason)
 
     async def heartbeat(self, beat: Heartbeat) -> HeartbeatResult:
         """Send a heartbeat. Raises LinkLost."""
-        response = await self.ask(control.BrokerHeartbeatRequest(beat))
+        response = await self.call(control.BrokerHeartbeatRequest(beat))
         if not isinstance(response, control.BrokerHeartbeatResponse):
-            raise LinkLost(f"the controller answered {response}")
+            raise LinkLost(f"the controller responded with {response}")
         return response.answer
 
     async def barrier(self) -> int | None:
@@ -229,14 +230,14 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
         return await self._index(control.ReadIndexRequest())
 
     async def _index(self, request: control.BarrierRequest | control.ReadIndexRequest) -> int | None:
-        response = await self.ask(request)
+        response = await self.call(request)
         if not isinstance(response, control.BarrierResponse):
-            raise LinkLost(f"the controller answered {response}")
+            raise LinkLost(f"the controller responded with {response}")
         return response.index
 
     async def report_logs(self, report: LogReport) -> None:
         """Report the ends of this node's logs. Raises LinkLost."""
-        await self.ask(control.ReportLogsRequest(report))
+        await self.call(control.ReportLogsRequest(report))
 
 
 class RemoteSubmitReply(msgspec.Struct, frozen=True):

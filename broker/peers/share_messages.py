@@ -186,5 +186,5 @@ class UnloadPartitionResponse(msgspec.Struct, frozen=True, tag="jobs_forgotten")
     message: str = ""
 
 
-ShareRequest = ShareStateRequest | FindEndRequest | UnloadPartitionRequest
-ShareResponse = ShareStateResponse | FindEndResponse | UnloadPartitionResponse
+SharePeerRequest = ShareStateRequest | FindEndRequest | UnloadPartitionRequest
+SharePeerResponse = ShareStateResponse | FindEndResponse | UnloadPartitionResponse

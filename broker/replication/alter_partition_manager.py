@@ -44,7 +44,7 @@ class AlterPartitionManager:
         self._channel = channel
         self._clock = clock
         self._wait_applied = wait_applied
-        self._asking = BackgroundTasks(lambda error: manager.on_bug(error))
+        self._requests = BackgroundTasks(lambda error: manager.on_bug(error))
         self._wake = asyncio.Event()
         self.shrinks = 0
         self.expands = 0
@@ -66,7 +66,7 @@ class AlterPartitionManager:
                 if not is_whole or rest_s <= CHECK_INTERVAL_S or (await self._roles_change_within(rest_s) and led):
                     await asyncio.sleep(CHECK_INTERVAL_S)  # images may come far more often
         finally:
-            self._asking.cancel()
+            self._requests.cancel()
 
     def roles_changed(self) -> None:
         """Wake ``run``, because a new image may have made this broker a leader, or changed an ISR."""
@@ -93,8 +93,8 @@ class AlterPartitionManager:
             if members is not None:
                 # The command is created in this step, so its epochs are those in which the decision was made.
                 command = self._command(replica, leader, members)
-                leader.isr.ask(members)
-                self._asking.begin(self._ask(replica, leader, command), f"isr-{replica.name}")
+                leader.isr.propose(members)
+                self._requests.begin(self._submit(replica, leader, command), f"isr-{replica.name}")
             if leader.isr.pending is not None or len(leader.isr.committed) <= len(leader.followers):
                 is_whole = False
         return is_whole
@@ -109,7 +109,7 @@ class AlterPartitionManager:
         )
 
     @failpoint("leader.ask_isr")
-    async def _ask(self, replica: Replica, leader: PartitionLeader, command: AlterPartition) -> None:
+    async def _submit(self, replica: Replica, leader: PartitionLeader, command: AlterPartition) -> None:
         shrunk = len(command.new_isr) < len(leader.isr.committed)
         result, index = await self._channel.submit(command)
         if isinstance(result, PartitionAltered):
@@ -147,7 +147,7 @@ class OfflineReporter:
     def __init__(self, manager: ReplicaManager, channel: ControllerChannel) -> None:
         self._manager = manager
         self._channel = channel
-        self._told: set[TopicIdPartition] = set()
+        self._reported: set[TopicIdPartition] = set()
         self._wake = asyncio.Event()
 
     def noticed(self) -> None:
@@ -156,21 +156,21 @@ class OfflineReporter:
 
     async def run(self, epoch: BrokerEpoch) -> None:
         """Report offline replicas in this broker epoch, until cancelled."""
-        self._told = set(self._manager.out_of_service())  # the registration has reported these
+        self._reported = set(self._manager.out_of_service())  # the registration has reported these
         while True:
             self._wake.clear()
-            news = [key for key in self._manager.out_of_service() if key not in self._told][:MAX_DAMAGED]
-            if news:
-                await self._tell(epoch, news)
+            unreported = [key for key in self._manager.out_of_service() if key not in self._reported][:MAX_DAMAGED]
+            if unreported:
+                await self._report(epoch, unreported)
                 continue
             await self._wake.wait()
 
-    async def _tell(self, epoch: BrokerEpoch, news: list[TopicIdPartition]) -> None:
+    async def _report(self, epoch: BrokerEpoch, unreported: list[TopicIdPartition]) -> None:
         try:
-            result, _ = await self._channel.submit(ReplicasOffline(self._manager.local, epoch, tuple(news)))
+            result, _ = await self._channel.submit(ReplicasOffline(self._manager.local, epoch, tuple(unreported)))
         except (ControllerUnavailable, TimeoutError) as error:
-            log.warning("offline.untold", partitions=len(news), problem=str(error))
+            log.warning("offline.untold", partitions=len(unreported), problem=str(error))
             await asyncio.sleep(RETRY_S)
             return
-        log.error("offline.told", partitions=len(news), result=type(result).__name__)
-        self._told.update(news)
+        log.error("offline.told", partitions=len(unreported), result=type(result).__name__)
+        self._reported.update(unreported)

@@ -28,7 +28,7 @@ from .replica_manager import ReplicaManager
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 SUBMIT_S = 10.0
 TIMES_MAX = 3
 """With so many damaged logs in a day, an operator must inspect the disk. Others stay offline until the node restarts.
@@ -48,7 +48,7 @@ class DamagedReplicas:
     async def run(self, epoch: BrokerEpoch) -> None:
         """Check for damaged replicas until cancelled."""
         while True:
-            await next_tick(LOOK_S)
+            await next_tick(CHECK_INTERVAL_S)
             offline = self._manager.offline
             self._set_aside &= offline.keys()
             for key, error in list(offline.items()):
@@ -74,7 +74,7 @@ class DamagedReplicas:
         elif key in self._set_aside:
             self._set_aside.discard(key)
             await manager.run_blocking(manager.logs.damage_reported)
-            manager.open_anew(key)
+            manager.reopen(key)
 
     def _may_set_aside(self, name: TopicPartition) -> bool:
         """Return whether the disk is still worth a copy, and count this one."""

@@ -72,7 +72,7 @@ class LogCleaner:
         settings: LogCleanerSettings,
         beside: Sequence[Callable[[], Awaitable[None]]] = (),
         must_rest: Callable[[], bool] = lambda: False,
-        make_room: Callable[[], None] = lambda: None,
+        free_space: Callable[[], None] = lambda: None,
     ) -> None:
         """``beside`` contains further maintenance tasks, which ``run`` starts as well.
 
@@ -88,7 +88,7 @@ class LogCleaner:
         self._settings = settings
         self._beside = beside
         self._must_rest = must_rest
-        self._make_room = make_room
+        self._free_space = free_space
         self._cleaning: PartitionLog | None = None
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
         self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
@@ -164,7 +164,7 @@ class LogCleaner:
                 raise
             if count != partition_log.segment_count:
                 raise
-        self._make_room()  # the active segment can only be removed after a new one was started
+        self._free_space()  # the active segment can only be removed after a new one was started
         try:
             return partition_log.detach_first(count)
         except StorageFull:

@@ -133,7 +133,7 @@ class Replica:
         self._durable: ProducePurgatory[AckWaiter] = ProducePurgatory()
         self.on_growth: Callable[[Replica], None] = _nothing
         self.on_deletion: Callable[[Replica], None] = _nothing  # records were deleted, but not yet permanently
-        self.on_suspicion: Callable[[Replica, Offset], None] = _nobody_looks
+        self.on_suspicion: Callable[[Replica, Offset], None] = _ignore_suspicion
         self._log_readers: dict[LogReader, None] = {}
         self._readers: dict[DelayedFetch, None] = {}
         self._trims: dict[DelayedFetch, None] = {}
@@ -418,12 +418,12 @@ class Replica:
 
         Raises LogError if the disk or the batches are bad.
         """
-        start_anew_at, truncate_to, append, committed, log_start, _ = step
+        reset_to, truncate_to, append, committed, log_start, _ = step
         own = self.log
-        if start_anew_at is not None:
-            log.info("log.started_anew", partition=str(self.name), at=start_anew_at, epoch=self.leader_epoch)
-            own.truncate_fully_and_start_at(start_anew_at)
-            self._high_watermark = start_anew_at
+        if reset_to is not None:
+            log.info("log.started_anew", partition=str(self.name), at=reset_to, epoch=self.leader_epoch)
+            own.truncate_fully_and_start_at(reset_to)
+            self._high_watermark = reset_to
         if truncate_to is not None:
             log.info("log.truncated", partition=str(self.name), to=truncate_to, epoch=self.leader_epoch)
             own.truncate_to(truncate_to)
@@ -473,7 +473,7 @@ def _nothing(replica: Replica) -> None:
     """Default of ``on_growth`` and ``on_deletion``: only the regular syncs and checkpoints take place."""
 
 
-def _nobody_looks(replica: Replica, offset: Offset) -> None:
+def _ignore_suspicion(replica: Replica, offset: Offset) -> None:
     """Default of ``on_suspicion``: nothing checks the log."""
 
 
@@ -566,25 +566,25 @@ def check_epoch(replica: Replica, epoch: LeaderEpoch | None) -> PartitionLeader:
     raise ApiError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"this broker does not know leader epoch {epoch} yet")
 
 
-def is_in_newest_epoch(log: PartitionLog, asked: FetchPartition) -> bool:
+def is_in_newest_epoch(log: PartitionLog, fetch: FetchPartition) -> bool:
     """Return whether the reader is in the newest epoch and within this log.
 
     This is the fast path, with no search in the epochs.
     """
     return (
-        asked.last_fetched_epoch == log.latest_epoch
-        and log.log_start_offset <= asked.fetch_offset <= log.log_end_offset
+        fetch.last_fetched_epoch == log.latest_epoch
+        and log.log_start_offset <= fetch.fetch_offset <= log.log_end_offset
     )
 
 
-def check_position(replica: Replica, asked: FetchPartition) -> DivergingEpoch | None:
+def check_position(replica: Replica, fetch: FetchPartition) -> DivergingEpoch | None:
     """Return where the reader's log diverges from this one, or None if it does not.
 
     It diverges if it has records of an epoch that ended earlier here, or never existed here. Raises ApiError if the
     reader's offset is outside of this log.
     """
     log = replica.log
-    epoch, offset, end_offset = asked.last_fetched_epoch, asked.fetch_offset, log.log_end_offset
+    epoch, offset, end_offset = fetch.last_fetched_epoch, fetch.fetch_offset, log.log_end_offset
     if epoch is not None and (epoch != log.latest_epoch or offset > end_offset):
         end = log.end_offset_for_epoch(epoch)
         if end is None:
@@ -599,14 +599,14 @@ def check_position(replica: Replica, asked: FetchPartition) -> DivergingEpoch | 
     return None
 
 
-def note_damage(replica: Replica, asked: FetchPartition) -> None:
+def note_damage(replica: Replica, fetch: FetchPartition) -> None:
     """Have the log checked if the reader reports that the data it got from there was damaged."""
-    if asked.damaged:
-        replica.on_suspicion(replica, Offset(asked.fetch_offset))
+    if fetch.damaged:
+        replica.on_suspicion(replica, Offset(fetch.fetch_offset))
 
 
 def read(
-    replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
+    replica: Replica, fetch: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
 ) -> PartitionRead:
     """Handle a consumer's fetch with at most ``max_bytes`` below the high watermark, or with one larger batch.
 
@@ -614,34 +614,34 @@ def read(
     not raised.
     """
     try:
-        leader = check_epoch(replica, asked.current_leader_epoch)
-        diverging = check_position(replica, asked)
-        note_damage(replica, asked)
+        leader = check_epoch(replica, fetch.current_leader_epoch)
+        diverging = check_position(replica, fetch)
+        note_damage(replica, fetch)
     except ApiError as refused:
-        return refusal(replica, asked, refused.error, str(refused)), b""
+        return refusal(replica, fetch, refused.error, str(refused)), b""
     stable = replica.log.last_stable_offset(leader.high_watermark)
     if diverging is not None:
-        result = response_of(replica, asked, leader, 0, diverging)
+        result = response_of(replica, fetch, leader, 0, diverging)
         result.last_stable_offset = stable
         return result, b""
     limit = stable if committed else leader.high_watermark
-    result, data = read_checked(replica, asked, leader, max_bytes, limit, skips_empty)
+    result, data = read_checked(replica, fetch, leader, max_bytes, limit, skips_empty)
     if result.error:
         return result, data
-    return with_transactions(replica, asked, (result, data), stable, committed=committed)
+    return with_transactions(replica, fetch, (result, data), stable, committed=committed)
 
 
 def with_transactions(
-    replica: Replica, asked: FetchPartition, response: PartitionRead, stable: Offset, *, committed: bool
+    replica: Replica, fetch: FetchPartition, response: PartitionRead, stable: Offset, *, committed: bool
 ) -> PartitionRead:
     """Add to a successful response the last stable offset and the aborted transactions."""
     result, data = response
     result.last_stable_offset = stable
     if committed:
         try:
-            found = replica.log.aborted_in(Offset(asked.fetch_offset), data)
+            found = replica.log.aborted_in(Offset(fetch.fetch_offset), data)
         except (LogError, OSError) as error:
-            return failed_read(replica, asked, error), b""
+            return failed_read(replica, fetch, error), b""
         result.aborted = tuple(map(_range_of, found))
     return response
 
@@ -652,7 +652,7 @@ def _range_of(aborted: AbortedTransaction) -> AbortedRange:
 
 def read_checked(
     replica: Replica,
-    asked: FetchPartition,
+    fetch: FetchPartition,
     leader: PartitionLeader,
     max_bytes: int,
     limit: Offset,
@@ -660,20 +660,20 @@ def read_checked(
 ) -> PartitionRead:
     """Respond to a reader whose epoch and position have been checked, with records below ``limit``."""
     try:
-        data = read_data(replica, asked, max_bytes, limit, skips_empty)
+        data = read_data(replica, fetch, max_bytes, limit, skips_empty)
     except (LogError, OSError) as error:
-        return failed_read(replica, asked, error), b""
-    return response_of(replica, asked, leader, len(data), None), data
+        return failed_read(replica, fetch, error), b""
+    return response_of(replica, fetch, leader, len(data), None), data
 
 
 def read_data(
-    replica: Replica, asked: FetchPartition, max_bytes: int, limit: Offset, skips_empty: bool = False
+    replica: Replica, fetch: FetchPartition, max_bytes: int, limit: Offset, skips_empty: bool = False
 ) -> Content:
     """Return the records below ``limit`` for a checked reader. Raises LogError and OSError.
 
     ``skips_empty`` is explained at ``PartitionLog.read_without_empty``. The caller counts the bytes if it sends them.
     """
-    offset, size = Offset(asked.fetch_offset), asked.max_bytes if asked.max_bytes < max_bytes else max_bytes
+    offset, size = Offset(fetch.fetch_offset), fetch.max_bytes if fetch.max_bytes < max_bytes else max_bytes
     # An offset between high watermark and log end is valid for a consumer, but there is nothing to read yet (KIP-392).
     if offset >= limit or size <= 0:
         data: Content = b""
@@ -685,22 +685,22 @@ def read_data(
     return data
 
 
-def failed_read(replica: Replica, asked: FetchPartition, error: LogError | OSError) -> FetchResult:
+def failed_read(replica: Replica, fetch: FetchPartition, error: LogError | OSError) -> FetchResult:
     """Return the response after an error of the log or its disk. Damage has the log checked."""
     if not isinstance(error, LogError):
-        return refusal(replica, asked, ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}")
+        return refusal(replica, fetch, ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}")
     if isinstance(error, CorruptLog):
-        replica.on_suspicion(replica, Offset(asked.fetch_offset))
-    return refusal(replica, asked, ErrorCode.named(error.code), str(error))
+        replica.on_suspicion(replica, Offset(fetch.fetch_offset))
+    return refusal(replica, fetch, ErrorCode.named(error.code), str(error))
 
 
 def response_of(
-    replica: Replica, asked: FetchPartition, leader: PartitionLeader, size: int, diverging: DivergingEpoch | None
+    replica: Replica, fetch: FetchPartition, leader: PartitionLeader, size: int, diverging: DivergingEpoch | None
 ) -> FetchResult:
     """Return a successful fetch response for one partition, or one with a diverging epoch."""
     return FetchResult(
-        topic_id=asked.topic_id,
-        partition=asked.partition,
+        topic_id=fetch.topic_id,
+        partition=fetch.partition,
         error=_NO_ERROR,
         high_watermark=leader.high_watermark,
         log_start_offset=replica.log.log_start_offset,
@@ -711,13 +711,13 @@ def response_of(
     )
 
 
-def refusal(replica: Replica, asked: FetchPartition, error: ErrorCode, message: str) -> FetchResult:
+def refusal(replica: Replica, fetch: FetchPartition, error: ErrorCode, message: str) -> FetchResult:
     """Count an error, and return the response, with the partition's leader if this broker knows it (KIP-951)."""
     replica.traffic.reads += 1
     replica.traffic.refused_reads += 1
     return FetchResult(
-        topic_id=asked.topic_id,
-        partition=asked.partition,
+        topic_id=fetch.topic_id,
+        partition=fetch.partition,
         error=error,
         log_start_offset=replica.log.log_start_offset,
         message=message,
@@ -749,7 +749,7 @@ def read_replica(leader: PartitionLeader, image: MetadataImage, offset: Offset, 
 
 
 def read_as_follower(
-    replica: Replica, asked: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
+    replica: Replica, fetch: FetchPartition, max_bytes: int, *, committed: bool = False, skips_empty: bool = False
 ) -> PartitionRead:
     """Read a partition as its follower, up to the high watermark known here.
 
@@ -762,17 +762,17 @@ def read_as_follower(
     stable = log.last_stable_offset(replica.high_watermark)
     limit = stable if committed else replica.high_watermark
     try:
-        _check(replica, asked)
-        data = read_data(replica, asked, max_bytes, limit, skips_empty)
+        _check(replica, fetch)
+        data = read_data(replica, fetch, max_bytes, limit, skips_empty)
     except ApiError as refused:
-        return refusal(replica, asked, refused.error, str(refused)), b""
+        return refusal(replica, fetch, refused.error, str(refused)), b""
     except LogError as error:
-        return refusal(replica, asked, ErrorCode.named(error.code), str(error)), b""
+        return refusal(replica, fetch, ErrorCode.named(error.code), str(error)), b""
     except OSError as error:
-        return refusal(replica, asked, ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}"), b""
+        return refusal(replica, fetch, ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}"), b""
     result = FetchResult(
-        topic_id=asked.topic_id,
-        partition=asked.partition,
+        topic_id=fetch.topic_id,
+        partition=fetch.partition,
         error=ErrorCode.NONE,
         high_watermark=replica.high_watermark,
         log_start_offset=log.log_start_offset,
@@ -780,22 +780,22 @@ def read_as_follower(
         leader=replica.known_leader,
         leader_epoch=replica.leader_epoch,
     )
-    return with_transactions(replica, asked, (result, data), stable, committed=committed)
+    return with_transactions(replica, fetch, (result, data), stable, committed=committed)
 
 
-def _check(replica: Replica, asked: FetchPartition) -> None:
-    epoch = asked.current_leader_epoch
+def _check(replica: Replica, fetch: FetchPartition) -> None:
+    epoch = fetch.current_leader_epoch
     if replica.known_leader is None:
         raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} is not followed by this broker")
     if epoch is not None and epoch < replica.leader_epoch:
         raise ApiError(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {epoch} is over: it is {replica.leader_epoch} now")
     if epoch is not None and epoch > replica.leader_epoch:
         raise ApiError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"this broker does not know leader epoch {epoch} yet")
-    if asked.fetch_offset > replica.log.log_end_offset:
+    if fetch.fetch_offset > replica.log.log_end_offset:
         raise ApiError(
             ErrorCode.OFFSET_NOT_AVAILABLE, f"{replica.name} does not reach this offset on this follower yet"
         )
     # Above the high watermark known here, this log may still be truncated, so a difference proves nothing about the
     # consumer.
-    if asked.fetch_offset <= replica.high_watermark and check_position(replica, asked) is not None:
+    if fetch.fetch_offset <= replica.high_watermark and check_position(replica, fetch) is not None:
         raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} differs on this follower: ask its leader")

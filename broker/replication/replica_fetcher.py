@@ -59,24 +59,24 @@ class ReplicaFetcher:
         wait_s_max: float,
         partition_bytes_max: int,
         on_bug: OnBug,
-        taking: TokenBucket | None = None,
+        follower_throttle: TokenBucket | None = None,
     ) -> None:
         self.leader = leader
-        self._taking = taking
+        self._follower_throttle = follower_throttle
         self._connect = connect
         self._wait_ms_max = int(wait_s_max * 1000)
         self._partition_bytes_max = partition_bytes_max
         self._replicas: dict[TopicIdPartition, Replica] = {}
-        self._ask: dict[TopicIdPartition, None] = {}  # partitions to name in the next request
+        self._to_fetch: dict[TopicIdPartition, None] = {}  # partitions to name in the next request
         self._forget: dict[TopicIdPartition, None] = {}
         self._damaged: set[TopicIdPartition] = set()  # partitions whose last data could not be appended
         self._numbers = PartitionNumbers()
         self._named: dict[TopicIdPartition, _Named] = {}  # what the leader knows from this stream
         self._link: ReplicaLink | None = None
         self._outstanding = 0
-        self._was_answered = False  # on the current stream
+        self._got_response = False  # on the current stream
         self._watchdog: LazyTimeout | None = None
-        self._hurrying = False  # a call of _send_changes is scheduled
+        self._send_scheduled = False  # a call of _send_changes is scheduled
         self._lost: asyncio.Future[LinkLost] | None = None  # resolves when the current stream ends
         self._retries: set[asyncio.TimerHandle] = set()
         self._tasks = BackgroundTasks(on_bug)
@@ -96,7 +96,7 @@ class ReplicaFetcher:
         """Fetch for ``replica`` no more. Data in flight is dropped."""
         key = TopicIdPartition(replica.topic_id, replica.partition)
         if self._replicas.pop(key, None) is not None:
-            self._ask.pop(key, None)
+            self._to_fetch.pop(key, None)
             self._named.pop(key, None)
             self._damaged.discard(key)
             self._forget[key] = None
@@ -113,9 +113,9 @@ class ReplicaFetcher:
 
     def _name(self, key: TopicIdPartition) -> None:
         if key in self._replicas:
-            self._ask[key] = None
+            self._to_fetch[key] = None
             self._forget.pop(key, None)
-            self._hurry_soon()
+            self._send_changes_soon()
 
     # --- the stream --------------------------------------------------------------------------------------------------
 
@@ -124,15 +124,15 @@ class ReplicaFetcher:
         while True:
             try:
                 self._link = await self._connect()
-                self._was_answered = False
-                await self._converse(self._link)
+                self._got_response = False
+                await self._exchange(self._link)
             except LinkLost as lost:
                 log.debug("replica.stream.lost", leader=self.leader, problem=str(lost))
             except Exception:
                 log.exception("replica.stream.failed", leader=self.leader)
             finally:
                 await self._hang_up()
-            if self._was_answered:
+            if self._got_response:
                 backoff.reset()
             await asyncio.sleep(backoff.next_s())
 
@@ -142,18 +142,20 @@ class ReplicaFetcher:
         self._forget.clear()
         self._named.clear()
         self._numbers = PartitionNumbers()
-        self._ask = dict.fromkeys(self._replicas)  # a new stream is a new session, so all partitions are named again
+        self._to_fetch = dict.fromkeys(
+            self._replicas
+        )  # a new stream is a new session, so all partitions are named again
         if link is not None:
             await link.close()
 
-    async def _converse(self, link: ReplicaLink) -> None:
+    async def _exchange(self, link: ReplicaLink) -> None:
         """Exchange requests and responses until the stream is lost.
 
         Each response is handled in the call that delivers it.
         """
         lost = self._lost = asyncio.get_running_loop().create_future()
         self._watchdog = LazyTimeout(self._wait_ms_max / 1000 + RESPONSE_SLACK_S, link.abort)
-        link.deliver(self._take, lambda reason: self._end(LinkLost(reason)))
+        link.deliver(self._on_response, lambda reason: self._end(LinkLost(reason)))
         try:
             self._send(link)
             raise await lost
@@ -161,27 +163,27 @@ class ReplicaFetcher:
             self._watchdog.stop()
             self._lost = None
 
-    def _take(self, frame: ResponseFrame | CompactResponse) -> None:
+    def _on_response(self, frame: ResponseFrame | CompactResponse) -> None:
         link = self._link
         if self._lost is None or self._lost.done() or link is None:
             return
         try:
             self._outstanding -= 1
-            self._was_answered = True
+            self._got_response = True
             if isinstance(frame, CompactResponse):
                 self._apply_short(frame)
             elif isinstance(frame.message, FetchResponse):
                 self._apply(frame.message, frame.body)
             else:
-                raise LinkLost(f"the leader answered {frame.message}")
-            if self._outstanding == 0 or (self._outstanding == 1 and self._ask):
+                raise LinkLost(f"the leader responded with {frame.message}")
+            if self._outstanding == 0 or (self._outstanding == 1 and self._to_fetch):
                 self._send(link)
         except LinkLost as lost:
             self._end(lost)
         except Exception as error:
-            self._broke(error)
+            self._fail_stream(error)
 
-    def _broke(self, error: Exception) -> None:
+    def _fail_stream(self, error: Exception) -> None:
         """End the stream after a bug, because the next one names all partitions again."""
         log.error("replica.stream.failed", leader=self.leader, exc_info=error)
         self._end(LinkLost(repr(error)))
@@ -190,23 +192,23 @@ class ReplicaFetcher:
         if self._lost is not None and not self._lost.done():
             self._lost.set_result(lost)
 
-    def _hurry_soon(self) -> None:
-        if not self._hurrying:
-            self._hurrying = True
-            asyncio.get_running_loop().call_soon(self._hurry)
+    def _send_changes_soon(self) -> None:
+        if not self._send_scheduled:
+            self._send_scheduled = True
+            asyncio.get_running_loop().call_soon(self._send_changes)
 
-    def _hurry(self) -> None:
+    def _send_changes(self) -> None:
         """Send changed partitions at once, instead of after the response to the waiting long poll."""
-        self._hurrying = False
+        self._send_scheduled = False
         live = self._lost is not None and not self._lost.done() and self._link is not None
-        if live and self._outstanding == 1 and self._ask:
+        if live and self._outstanding == 1 and self._to_fetch:
             assert self._link is not None
             try:
                 self._send(self._link)
             except LinkLost as lost:
                 self._end(lost)
             except Exception as error:
-                self._broke(error)
+                self._fail_stream(error)
 
     def _send(self, link: ReplicaLink) -> None:
         if self._watchdog is not None:
@@ -215,7 +217,7 @@ class ReplicaFetcher:
         if positions is None:
             self._send_long(link)
             return
-        self._ask.clear()
+        self._to_fetch.clear()
         self._outstanding += 1
         link.send_short(positions)
 
@@ -223,7 +225,7 @@ class ReplicaFetcher:
         """Return the positions of the partitions to name, or None if the leader must learn more than these."""
         positions: list[CompactPosition] = []
         continued: list[_Named] = []
-        for key in self._ask:
+        for key in self._to_fetch:
             named = self._named.get(key)
             if named is None or (self._damaged and key in self._damaged) or not named.is_continued():
                 return None
@@ -237,20 +239,20 @@ class ReplicaFetcher:
     def _send_long(self, link: ReplicaLink) -> None:
         changed: list[FetchPartition] = []
         unsynced: list[TopicIdPartition] = []
-        for key in self._ask:
+        for key in self._to_fetch:
             replica = self._replicas.get(key)
             if replica is not None and replica.is_durable:
                 assert replica.follower is not None, "unfollow comes before the role ends"
-                question = self._request(key, replica, replica.follower)
-                changed.append(question)
+                fetch = self._request(key, replica, replica.follower)
+                changed.append(fetch)
                 number = self._numbers.name(key)
-                self._named[key] = _Named(number, replica, replica.follower, question.last_fetched_epoch)
+                self._named[key] = _Named(number, replica, replica.follower, fetch.last_fetched_epoch)
             elif replica is not None:
                 unsynced.append(key)
         forgotten = [(key.topic_id, key.partition) for key in self._forget]
         for key in self._forget:
             self._numbers.forget(key)
-        self._ask.clear()
+        self._to_fetch.clear()
         self._forget.clear()
         for key in unsynced:
             self._acknowledge(key, self._replicas[key])
@@ -260,7 +262,7 @@ class ReplicaFetcher:
 
     def _request(self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower) -> FetchPartition:
         log = replica.log
-        return follower.ask(
+        return follower.next_fetch(
             log.log_end_offset,
             log.latest_epoch,
             self._partition_bytes_max,
@@ -282,16 +284,16 @@ class ReplicaFetcher:
                 # the leader has dropped the partition, so the next request must be a full one
                 self._named.pop(key, None)
             replica = self._replicas.get(key)
-            if replica is not None and replica.follower is not None and key not in self._ask:
+            if replica is not None and replica.follower is not None and key not in self._to_fetch:
                 self._apply_one(key, replica, replica.follower, result, batches)
 
     def _apply_short(self, response: CompactResponse) -> None:
         """Apply a response in the compact form in one step."""
-        news, batches = response
-        for index, (number, epoch, size, high_watermark, log_start) in enumerate(news):
+        results, batches = response
+        for index, (number, epoch, size, high_watermark, log_start) in enumerate(results):
             key = self._numbers.key_of(number)
             replica = None if key is None else self._replicas.get(key)
-            if key is None or replica is None or key in self._ask:
+            if key is None or replica is None or key in self._to_fetch:
                 continue
             follower = replica.follower
             if follower is not None and epoch == follower.leader_epoch:
@@ -308,7 +310,7 @@ class ReplicaFetcher:
     ) -> None:
         if result.error is ErrorCode.NONE and result.leader_epoch != follower.leader_epoch:
             return  # read before the role changed; a fetch with the newer epoch is in flight
-        step = follower.answered(result, replica.log.log_end_offset, replica.log.end_offset_for_epoch)
+        step = follower.handle_response(result, replica.log.log_end_offset, replica.log.end_offset_for_epoch)
         if step.wait:
             log.debug("replica.waits", partition=str(replica.name), error=result.error.name, why=result.message)
         self._take_step(key, replica, follower, step, batches)
@@ -338,7 +340,7 @@ class ReplicaFetcher:
         if not appends and step.wait:
             self._later(key)
         elif appends or _cuts(step) or follower.reported_log_start != replica.log.durable_log_start:
-            self._go_on(key, replica, len(batches))  # the leader must learn what changed
+            self._continue_fetching(key, replica, len(batches))  # the leader must learn what changed
 
     def _refuse_damaged(self, key: TopicIdPartition, error: LogError) -> None:
         """Handle batches that are damaged or do not fit the log.
@@ -357,15 +359,15 @@ class ReplicaFetcher:
         With ``flush=ack`` this waits until the data is synced.
         """
         if not replica.log.may_need_syncs or replica.is_durable:
-            self._ask[key] = None
+            self._to_fetch[key] = None
         else:
-            replica.when_durable(replica.log.log_end_offset, _AskOnce(self, key))
+            replica.when_durable(replica.log.log_end_offset, _FetchWhenDurable(self, key))
 
-    def _go_on(self, key: TopicIdPartition, replica: Replica, size: int) -> None:
+    def _continue_fetching(self, key: TopicIdPartition, replica: Replica, size: int) -> None:
         """Fetch the partition again at once. A throttled replica waits if its rate demands it."""
-        if self._taking is not None and replica.is_throttled:
-            self._taking.take(size)
-            if (wait_s := self._taking.wait_s()) > 0:
+        if self._follower_throttle is not None and replica.is_throttled:
+            self._follower_throttle.take(size)
+            if (wait_s := self._follower_throttle.wait_s()) > 0:
                 self._later(key, min(wait_s, HELD_BACK_S_MAX))
                 return
         self._acknowledge(key, replica)
@@ -376,7 +378,7 @@ class ReplicaFetcher:
             try:
                 self._retry(key)
             except Exception as error:
-                self._broke(error)
+                self._fail_stream(error)
 
         handle = asyncio.get_running_loop().call_later(wait_s, again)
         self._retries.add(handle)
@@ -385,9 +387,9 @@ class ReplicaFetcher:
         replica = self._replicas.get(key)
         if replica is not None:
             self._forget.pop(key, None)
-            self._go_on(key, replica, 0)
-        if key in self._ask:
-            self._hurry_soon()
+            self._continue_fetching(key, replica, 0)
+        if key in self._to_fetch:
+            self._send_changes_soon()
 
 
 @dataclass(slots=True)
@@ -412,10 +414,10 @@ class _Named:
 
 
 def _cuts(step: FollowerStep) -> bool:
-    return step.truncate_to is not None or step.start_anew_at is not None
+    return step.truncate_to is not None or step.reset_to is not None
 
 
-class _AskOnce:
+class _FetchWhenDurable:
     """Fetches a partition again once its log is durable. Does nothing if the role ends before."""
 
     def __init__(self, fetcher: ReplicaFetcher, key: TopicIdPartition) -> None:

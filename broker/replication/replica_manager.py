@@ -91,10 +91,10 @@ class UnappliedPartitions:
     """
 
     def __init__(self) -> None:
-        self._places: dict[NamedPartition, None] = {}
+        self._partitions: dict[NamedPartition, None] = {}
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._partitions)
 
     def note(self, topic: Topic, known: Topic | None) -> None:
         """Add the partitions of ``topic`` that have changed since ``known``, or all of them if that is None."""
@@ -103,24 +103,24 @@ class UnappliedPartitions:
             as_before = known.partitions
         for number, state in enumerate(topic.partitions):
             if number >= len(as_before) or as_before[number] is not state:
-                self._places[NamedPartition(topic.name, number)] = None
+                self._partitions[NamedPartition(topic.name, number)] = None
 
     def take(self, count: int) -> list[NamedPartition]:
         """Remove up to ``count`` partitions, and return them."""
-        taken = list(islice(self._places, count))
-        for place in taken:
-            del self._places[place]
+        taken = list(islice(self._partitions, count))
+        for partition in taken:
+            del self._partitions[partition]
         return taken
 
-    def discard(self, place: NamedPartition) -> bool:
+    def discard(self, partition: NamedPartition) -> bool:
         """Remove one partition. Returns whether it was there."""
-        waited = place in self._places
-        self._places.pop(place, None)
+        waited = partition in self._partitions
+        self._partitions.pop(partition, None)
         return waited
 
     def clear(self) -> None:
         """Remove all partitions."""
-        self._places.clear()
+        self._partitions.clear()
 
 
 # --- replica manager --------------------------------------------------------------------------------------------------
@@ -165,9 +165,9 @@ class ReplicaManager:
         self.on_offline: Callable[[], None] = lambda: None
         self.on_roles: Callable[[], None] = lambda: None  # called if roles were taken after ``apply_image`` returned
         # limits the bytes sent to throttled replicas
-        self.giving = TokenBucket(lambda: rate_of(self.image, local, LEADER_RATE), clock)
+        self.leader_throttle = TokenBucket(lambda: rate_of(self.image, local, LEADER_RATE), clock)
         # limits the bytes fetched by throttled replicas here
-        self.taking = TokenBucket(lambda: rate_of(self.image, local, FOLLOWER_RATE), clock)
+        self.follower_throttle = TokenBucket(lambda: rate_of(self.image, local, FOLLOWER_RATE), clock)
         self.recovering = 0  # logs still to be opened before this broker registers
         self.suspect: Callable[[Replica, Offset], None] | None = None  # called if data read at an offset was damaged
         self._opening: dict[TopicIdPartition, asyncio.Task[None]] = {}
@@ -306,7 +306,7 @@ class ReplicaManager:
         before, self.image = self.image, image
         if not self.active:
             if self._took_roles and before.brokers is not image.brokers:
-                self._lay_down_replaced()
+                self._resign_replaced()
             return
         everything, self._took_roles = not self._took_roles, True
         if everything:
@@ -334,8 +334,8 @@ class ReplicaManager:
 
     def _apply_some(self) -> None:
         """Apply the newest states of some partitions."""
-        for place in self._unapplied.take(ROLES_AT_ONCE):
-            self._apply(place)
+        for partition in self._unapplied.take(ROLES_AT_ONCE):
+            self._apply(partition)
         if not self._unapplied:
             self._log_leaderships()
 
@@ -347,18 +347,18 @@ class ReplicaManager:
             if self.image.topic_by_id(key.topic_id) is None:
                 self._remove(key, replica)
 
-    def _lay_down_replaced(self) -> None:
+    def _resign_replaced(self) -> None:
         """Resign all roles, because another incarnation has registered with this broker's id."""
         log.error("broker.replaced", broker=self.local, epoch=self._broker_epoch)
         self.deactivate()
 
-    def _apply(self, place: NamedPartition) -> None:
+    def _apply(self, partition: NamedPartition) -> None:
         """Apply the newest state of a partition, if it still exists."""
-        topic = self.image.topics.get(place.topic)
-        if topic is None or place.partition >= len(topic.partitions):
+        topic = self.image.topics.get(partition.topic)
+        if topic is None or partition.partition >= len(topic.partitions):
             return
-        state = topic.partitions[place.partition]
-        key = TopicIdPartition(topic.topic_id, place.partition)
+        state = topic.partitions[partition.partition]
+        key = TopicIdPartition(topic.topic_id, partition.partition)
         replica = self.replicas.get(key)
         if self.local not in state.replicas:
             self._remove_offline(key, topic)
@@ -367,7 +367,7 @@ class ReplicaManager:
         elif replica is not None:
             self._apply_state(replica, topic, state, self._config_of(topic))
         elif key not in self._opening and key not in self.offline:
-            self._open(topic, place.partition)
+            self._open(topic, partition.partition)
 
     def _apply_state(self, replica: Replica, topic: Topic, state: Partition, config: LogConfig) -> None:
         min_insync = self.image.min_insync(topic, state)
@@ -393,12 +393,12 @@ class ReplicaManager:
 
     def _throttle(self, replica: Replica, topic: Topic, state: Partition) -> None:
         """Apply the topic's lists of throttled replicas. Without them, a reassignment's new replicas are throttled."""
-        taking = throttled_partitions(topic.configs, FOLLOWER_REPLICAS, self.local)
-        chosen = self.local in state.adding if taking is None else replica.partition in taking
+        follower_list = throttled_partitions(topic.configs, FOLLOWER_REPLICAS, self.local)
+        chosen = self.local in state.adding if follower_list is None else replica.partition in follower_list
         replica.is_throttled = chosen and self.local not in state.isr
         if replica.leader is not None:
-            giving = throttled_partitions(topic.configs, LEADER_REPLICAS, self.local)
-            replica.leader.throttles = None if giving is None else replica.partition in giving
+            leader_list = throttled_partitions(topic.configs, LEADER_REPLICAS, self.local)
+            replica.leader.throttles = None if leader_list is None else replica.partition in leader_list
 
     def _configure(self, replica: Replica, config: LogConfig) -> None:
         replica.log.config = config
@@ -438,9 +438,9 @@ class ReplicaManager:
 
     def isr_resolved(self, replica: Replica, leader: PartitionLeader) -> None:
         """End a pending ISR change, whose outcome the image shows."""
-        place = NamedPartition(*replica.name)
-        if self._unapplied.discard(place):
-            self._apply(place)  # otherwise the leader would count on the ISR from before the change
+        partition = NamedPartition(*replica.name)
+        if self._unapplied.discard(partition):
+            self._apply(partition)  # otherwise the leader would count on the ISR from before the change
         replica.isr_resolved(leader)
 
     # --- opening and closing logs ------------------------------------------------------------------------------------
@@ -522,7 +522,7 @@ class ReplicaManager:
         if key in self.offline and state is not None and self.local in state.replicas:
             self._open(topic, key.partition)
 
-    def open_anew(self, key: TopicIdPartition) -> None:
+    def reopen(self, key: TopicIdPartition) -> None:
         """Open the log of a replica that was offline, if the image still assigns it to this broker."""
         topic = self.image.topic_by_id(key.topic_id)
         if topic is not None and key not in self._opening:

@@ -28,7 +28,7 @@ class InSyncReplicas:
         """All brokers whose copies the high watermark must wait for."""
         return self.committed if self.pending is None else self.committed | self.pending
 
-    def ask(self, members: frozenset[BrokerId]) -> None:
+    def propose(self, members: frozenset[BrokerId]) -> None:
         """Note that an AlterPartition for ``members`` is being sent. Only one may be open at a time."""
         assert self.pending is None
         self.pending = members
@@ -281,7 +281,7 @@ class PartitionLeader:
 class FollowerStep(NamedTuple):
     """The steps of a follower after a leader's response, in the order of the fields."""
 
-    start_anew_at: Offset | None = None  # drop the whole log: all of it is below the start of the leader's log
+    reset_to: Offset | None = None  # drop the whole log: all of it is below the start of the leader's log
     truncate_to: Offset | None = None  # truncate the log here first
     append: bool = False  # then append the response's batches to disk
     high_watermark: Offset | None = None  # set after the append, at most to the log's end
@@ -298,10 +298,10 @@ class PartitionFollower:
         self.leader = leader
         self.leader_epoch = leader_epoch
         self.reported_log_start: Offset | None = None  # in the last fetch
-        self._asked_at: int | None = None  # offset of the last fetch
-        self._asked_again_at: int | None = None  # data from this offset on may arrive twice
+        self._fetch_offset: int | None = None  # offset of the last fetch
+        self._repeated_offset: int | None = None  # data from this offset on may arrive twice
 
-    def ask(
+    def next_fetch(
         self,
         log_end: Offset,
         last_epoch: LeaderEpoch | None,
@@ -330,9 +330,9 @@ class PartitionFollower:
 
     def note_position(self, log_end: int) -> None:
         """Note that the next fetch names this offset."""
-        if log_end == self._asked_at:
-            self._asked_again_at = log_end
-        self._asked_at = log_end
+        if log_end == self._fetch_offset:
+            self._repeated_offset = log_end
+        self._fetch_offset = log_end
 
     def is_repeated(self, batches: memoryview, log_end: Offset) -> bool:
         """Return whether these batches are a second copy of what the log has.
@@ -340,14 +340,14 @@ class PartitionFollower:
         Two fetches can name the same offset, for example if the second one only reports a new log start. The leader may
         have sent the data before it reads the second fetch, and then sends it again.
         """
-        again = self._asked_again_at
+        again = self._repeated_offset
         if again is None or log_end <= again:
             return False
-        self._asked_again_at = None  # responses come in order, so there is no third copy
+        self._repeated_offset = None  # responses come in order, so there is no third copy
         first = int.from_bytes(batches[:8], "big")  # a batch begins with its base offset
         return again <= first < log_end
 
-    def answered(
+    def handle_response(
         self,
         result: FetchResult,
         log_end: Offset,
@@ -358,7 +358,7 @@ class PartitionFollower:
             start = result.log_start_offset
             is_below = result.error is ErrorCode.OFFSET_OUT_OF_RANGE and start is not None and log_end < start
             if is_below and result.leader_epoch == self.leader_epoch:
-                return FollowerStep(start_anew_at=start)
+                return FollowerStep(reset_to=start)
             return FollowerStep(wait=True)
         if result.diverging is not None:
             return FollowerStep(truncate_to=self._common_end(result, log_end, end_offset_for_epoch))

@@ -63,33 +63,33 @@ RESPONSE_BYTES_MAX = 4 << 20
 class CachedPartition:
     """One partition of a session, in one leader epoch. ``leader`` is the leader object of this epoch."""
 
-    __slots__ = ("asked", "key", "leader", "number", "replica", "sent", "told_high_watermark", "told_log_start")
+    __slots__ = ("fetch", "key", "leader", "number", "replica", "sent", "sent_high_watermark", "sent_log_start")
 
-    def __init__(self, replica: Replica, leader: PartitionLeader, asked: FetchPartition, number: int = 0) -> None:
-        self.key = TopicIdPartition(asked.topic_id, asked.partition)
+    def __init__(self, replica: Replica, leader: PartitionLeader, fetch: FetchPartition, number: int = 0) -> None:
+        self.key = TopicIdPartition(fetch.topic_id, fetch.partition)
         self.number = number  # in compact messages
         self.replica = replica
         self.leader = leader
-        self.asked = asked
+        self.fetch = fetch
         self.sent = False  # data was sent for this fetch; no more until the follower names its next offset
-        self.told_high_watermark: Offset | None = None
-        self.told_log_start: Offset | None = None
+        self.sent_high_watermark: Offset | None = None
+        self.sent_log_start: Offset | None = None
 
     @property
-    def is_told(self) -> bool:
+    def offsets_sent(self) -> bool:
         """Whether the follower knows the current high watermark and log start offset."""
         log_start = self.replica.log.log_start_offset
-        return self.told_high_watermark == self.leader.high_watermark and self.told_log_start == log_start
+        return self.sent_high_watermark == self.leader.high_watermark and self.sent_log_start == log_start
 
-    def tell(self) -> None:
+    def mark_offsets_sent(self) -> None:
         """Note that the response being built contains high watermark and log start offset."""
-        self.told_high_watermark, self.told_log_start = self.leader.high_watermark, self.replica.log.log_start_offset
+        self.sent_high_watermark, self.sent_log_start = self.leader.high_watermark, self.replica.log.log_start_offset
 
 
-def _news_of(entry: CachedPartition, size: int) -> CompactResult:
+def _compact_result(entry: CachedPartition, size: int) -> CompactResult:
     """Return high watermark and log start offset for a response, and mark them as sent."""
     leader = entry.leader
-    entry.tell()
+    entry.mark_offsets_sent()
     return entry.number, leader.leader_epoch, size, leader.high_watermark, entry.replica.log.log_start_offset
 
 
@@ -105,13 +105,13 @@ class ReplicaSession:
         broker_epoch: BrokerEpoch,
         find: Callable[[TopicIdPartition], Replica | None],
         clock: Clock,
-        giving: TokenBucket | None = None,
+        leader_throttle: TokenBucket | None = None,
     ) -> None:
         self.follower = follower
         self.clock = SessionClock(clock.monotonic(), broker_epoch)
         self._find = find
         self._time = clock
-        self._giving = giving if giving is not None else TokenBucket(lambda: None, clock)
+        self._leader_throttle = leader_throttle if leader_throttle is not None else TokenBucket(lambda: None, clock)
         self._held_back: dict[TopicIdPartition, None] = {}  # ready, but throttled
         self._let_go: asyncio.TimerHandle | None = None
         self._entries: dict[TopicIdPartition, CachedPartition] = {}
@@ -132,15 +132,15 @@ class ReplicaSession:
             key = TopicIdPartition(topic_id, partition)
             self._numbers.forget(key)
             self._forget(key)
-        for asked in request.changed:
-            key = TopicIdPartition(asked.topic_id, asked.partition)
+        for fetch in request.changed:
+            key = TopicIdPartition(fetch.topic_id, fetch.partition)
             self._numbers.name(key)
             entry = self._entries.get(key)
-            if entry is not None and self._is_next_request(entry, asked):
-                entry.asked, entry.sent = asked, False
-                self._acknowledge(entry, Offset(asked.fetch_offset), asked.log_start_offset)
+            if entry is not None and self._is_next_request(entry, fetch):
+                entry.fetch, entry.sent = fetch, False
+                self._acknowledge(entry, Offset(fetch.fetch_offset), fetch.log_start_offset)
             else:
-                self._name(key, asked)
+                self._name(key, fetch)
 
     def receive_short(self, positions: Iterable[CompactPosition]) -> None:
         """Apply a request in the compact form. The follower has named all its partitions before."""
@@ -149,52 +149,52 @@ class ReplicaSession:
             entry = self._by_number.get(number)
             if entry is None:
                 continue  # an error is in flight, after which the follower names the partition again
-            asked, replica = entry.asked, entry.replica
-            asked.fetch_offset = offset  # the other fields were checked when the partition was named
-            if replica.leader is entry.leader and is_in_newest_epoch(replica.log, asked):
+            fetch, replica = entry.fetch, entry.replica
+            fetch.fetch_offset = offset  # the other fields were checked when the partition was named
+            if replica.leader is entry.leader and is_in_newest_epoch(replica.log, fetch):
                 entry.sent = False
                 self._acknowledge(entry, offset, None)
             else:
-                self._name(entry.key, asked)
+                self._name(entry.key, fetch)
 
     @staticmethod
-    def _is_next_request(entry: CachedPartition, asked: FetchPartition) -> bool:
+    def _is_next_request(entry: CachedPartition, fetch: FetchPartition) -> bool:
         """Return whether this fetch only acknowledges data and continues.
 
         That is the fast path, with no search in the log.
         """
         replica, leader = entry.replica, entry.leader
-        if replica.leader is not leader or asked.current_leader_epoch != leader.leader_epoch or asked.damaged:
+        if replica.leader is not leader or fetch.current_leader_epoch != leader.leader_epoch or fetch.damaged:
             return False
-        return is_in_newest_epoch(replica.log, asked)
+        return is_in_newest_epoch(replica.log, fetch)
 
-    def _name(self, key: TopicIdPartition, asked: FetchPartition) -> None:
+    def _name(self, key: TopicIdPartition, fetch: FetchPartition) -> None:
         replica = self._find(key)
         if replica is None:
-            self._refuse(key, self._unknown(asked))
+            self._refuse(key, self._unknown(fetch))
             return
         try:
-            leader = check_epoch(replica, asked.current_leader_epoch)
-            entry = CachedPartition(replica, leader, asked, self._numbers.name(key))
-            diverging = check_position(replica, asked)
+            leader = check_epoch(replica, fetch.current_leader_epoch)
+            entry = CachedPartition(replica, leader, fetch, self._numbers.name(key))
+            diverging = check_position(replica, fetch)
             if diverging is not None:
-                self._refuse(key, response_of(replica, asked, leader, 0, diverging))
+                self._refuse(key, response_of(replica, fetch, leader, 0, diverging))
                 return
             previous = self._entries.get(key)
             if previous is not None and previous.leader is leader:
-                entry.told_high_watermark = previous.told_high_watermark
-                entry.told_log_start = previous.told_log_start
-            note_damage(replica, asked)
-            asked.damaged = False  # a compact request continues this one
+                entry.sent_high_watermark = previous.sent_high_watermark
+                entry.sent_log_start = previous.sent_log_start
+            note_damage(replica, fetch)
+            fetch.damaged = False  # a compact request continues this one
             if previous is not None and previous.replica is not replica:  # its log was reopened
                 self._forget(key)
             self._entries[key] = self._by_replica[replica] = self._by_number[entry.number] = entry
             replica.watch_log(self)
-            self._acknowledge(entry, Offset(asked.fetch_offset), asked.log_start_offset)
+            self._acknowledge(entry, Offset(fetch.fetch_offset), fetch.log_start_offset)
         except ApiError as refused:
-            self._refuse(key, refusal(replica, asked, refused.error, str(refused)))
+            self._refuse(key, refusal(replica, fetch, refused.error, str(refused)))
         except KeyError:
-            self._refuse(key, refusal(replica, asked, ErrorCode.NOT_LEADER_OR_FOLLOWER, "not a replica"))
+            self._refuse(key, refusal(replica, fetch, ErrorCode.NOT_LEADER_OR_FOLLOWER, "not a replica"))
         else:
             self._errors.pop(key, None)
 
@@ -268,7 +268,7 @@ class ReplicaSession:
                 parts.append(data)
                 budget -= len(data)
         if self._advanced:
-            results.extend(self._news())
+            results.extend(self._offset_updates())
         return FetchResponse(tuple(results)), parts
 
     def collect_last_batch(self, budget: int) -> bytes | None:
@@ -284,10 +284,10 @@ class ReplicaSession:
         if entry is None or len(self._advanced) > (key in self._advanced):
             return None
         replica, leader = entry.replica, entry.leader
-        batch = replica.log.last_batch_from(entry.asked.fetch_offset)  # type: ignore[arg-type]
+        batch = replica.log.last_batch_from(entry.fetch.fetch_offset)  # type: ignore[arg-type]
         if batch is None or len(batch) > budget or replica.leader is not leader:
             return None
-        if entry.asked.max_bytes <= 0 or leader.is_throttled(self.follower):
+        if entry.fetch.max_bytes <= 0 or leader.is_throttled(self.follower):
             return None
         self.ready.clear()
         self._advanced.clear()
@@ -295,8 +295,8 @@ class ReplicaSession:
         traffic.reads += 1
         traffic.bytes_out += len(batch)
         entry.sent = True
-        entry.told_high_watermark = high_watermark = leader.high_watermark
-        entry.told_log_start = log_start = replica.log.log_start_offset
+        entry.sent_high_watermark = high_watermark = leader.high_watermark
+        entry.sent_log_start = log_start = replica.log.log_start_offset
         return encode_one_response(entry.number, leader.leader_epoch, high_watermark, log_start, batch)
 
     def collect_short(self, budget: int) -> list[Content] | None:
@@ -305,7 +305,7 @@ class ReplicaSession:
         It ends before the first partition that needs the full form, because of an error, a throttle or a large batch.
         If nothing comes before that one, the result is None: use ``collect``.
         """
-        news: list[CompactResult] = []
+        results: list[CompactResult] = []
         parts: list[Content] = [b""]
         for key in list(self.ready):
             entry = self._entries.get(key)
@@ -316,15 +316,15 @@ class ReplicaSession:
             self._advanced.pop(key, None)
             entry.sent = bool(data)
             entry.replica.traffic.bytes_out += len(data)
-            if data or not entry.is_told:
-                news.append(_news_of(entry, len(data)))
+            if data or not entry.offsets_sent:
+                results.append(_compact_result(entry, len(data)))
                 parts.append(data)
                 budget -= len(data)
-        if self.ready and not news:
+        if self.ready and not results:
             return None
         if self._advanced:
-            news.extend(_news_of(entry, 0) for entry in self._untold())
-        parts[0] = encode_compact_response(news)
+            results.extend(_compact_result(entry, 0) for entry in self._unsent_offsets())
+        parts[0] = encode_compact_response(results)
         return parts
 
     def _read_plain(self, key: TopicIdPartition, entry: CachedPartition, budget: int) -> Content | None:
@@ -333,9 +333,9 @@ class ReplicaSession:
         if replica.leader is not leader or leader.is_throttled(self.follower):
             return None
         try:
-            data = read_data(replica, entry.asked, budget, leader.log_end)
+            data = read_data(replica, entry.fetch, budget, leader.log_end)
         except (LogError, OSError) as error:
-            self._refuse(key, failed_read(replica, entry.asked, error))
+            self._refuse(key, failed_read(replica, entry.fetch, error))
             return None
         return data if len(data) <= budget else None
 
@@ -349,15 +349,15 @@ class ReplicaSession:
         if entry.replica.leader is not entry.leader:
             self._forget(key)
             message = f"{entry.replica.name} has a new leader epoch"
-            return refusal(entry.replica, entry.asked, ErrorCode.NOT_LEADER_OR_FOLLOWER, message), b""
+            return refusal(entry.replica, entry.fetch, ErrorCode.NOT_LEADER_OR_FOLLOWER, message), b""
         throttled = entry.leader.is_throttled(self.follower)
-        allowance = self._giving.allowance() if throttled else None
+        allowance = self._leader_throttle.allowance() if throttled else None
         if allowance == 0:
             self._hold_back(key)
             return None, b""
         # Epoch and position were checked when the partition was named in this epoch. A leader's log only grows.
         size = budget if allowance is None else min(budget, allowance)
-        result, data = read_checked(entry.replica, entry.asked, entry.leader, size, entry.leader.log_end)
+        result, data = read_checked(entry.replica, entry.fetch, entry.leader, size, entry.leader.log_end)
         if result.error is not ErrorCode.NONE:
             self._forget(key)
             return result, b""
@@ -365,11 +365,11 @@ class ReplicaSession:
             self.ready[key] = None  # a larger batch needs a response of its own: it comes first in a later one
             return None, b""
         if throttled:
-            self._giving.take(len(data))
+            self._leader_throttle.take(len(data))
         entry.sent = bool(data)
         entry.replica.traffic.bytes_out += len(data)
-        unchanged = entry.is_told
-        entry.tell()
+        unchanged = entry.offsets_sent
+        entry.mark_offsets_sent()
         self._advanced.pop(key, None)
         return (None, b"") if unchanged and not data else (result, data)
 
@@ -378,7 +378,7 @@ class ReplicaSession:
         self._held_back[key] = None
         if self._let_go is None:
             self._let_go = asyncio.get_running_loop().call_later(
-                min(self._giving.wait_s(), HELD_BACK_S_MAX), self._release
+                min(self._leader_throttle.wait_s(), HELD_BACK_S_MAX), self._release
             )
 
     def _release(self) -> None:
@@ -387,25 +387,25 @@ class ReplicaSession:
         self._held_back.clear()
         self._on_ready()
 
-    def _news(self) -> list[FetchResult]:
+    def _offset_updates(self) -> list[FetchResult]:
         """Return the high watermarks that changed since the follower last got them, without data."""
-        news: list[FetchResult] = []
-        for entry in self._untold():
-            entry.tell()
-            news.append(response_of(entry.replica, entry.asked, entry.leader, 0, None))
-        return news
+        results: list[FetchResult] = []
+        for entry in self._unsent_offsets():
+            entry.mark_offsets_sent()
+            results.append(response_of(entry.replica, entry.fetch, entry.leader, 0, None))
+        return results
 
-    def _untold(self) -> list[CachedPartition]:
+    def _unsent_offsets(self) -> list[CachedPartition]:
         """Return the partitions with offsets that were not sent to the follower yet. The caller sends them."""
         found = [entry for key in self._advanced if (entry := self._entries.get(key)) is not None]
         self._advanced.clear()
-        return [entry for entry in found if entry.replica.leader is entry.leader and not entry.is_told]
+        return [entry for entry in found if entry.replica.leader is entry.leader and not entry.offsets_sent]
 
     @staticmethod
-    def _unknown(asked: FetchPartition) -> FetchResult:
+    def _unknown(fetch: FetchPartition) -> FetchResult:
         return FetchResult(
-            topic_id=asked.topic_id,
-            partition=asked.partition,
+            topic_id=fetch.topic_id,
+            partition=fetch.partition,
             error=ErrorCode.UNKNOWN_TOPIC_ID,
             message="this broker does not have this partition (yet)",
         )
@@ -430,18 +430,18 @@ class FollowerStream:
         self._wait_s = 0.0  # this and the next two are those of the last request in the full form
         self._bytes_max = 0
         self._is_short = False  # the follower reads compact responses
-        self._answered = 0
-        self._looking = False  # a call of _poll is scheduled
+        self._responses_sent = 0
+        self._poll_scheduled = False  # a call of _poll is scheduled
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_s = math.inf
         self._over = asyncio.Event()
         self._is_over = False  # a copy of ``_over`` that is faster to read
-        self._farewell = CloseCode.OK
+        self._close_code = CloseCode.OK
         self._reason = b""
 
     async def run(self) -> None:
         """Handle fetches until the follower disconnects or sends an invalid message."""
-        self._session.when_ready(self._look_soon)
+        self._session.when_ready(self._poll_soon)
         self._stream.deliver(self._take, self._stop)
         try:
             await self._over.wait()
@@ -450,7 +450,7 @@ class FollowerStream:
             if self._timer is not None:
                 self._timer.cancel()
             self._session.close()
-        await self._stream.close(self._farewell, self._reason)
+        await self._stream.close(self._close_code, self._reason)
 
     def _take(self, message: Payload) -> None:
         if self._is_over:
@@ -485,18 +485,18 @@ class FollowerStream:
         if self._session.ready or len(self._requests) > 1:
             self._send_due_responses()
         elif due_s < self._timer_due_s:
-            self._look_again_at(due_s)
+            self._poll_at(due_s)
 
     # --- responses ----------------------------------------------------------------------------------------------------
 
-    def _look_soon(self) -> None:
+    def _poll_soon(self) -> None:
         # Not now, because the caller is appending, and may have more data for the same response.
-        if not self._looking:
-            self._looking = True
-            self._loop.call_soon(self._look)
+        if not self._poll_scheduled:
+            self._poll_scheduled = True
+            self._loop.call_soon(self._poll)
 
-    def _look(self) -> None:
-        self._looking = False
+    def _poll(self) -> None:
+        self._poll_scheduled = False
         try:
             self._send_due_responses()
         except Exception:
@@ -506,18 +506,18 @@ class FollowerStream:
         requests = self._requests
         while requests and not self._is_over:
             if not self._session.ready and len(requests) == 1 and requests[0] > self._loop.time():
-                self._look_again_at(requests[0])
+                self._poll_at(requests[0])
                 return
             requests.popleft()
             self._handle()
 
     def _handle(self) -> None:
-        self._answered += 1
-        usual = self._session.collect_last_batch(self._bytes_max) if self._is_short else None
+        self._responses_sent += 1
+        fast_response = self._session.collect_last_batch(self._bytes_max) if self._is_short else None
         try:
-            if usual is not None:
-                self._metrics.bytes_to_replicas += len(usual) - ONE_RESPONSE_HEAD_BYTES
-                self._stream.send(usual)
+            if fast_response is not None:
+                self._metrics.bytes_to_replicas += len(fast_response) - ONE_RESPONSE_HEAD_BYTES
+                self._stream.send(fast_response)
             else:
                 self._stream.send(*self._collect())
         except StreamEnded:
@@ -528,11 +528,11 @@ class FollowerStream:
             self._session.collect_short(self._bytes_max) if self._is_short else None
         )
         if response is None:
-            response = frame_parts(self._answered, *self._session.collect(self._bytes_max))
+            response = frame_parts(self._responses_sent, *self._session.collect(self._bytes_max))
         self._metrics.bytes_to_replicas += sum(map(len, response[1:]))
         return response
 
-    def _look_again_at(self, due_s: float) -> None:
+    def _poll_at(self, due_s: float) -> None:
         """Set one timer for all waits.
 
         Most fetches complete long before, and the next one checks the time again.
@@ -544,12 +544,12 @@ class FollowerStream:
 
     def _expire(self) -> None:
         self._timer, self._timer_due_s = None, math.inf
-        self._look()
+        self._poll()
 
     # --- the end -----------------------------------------------------------------------------------------------------
 
     def _end(self, code: CloseCode, reason: bytes = b"") -> None:
-        self._farewell, self._reason = code, reason
+        self._close_code, self._reason = code, reason
         self._stop()
 
     def _stop(self) -> None:

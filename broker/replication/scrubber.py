@@ -79,16 +79,16 @@ class Scrubber:
     async def run(self) -> None:
         """Check logs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._look_at_suspects())
+            tasks.create_task(self._check_suspects())
             tasks.create_task(self._scrub_forever())
 
-    async def _look_at_suspects(self) -> None:
+    async def _check_suspects(self) -> None:
         while True:
             await self._suspected.wait()
             self._suspected.clear()
             while self._suspects:
                 replica = next(iter(self._suspects))
-                await self.look(replica, self._suspects[replica])
+                await self.check_at(replica, self._suspects[replica])
                 self._suspects.pop(replica, None)
 
     async def _scrub_forever(self) -> None:
@@ -97,7 +97,7 @@ class Scrubber:
             await asyncio.sleep(self._interval_s * (0.9 + 0.2 * self._rng.random()))
             await self.scrub()
 
-    async def look(self, replica: Replica, offset: Offset) -> None:
+    async def check_at(self, replica: Replica, offset: Offset) -> None:
         """Read and check the data that a reader at ``offset`` gets. A damaged replica goes out of service."""
         partition_log = replica.log
         cuts, epochs = partition_log.cuts, partition_log.epochs

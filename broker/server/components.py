@@ -55,8 +55,10 @@ from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import MetricsHistory, UnderReplicatedCount
 from ..network.node_connections import InternalStreams
 from ..peers.controller_channel import LinkLost
+from ..peers.coordinator_client import CoordinatorClient
 from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse, decode_response, encode
 from ..peers.node_streams import ReplicaLink, RpcChannel
+from ..peers.share_messages import SharePeerRequest
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
 from ..replication.damaged_replicas import DamagedReplicas, log_ends
 from ..replication.directory_moves import DirectoryMoves
@@ -86,7 +88,7 @@ def make_group_metrics(
 ) -> GroupMetrics:
     """Create the metrics. The SDK is only loaded if another node leads a partition that a group reads."""
 
-    async def ask(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
+    async def request_offsets(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
         if leader == manager.local:
             return (await list_offsets(manager, request)).partitions
         response = await sdk.ask(leader, request, REQUEST_TIMEOUT_S)
@@ -97,7 +99,7 @@ def make_group_metrics(
             found = await groups.progress(GROUPS_MAX, OFFSETS_MAX)
         except ApiError:  # another node may be the coordinator
             return None
-        return await metrics_of(found, manager.image, ask)
+        return await metrics_of(found, manager.image, request_offsets)
 
     return GroupMetrics(measure, coordinator.coordinates, manager.clock)
 
@@ -122,7 +124,7 @@ class IsrCatchUp:
     def begin(self, topics: Iterable[Topic]) -> None:
         """Note the replicas in these topics that are not in sync. Call this when the node becomes ready."""
         for topic in topics:
-            self._look(topic, range(len(topic.partitions)))
+            self._check(topic, range(len(topic.partitions)))
 
     def follow(self, before: Mapping[str, Topic], now: Mapping[str, Topic]) -> None:
         """Remove the replicas that are in sync in the newer topics ``now``, or are not on this node any more."""
@@ -132,9 +134,9 @@ class IsrCatchUp:
         for name in replaced_topics(before, now, changed):
             self._waiting.pop(name, None)
         for topic in changed:
-            self._look(topic, self._waiting.pop(topic.name, ()))
+            self._check(topic, self._waiting.pop(topic.name, ()))
 
-    def _look(self, topic: Topic, numbers: Iterable[int]) -> None:
+    def _check(self, topic: Topic, numbers: Iterable[int]) -> None:
         if left := [number for number in numbers if self._is_behind(topic, number)]:
             self._waiting[topic.name] = left
 
@@ -328,7 +330,7 @@ class Components(QuorumComponents):
             ),
             beside=(self.scrubber.run, removed.run),
             must_rest=lambda: self.backup_hold.keeps,
-            make_room=self.logs.free_ballast,
+            free_space=self.logs.free_ballast,
         )
 
     def _make_internal(self, local: PeerIdentity, secret: bytes | None, metrics: Metrics) -> InternalStreams:
@@ -344,7 +346,7 @@ class Components(QuorumComponents):
             metrics=metrics,
             handshake_s=self._settings.handshake_timeout_ms / 1000,
             cluster_level=self.cluster_level,
-            handle_transactions=self.api.transactions.handle_broker_request,
+            handle_coordinator_request=self._handle_coordinator_request,
         )
 
     def _known_directories(self) -> dict[int, str]:
@@ -416,14 +418,17 @@ class Components(QuorumComponents):
     ) -> None:
         """Create the share, group and transaction coordinators, and the client for their requests between brokers."""
         settings = self._settings
+        self._coordinator_client = CoordinatorClient(
+            self.manager.local, self._dial_coordinator, self._handle_coordinator_request
+        )
         self.queues = ShareComponents(
             manager=self.manager,
             topics=topics,
             settings=settings,
             voters=self.founder_count,
             rng=self._environment.rng,
-            ask=lambda broker, request: self.transactions.ask(broker, request),
-            dead_letter=lambda served, offset: self.sdk_handlers.bury(served, offset),
+            send=self._coordinator_client.send,
+            dead_letter=lambda share_partition, offset: self.sdk_handlers.bury(share_partition, offset),
             hold=self.backup_hold,
         )
         metrics.add_gauges(self.queues.share_coordinator)
@@ -440,11 +445,16 @@ class Components(QuorumComponents):
             producer_ids,
             settings,
             self.founder_count,
-            self._dial_transactions,
+            self._coordinator_client,
             self.backup_hold,
         )
         metrics.add_gauges(self.transactions.coordinator)
-        self.transactions.api.handle_share_request = self.queues.handle_broker_request
+
+    async def _handle_coordinator_request(self, request: CoordinatorRequest) -> CoordinatorResponse:
+        """Route a request of another broker, or of this one, to the share or the transaction components."""
+        if isinstance(request, SharePeerRequest):
+            return await self.queues.handle_broker_request(request)
+        return await self.transactions.api.handle_broker_request(request)
 
     def _make_groups_api(self, controller: ControllerClient, topics: TopicsApi) -> GroupsApi:
         return GroupsApi(
@@ -480,8 +490,8 @@ class Components(QuorumComponents):
     async def _nodes_without_tls(self) -> list[str]:
         """Check whether all other participating nodes accept TLS. Returns the problems."""
         others = [each for each in self.manager.image.brokers.values() if each.broker_id != self.node_id]
-        asked = (self._environment.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
-        return [problem for problem in await asyncio.gather(*asked) if problem]
+        checks = (self._environment.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
+        return [problem for problem in await asyncio.gather(*checks) if problem]
 
     def _changed(self, body: Body, result: CommandResult, before: MetadataImage) -> None:
         """Note a change of the metadata that this node has sent to the quorum."""
@@ -499,7 +509,7 @@ class Components(QuorumComponents):
             run_blocking=self._environment.run_for_logs,
         )
 
-    async def _dial_transactions(self, broker_id: BrokerId) -> RpcChannel[CoordinatorRequest, CoordinatorResponse]:
+    async def _dial_coordinator(self, broker_id: BrokerId) -> RpcChannel[CoordinatorRequest, CoordinatorResponse]:
         broker = self.manager.image.brokers.get(broker_id)
         if broker is None:
             raise LinkLost(f"there is no node {broker_id}")
@@ -533,7 +543,7 @@ class Components(QuorumComponents):
             wait_s_max=self._settings.replica_fetch_wait_max_ms / 1000,
             partition_bytes_max=self._settings.replica_fetch_max_bytes,
             on_bug=self.manager.on_bug,
-            taking=self.manager.taking,
+            follower_throttle=self.manager.follower_throttle,
         )
 
     def _directory_failed(self, failed: LogManager) -> None:
@@ -574,6 +584,7 @@ class Components(QuorumComponents):
         await self.queues.stop()
         await self.schemas.stop()
         await self.transactions.stop()
+        await self._coordinator_client.close()
         await self.manager.stop_syncing()
         await self.sdk_handlers.close()
         await self.channel.close()

@@ -38,14 +38,14 @@ from ..coordinator.transaction.markers import MarkerSender
 from ..coordinator.transaction.shard import TransactionLimits
 from ..errors import ApiError
 from ..peers.controller_channel import LinkLost
-from ..peers.coordinator_client import CoordinatorChannel, CoordinatorClient
+from ..peers.coordinator_client import CoordinatorClient
 from ..peers.coordinator_messages import CoordinatorRequest, CoordinatorResponse
 from ..peers.share_messages import (
     FindEndRequest,
     FindEndResponse,
     SharePartitionKey,
-    ShareRequest,
-    ShareResponse,
+    SharePeerRequest,
+    SharePeerResponse,
     ShareStateRequest,
     UnloadPartitionRequest,
     UnloadPartitionResponse,
@@ -139,7 +139,7 @@ class TransactionComponents:
         producer_ids: ProducerIdManager,
         settings: Settings,
         voters: int,
-        dial: Callable[[BrokerId], Awaitable[CoordinatorChannel]],
+        peers: CoordinatorClient,
         hold: BackupHold,
     ) -> None:
         self._manager = manager
@@ -149,8 +149,7 @@ class TransactionComponents:
         self._voters = voters
         self._settings = settings
         timeout_s = settings.offsets_commit_timeout_ms / 1000
-        self._peers = CoordinatorClient(manager.local, dial, self._handle)
-        self._sender = MarkerSender(lambda: manager.image, self._peers, self._count)
+        self._sender = MarkerSender(lambda: manager.image, peers, self._count)
         self.coordinator = TransactionCoordinator(
             manager=manager,
             limits=TransactionLimits(settings.transaction_max_timeout_ms, settings.transactional_id_expiration_ms),
@@ -166,14 +165,10 @@ class TransactionComponents:
             manager=manager,
             coordinator=self.coordinator,
             groups=groups,
-            send=self._peers.ask,
+            send=peers.send,
             commit_timeout_s=timeout_s,
         )
-        self.ask = self._peers.ask  # asks another broker, or this one
         self.watch = HangingTransactionMonitor(manager, self.api.hanging, settings.transaction_max_timeout_ms / 1000)
-
-    async def _handle(self, request: CoordinatorRequest) -> CoordinatorResponse:
-        return await self.api.handle_broker_request(request)
 
     async def _create_topic(self) -> None:
         settings, brokers = self._settings, max(self._voters, count_machines(self._manager.image.brokers))
@@ -204,7 +199,6 @@ class TransactionComponents:
         """Stop the coordinator and the marker sender."""
         await self.coordinator.stop()
         await self._sender.stop()
-        await self._peers.close()
 
 
 # --- share partitions -------------------------------------------------------------------------------------------------
@@ -228,7 +222,7 @@ class ShareComponents:
         settings: Settings,
         voters: int,
         rng: RandomSource,
-        ask: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
         dead_letter: Callable[[SharePartition, Offset], Awaitable[None]],
         hold: BackupHold,
     ) -> None:
@@ -236,7 +230,7 @@ class ShareComponents:
         self._topics = topics
         self._settings = settings
         self._voters = voters
-        self._ask = ask
+        self._send = send
         self._known: dict[str, tuple[dict[str, str], ShareLimits]] = {}
         self.share_coordinator = ShareCoordinator(
             manager=manager,
@@ -245,9 +239,9 @@ class ShareComponents:
             sweep_s=SHARE_SWEEP_S,
             hold=hold,
         )
-        self.states = RemotePersister(self.share_coordinator, ask, self._find_start, self._forget_jobs)
+        self.states = RemotePersister(self.share_coordinator, send, self._find_start, self._unload_partition)
         self.queues = SharePartitionManager(
-            manager=manager, carry_out=self.states.carry_out, dead_letter=dead_letter, limits=self.limits, rng=rng
+            manager=manager, execute=self.states.execute, dead_letter=dead_letter, limits=self.limits, rng=rng
         )
         self.trimming = ConsumedRetention(manager, self.queues)
         self.api = ShareApi(manager, self.queues)
@@ -260,22 +254,22 @@ class ShareComponents:
             known = self._known[group] = configs, share_limits(configs, self._settings)
         return known[1]
 
-    async def handle_broker_request(self, asked: ShareRequest) -> ShareResponse:
+    async def handle_broker_request(self, request: SharePeerRequest) -> SharePeerResponse:
         """Handle a request of another broker, or of this one."""
-        if isinstance(asked, ShareStateRequest):
-            return await self.states.handle(asked)
-        if isinstance(asked, UnloadPartitionRequest):
+        if isinstance(request, ShareStateRequest):
+            return await self.states.handle(request)
+        if isinstance(request, UnloadPartitionRequest):
             try:
-                self.queues.forget(asked)
+                self.queues.unload(request)
             except ApiError as refused:
                 return UnloadPartitionResponse(refused.error, str(refused))
             return UnloadPartitionResponse(ErrorCode.NONE)
         try:
-            replica = self._manager.require(asked.topic_id, asked.partition)
+            replica = self._manager.require(request.topic_id, request.partition)
             end = replica.require_leader().high_watermark
             found = None
-            if asked.since_ms is not None:
-                found = await first_at_time(replica, end, asked.since_ms, self._manager.run_blocking)
+            if request.since_ms is not None:
+                found = await first_at_time(replica, end, request.since_ms, self._manager.run_blocking)
             return FindEndResponse(ErrorCode.NONE, end if found is None else found.offset)
         except ApiError as refused:
             return FindEndResponse(refused.error, None, str(refused))
@@ -290,30 +284,32 @@ class ShareComponents:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"partition {key.partition} of {key.topic_id} has no leader")
         try:
             since_ms = start.timestamp_ms if isinstance(start, SinceTimestamp) else None
-            found = await self._ask(leader, FindEndRequest(key.topic_id, key.partition, since_ms))
+            found = await self._send(leader, FindEndRequest(key.topic_id, key.partition, since_ms))
         except LinkLost as lost:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(lost)) from lost
         if not isinstance(found, FindEndResponse) or found.end is None:
-            message = found.message if isinstance(found, FindEndResponse) else f"the leader answered {found}"[:300]
+            message = (
+                found.message if isinstance(found, FindEndResponse) else f"the leader responded with {found}"[:300]
+            )
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, message)
         return found.end
 
-    async def _forget_jobs(self, asked: UnloadPartitionRequest) -> None:
+    async def _unload_partition(self, request: UnloadPartitionRequest) -> None:
         """Unload a share partition on its leader. A leader that is elected later loads the newest state anyway.
 
         Raises ApiError.
         """
-        leader, epoch = self._manager.leader_of(asked.key.topic_id, asked.key.partition)
-        if epoch is None or (leader is None and epoch >= asked.leader_epoch):
+        leader, epoch = self._manager.leader_of(request.key.topic_id, request.key.partition)
+        if epoch is None or (leader is None and epoch >= request.leader_epoch):
             return
         if leader is None:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "this node does not know the partition's leader yet")
         try:
-            response = await self._ask(leader, asked)
+            response = await self._send(leader, request)
         except LinkLost as lost:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, str(lost)) from lost
         if not isinstance(response, UnloadPartitionResponse) or response.error is not ErrorCode.NONE:
-            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"the partition's leader answered {response}"[:300])
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"the partition's leader responded with {response}"[:300])
 
     async def _create_topic(self) -> None:
         brokers = max(self._voters, count_machines(self._manager.image.brokers))
@@ -330,7 +326,7 @@ class ShareComponents:
 # --- schema registry --------------------------------------------------------------------------------------------------
 # The registry is created by the first request, so a node that gets none does not load it.
 
-ASK_S = 8.0
+FORWARD_TIMEOUT_S = 8.0
 WAIT_S = 5.0
 """Requests wait so long for a node that leads the registry, for example while it reads the registry."""
 PAUSE_S = 0.05
@@ -357,14 +353,14 @@ class SchemaComponents:
         manager: ReplicaManager,
         topics: TopicsApi,
         confirm: Callable[[], Awaitable[None]],
-        ask: ForwardRequest,
+        send: ForwardRequest,
         run_blocking: RunBlocking,
         voters: int,
     ) -> None:
         self._manager = manager
         self._topics = topics
         self._confirm = confirm
-        self._ask = ask
+        self._send = send
         self._run_blocking = run_blocking
         self._voters = voters
         self._registrar: SchemaCoordinator | None = None
@@ -374,17 +370,17 @@ class SchemaComponents:
         """Handle a request to the registry. Until a node leads it, this waits for a few seconds."""
         response = self.known.get(request)
         if response is None:
-            response = await self._ask_leader(request)
+            response = await self._handle_on_leader(request)
             self.known.saw(request, response)
         return response
 
-    async def _ask_leader(self, request: SchemasRequest) -> SchemasResponse:
+    async def _handle_on_leader(self, request: SchemasRequest) -> SchemasResponse:
         if level_to_use(self._manager.image) < SCHEMA_REGISTRY_LEVEL:
             reason = "the registry needs level 2: when all nodes run the new release, type: ottla upgrade finalize"
             return SchemasResponse(500, msgspec.json.encode({"error_code": 50004, "message": reason}))
         if self._registrar is None:
-            made = await self._run_blocking(self._make)
-            self._registrar = self._registrar or made
+            created = await self._run_blocking(self._make)
+            self._registrar = self._registrar or created
         until_s = self._manager.clock.monotonic() + WAIT_S
         while True:
             response = await self._registrar.handle(request)
@@ -395,7 +391,7 @@ class SchemaComponents:
     def _make(self) -> "SchemaCoordinator":
         from ..coordinator.schemas.coordinator import SchemaCoordinator
 
-        return SchemaCoordinator(self._manager, self._create_topic, self._confirm, self._pass_on, self._run_blocking)
+        return SchemaCoordinator(self._manager, self._create_topic, self._confirm, self._forward, self._run_blocking)
 
     async def _create_topic(self) -> None:
         from ..coordinator.schemas.coordinator import CONFIGS
@@ -403,8 +399,8 @@ class SchemaComponents:
         factor = min(REPLICATION_FACTOR, max(self._voters, count_machines(self._manager.image.brokers)))
         await self._topics.create_internal(CreateTopicRequest(SCHEMA_TOPIC, 1, factor, CONFIGS))
 
-    async def _pass_on(self, leader: BrokerId, request: SchemasRequest) -> SchemasResponse | None:
-        response: Any = await self._ask(leader, request, ASK_S)
+    async def _forward(self, leader: BrokerId, request: SchemasRequest) -> SchemasResponse | None:
+        response: Any = await self._send(leader, request, FORWARD_TIMEOUT_S)
         return response if isinstance(response, SchemasResponse) else None
 
     async def stop(self) -> None:

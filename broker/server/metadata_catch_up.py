@@ -20,11 +20,11 @@ async def catch_up(components: Components, on_done: Callable[[str], None]) -> No
 
 
 async def _report(components: Components, on_done: Callable[[str], None]) -> None:
-    told = ""
+    reported = ""
     while True:
         await asyncio.sleep(NO_QUORUM_S)
-        if (now := components.channel.refusal or _without_quorum(components)) != told:
-            told = now
+        if (now := components.channel.refusal or _without_quorum(components)) != reported:
+            reported = now
             on_done(now)
 
 

@@ -59,11 +59,11 @@ class NodeCertificate:
         now, plain = self._certificates.now, tuple(sorted(set(clients)))[:PLAIN_CLIENTS_MAX]
         problem = self._certificates.problem if self._certificates.is_wanted else ""
         exposed = tuple(path for _, path in exposed_files(self._settings))
-        told = TlsDescription(None, "", (), problem, security.needs_tls, plain, exposed)
+        description = TlsDescription(None, "", (), problem, security.needs_tls, plain, exposed)
         if now is None:
-            return told
+            return description
         digest = now.server.certificate.hex()
-        return replace(told, expires_ms=now.expires_ms, fingerprint=digest, names=now.names)
+        return replace(description, expires_ms=now.expires_ms, fingerprint=digest, names=now.names)
 
     def belong(self, identity: DirectoryIdentity) -> None:
         """Let the cluster's own CA issue the certificates of this node, if the node is in a cluster."""
@@ -89,9 +89,9 @@ class NodeCertificate:
     def _names(self) -> set[str]:
         """Return all names by which clients may know this node."""
         settings = self._settings
-        told = [settings.advertised_host, *(settings.tls_names or "").split(",")]
+        configured = [settings.advertised_host, *(settings.tls_names or "").split(",")]
         if settings.kafka_address is not None:
-            told.append(settings.advertised_kafka(1)[0])
+            configured.append(settings.advertised_kafka(1)[0])
         if settings.kafka_external_address is not None:
-            told.append(settings.advertised_external_kafka(1)[0])
-        return {name.strip() for name in told if name.strip() not in WILDCARDS} | names_of_this_machine()
+            configured.append(settings.advertised_external_kafka(1)[0])
+        return {name.strip() for name in configured if name.strip() not in WILDCARDS} | names_of_this_machine()

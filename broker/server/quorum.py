@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-FRAME_ROOM = 1 << 20
+FRAME_SLACK_BYTES = 1 << 20
 """A replica response may exceed a data frame by this much: it may contain one whole batch and its header."""
 LONG_WAIT_S = 60.0
 RETRY_S = 0.05
@@ -113,8 +113,8 @@ class QuorumComponents(ABC):
             environment.clock,
             votes=takes_part(self._raft, environment.storage, is_founder=formed.is_founder),
             make_voter=lambda applied: self._make_quorum(local, secret, on_fatal, applied),
-            make_observer=lambda applied, place, contacts: self._make_observer(
-                local, secret, on_fatal, applied, place, contacts or known
+            make_observer=lambda applied, position, contacts: self._make_observer(
+                local, secret, on_fatal, applied, position, contacts or known
             ),
             catch_up=self._apply_new_entry,
             went_back=has_gone_back(self._raft, environment.storage),
@@ -129,9 +129,9 @@ class QuorumComponents(ABC):
             capture=self._capture,
             run_blocking=environment.run_for_raft,
         )
-        self._asker = TailClient(environment.session, secret, formed.name, environment.rng)
+        self._tail_client = TailClient(environment.session, secret, formed.name, environment.rng)
         self.controller = self._make_controller()
-        frame_max = settings.frame_bytes_max + FRAME_ROOM
+        frame_max = settings.frame_bytes_max + FRAME_SLACK_BYTES
         self._dialer = Dialer(environment.session, local, secret, environment.rng, frame_max, self.cluster_level)
         self.channel = self._make_channel()
 
@@ -164,8 +164,8 @@ class QuorumComponents(ABC):
     def _remember_voters(self, known: VoterRecord) -> None:
         if known.index > (0 if self.known_voters is None else self.known_voters.index):
             self.known_voters = known
-            for told in self.on_voters:
-                told(known)
+            for callback in self.on_voters:
+                callback(known)
             save = partial(
                 save_known_voters, Path(self._settings.data), self._environment.storage, known, self.generation
             )
@@ -179,14 +179,16 @@ class QuorumComponents(ABC):
             # the file only lists the nodes to contact first
             log.warning("quorum.voters_not_saved", problem=str(problem))
 
-    async def watch_seat(self) -> None:
+    async def watch_membership(self) -> None:
         """Leave the quorum if it removed this node while it was away. Runs until cancelled."""
 
-        async def look(place: LogPosition) -> VoterRecord | None:
+        async def find_voters(position: LogPosition) -> VoterRecord | None:
             members = [VoterEndpoint(each.host, each.port) for each in self.machine.image.brokers.values()]
-            return await find_removal(self._asker, [*place.voters.voters.values(), *members], place, self.node_id)
+            return await find_removal(
+                self._tail_client, [*position.voters.voters.values(), *members], position, self.node_id
+            )
 
-        await self.quorum.watch(look)
+        await self.quorum.watch(find_voters)
 
     def _make_quorum(
         self,
@@ -230,7 +232,7 @@ class QuorumComponents(ABC):
         secret: bytes | None,
         on_fatal: Callable[[BaseException], None],
         applied: AppliedIndex,
-        place: LogPosition | None,
+        position: LogPosition | None,
         contacts: VoterRecord | None,
     ) -> "MetadataObserver":
         from ottla.raft.membership.observer import MetadataObserver  # voters do not need it
@@ -249,7 +251,7 @@ class QuorumComponents(ABC):
             committed=self._heard_of_commits,
             run_blocking=environment.run_for_raft,
             on_fatal=on_fatal,
-            position=place,
+            position=position,
             applied=applied,
             find_voters=self._find_voters,
         )
@@ -281,10 +283,10 @@ class QuorumComponents(ABC):
             digest=lambda: self.machine.digest,
             sealed_level=lambda: self.downgrade_guard.level,
             level=lambda: level_to_use(self.machine.image),
-            on_response=self._answered,
+            on_response=self._on_heartbeat_response,
         )
 
-    def _answered(self, response: HeartbeatResult) -> None:
+    def _on_heartbeat_response(self, response: HeartbeatResult) -> None:
         """Act on the controller's heartbeat response."""
         self.quorum.wanted(response.takes_part)
         if response.wants_logs and (self._reporting is None or self._reporting.done()):

@@ -50,7 +50,7 @@ async def checkpoint(components: Components, run_blocking: RunBlocking) -> None:
 
 # --- shutdown ---------------------------------------------------------------------------------------------------------
 
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 RESPONSE_WAIT_S = 1.0
 """How long a draining node waits until its open requests are complete."""
 NO_QUORUM_S = 2.0
@@ -70,7 +70,7 @@ class ControlledShutdown:
         self._clock = clock
         self._run_blocking = run_blocking
 
-    async def drain(self, timeout_s: float, answered: Callable[[], Awaitable[None]]) -> None:
+    async def drain(self, timeout_s: float, wait_for_responses: Callable[[], Awaitable[None]]) -> None:
         """Hand over every leadership that another replica can take, then wait for open requests.
 
         ``wait_for_responses`` returns when all of them are complete.
@@ -84,7 +84,7 @@ class ControlledShutdown:
             log.warning("node.drain.incomplete", problem=str(error), leading=len(self._components.manager.led))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RESPONSE_WAIT_S):
-                await answered()
+                await wait_for_responses()
 
     @failpoint("node.hand_over")
     async def _hand_over(self) -> None:
@@ -102,7 +102,7 @@ class ControlledShutdown:
                     with_leader_s = now_s
                 if now_s - with_leader_s > NO_QUORUM_S:
                     raise TimeoutError("the metadata quorum has no leader, so the leaderships were not handed over")
-                await asyncio.wait({task}, timeout=LOOK_S)
+                await asyncio.wait({task}, timeout=POLL_INTERVAL_S)
             await task
         finally:
             task.cancel()

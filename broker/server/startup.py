@@ -100,7 +100,7 @@ def lock_directory(stack: ExitStack, path: Path, storage: Storage, rng: RandomSo
         raise disk_refused(path, error) from error
 
 
-def make_room(settings: Settings, storage: Storage) -> None:
+def free_space(settings: Settings, storage: Storage) -> None:
     """Delete the ballast if the disk is too full for what a start must write. Raises NodeStopped."""
     path = Path(settings.data)
     try:
@@ -110,7 +110,7 @@ def make_room(settings: Settings, storage: Storage) -> None:
         raise disk_refused(path, error) from error
 
 
-def make_desk(
+def make_bootstrap_handler(
     settings: Settings, directory: LockedDirectory, secret: bytes | None, rng: RandomSource
 ) -> BootstrapHandler:
     """Return the endpoint through which this node and the nodes in ``join`` bootstrap a cluster. Raises ConfigError."""

@@ -115,21 +115,21 @@ class UnsafeRecovery:
 
     def _convert(self, endpoint: VoterEndpoint) -> RecoveredQuorum:
         directory, tag = self._handler.directory, self._rng.token_bytes(TAG_BYTES).hex()
-        heir = RecoverableMetadata(directory.identity.cluster_id or "", directory.identity.founded_level)
-        return begin_generation(directory, self._components.generation, endpoint, heir, tag)
+        recovered = RecoverableMetadata(directory.identity.cluster_id or "", directory.identity.founded_level)
+        return begin_generation(directory, self._components.generation, endpoint, recovered, tag)
 
     async def _check_loss(self) -> Survivor:
         """Return what this node has. Raises RecoveryRefused if there may be a leader, now or soon."""
         here = str(Address(self._local.host, self._local.port))
-        others = [place for place in self._handler.addresses(self._components.members()) if place != here]
-        responses = await asyncio.gather(*map(self._ask, others))
+        others = [address for address in self._handler.addresses(self._components.members()) if address != here]
+        responses = await asyncio.gather(*map(self._query, others))
         own = await self.look("")  # only now: there may be a leader since the others were queried
         reason = recovery_error(own, [response for response in responses if response is not None])
         if reason is not None:
             raise RecoveryRefused(reason)
         return own
 
-    async def _ask(self, address: str) -> Survivor | None:
+    async def _query(self, address: str) -> Survivor | None:
         try:
             return await query_survivor(self._session, url_of(address), self._handler.secret, self._rng)
         except SurvivorUnreachable:

@@ -59,20 +59,20 @@ class ShareFetchResult(NamedTuple):
     acquired_records: list[AcquiredRecords]
     refused: dict[SharePartitionKey, ApiError]
     available: list[SharePartitionKey]
-    settled: tuple[ErrorCode, ...]
+    acknowledged: tuple[ErrorCode, ...]
 
 
 class DelayedShareFetch:
     """A share fetch that waits for jobs."""
 
-    def __init__(self, fetch: ShareFetch, share_partition: Iterable[SharePartition]) -> None:
+    def __init__(self, fetch: ShareFetch, share_partitions: Iterable[SharePartition]) -> None:
         self._fetch = fetch
-        self._share_partition = list(share_partition)
+        self._share_partitions = list(share_partitions)
         self.over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.acquired_records: list[AcquiredRecords] = []
         self.refused: dict[SharePartitionKey, ApiError] = {}
         self.available: list[SharePartitionKey] = []
-        for each in self._share_partition:
+        for each in self._share_partitions:
             each.add_waiter(self)
 
     def try_complete(self, share_partition: SharePartition) -> None:
@@ -87,7 +87,7 @@ class DelayedShareFetch:
                 self.refused[share_partition.key] = refused
             else:
                 if acquired is None:  # the only job was removed from the log
-                    for each in self._share_partition:
+                    for each in self._share_partitions:
                         each.add_waiter(self)
                     return
                 self.acquired_records.append(acquired)
@@ -105,7 +105,7 @@ class DelayedShareFetch:
 
     def leave(self) -> None:
         """Remove this fetch from the waiters of all its partitions."""
-        for each in self._share_partition:
+        for each in self._share_partitions:
             each.forget(self)
 
 
@@ -145,8 +145,8 @@ def _acquire(share_partition: SharePartition, fetch: ShareFetch, count: int, max
 
 def acknowledge(share_partition: SharePartition, acknowledgements: AcknowledgementBatch, clock: Clock) -> ErrorCode:
     """Apply an acknowledgement to a share partition that is loaded."""
-    jobs = share_partition.jobs
-    assert jobs is not None
+    in_flight = share_partition.in_flight
+    assert in_flight is not None
     if (
         acknowledgements.made_ms not in (None, share_partition.made_ms)
         or not 0 <= acknowledgements.last - acknowledgements.first < JOBS_MAX
@@ -154,8 +154,8 @@ def acknowledge(share_partition: SharePartition, acknowledgements: Acknowledgeme
         return ErrorCode.INVALID_RECORD_STATE
     now_s, now_ms = clock.monotonic(), clock.now_ms()
     share_partition.used_s = now_s
-    jobs.expire(now_s, now_ms)
-    if acknowledgements.how is AcknowledgeType.ACK and jobs.acknowledge(
+    in_flight.expire(now_s, now_ms)
+    if acknowledgements.how is AcknowledgeType.ACK and in_flight.accept_range(
         Offset(acknowledgements.first),
         Offset(acknowledgements.last),
         acquisition=acknowledgements.acquisition,
@@ -164,7 +164,7 @@ def acknowledge(share_partition: SharePartition, acknowledgements: Acknowledgeme
         return ErrorCode.NONE
     ok = True
     for offset in range(acknowledgements.first, acknowledgements.last + 1):
-        ok &= jobs.settle(
+        ok &= in_flight.acknowledge(
             Offset(offset),
             acknowledgements.how,
             now_s,

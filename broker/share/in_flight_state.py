@@ -37,9 +37,15 @@ from .record_states import (
 
 GRACE_S = 1.0
 """A lock expires this much later than the worker expects, to allow for the response's latency."""
+DELAYED_MAX = 20_000
+"""With more delayed jobs than this, later records of the partition wait."""
+ACQUISITIONS_MAX = 32_767
+"""Kafka's delivery count has 16 bits. A job that reaches this is dead, even if most acquisitions did not count."""
+TOGETHER_MAX = 500
+"""Jobs that a careful worker gets together after some failures. The number halves with each further attempt."""
 
 
-class InFlightStates:
+class InFlightRecords:
     """The state of a share partition's jobs from ``start`` on, with a method for each event.
 
     All jobs before ``start`` are finished, and those from ``end`` on have not been scanned yet.
@@ -200,24 +206,6 @@ class InFlightStates:
             first, first, StoredState.AVAILABLE, job.acquisition, is_held, job.not_before_ms, job.uncounted
         )
 
-
-def _job_of(run: AcquiredRun) -> InFlightRecord:
-    return InFlightRecord(1, 0, RecordState.HELD, 0, run.until_s, run.member)
-
-
-# --- jobs -------------------------------------------------------------------------------------------------------------
-
-DELAYED_MAX = 20_000
-"""With more delayed jobs than this, later records of the partition wait."""
-TAKINGS_MAX = 32_767
-"""Kafka's delivery count has 16 bits. A job that reaches this is dead, even if most acquisitions did not count."""
-TOGETHER_MAX = 500
-"""Jobs that a careful worker gets together after some failures. The number halves with each further attempt."""
-
-
-class InFlightRecords(InFlightStates):
-    """The jobs of a partition, with a method for each event."""
-
     # --- the stored state --------------------------------------------------------------------------------------------
 
     def restore(self, stored: StateResult, cut: Offset | None, now_s: float, now_ms: int) -> None:
@@ -255,13 +243,13 @@ class InFlightRecords(InFlightStates):
     # --- changes of the log -------------------------------------------------------------------------------------------
 
     @property
-    def next_to_look_at(self) -> Offset:
+    def next_scan_offset(self) -> Offset:
         """The first offset that has not been scanned."""
         self.end = max(self.end, self._finished.end_of(self.end))
         return self.end
 
     @property
-    def may_look_further(self) -> bool:
+    def may_scan_further(self) -> bool:
         """Whether more records may be scanned now."""
         return self.delayed < DELAYED_MAX
 
@@ -404,11 +392,11 @@ class InFlightRecords(InFlightStates):
         self, member: str, count: int, limits: ShareLimits, batch_end: Callable[[Offset], Offset] | None
     ) -> AcquiredRange:
         """Acquire jobs that were never delivered, from the lowest one on. ``locks_max`` allows at least one."""
-        new, room = self.new.next, limits.locks_max - self.held - len(self.dying)
-        first, end = Offset(new.start), min(new.stop, new.start + min(count, room))
+        new, capacity = self.new.next, limits.locks_max - self.held - len(self.dying)
+        first, end = Offset(new.start), min(new.stop, new.start + min(count, capacity))
         if batch_end is not None and end < new.stop:
             whole = batch_end(Offset(end - 1))
-            if whole - first <= room and whole - end <= count // 2:
+            if whole - first <= capacity and whole - end <= count // 2:
                 end = min(new.stop, whole)
         self.new.acquire(end)
         last = Offset(end - 1)
@@ -419,7 +407,7 @@ class InFlightRecords(InFlightStates):
 
     def _is_spent(self, job: InFlightRecord) -> bool:
         """Return whether a job may not be acquired again. The limit may be lower than at its last acquisition."""
-        return job.attempts >= self._limits().attempts_max or job.acquisition >= TAKINGS_MAX
+        return job.attempts >= self._limits().attempts_max or job.acquisition >= ACQUISITIONS_MAX
 
     def unacquire(self, jobs: Sequence[AcquiredRange]) -> None:
         """Undo acquisitions in the step in which they were decided, because these jobs do not fit into the response."""
@@ -460,7 +448,7 @@ class InFlightRecords(InFlightStates):
 
     # --- acknowledgement ----------------------------------------------------------------------------------------------
 
-    def settle(
+    def acknowledge(
         self,
         offset: Offset,
         how: AcknowledgeType,
@@ -509,7 +497,7 @@ class InFlightRecords(InFlightStates):
             self._fail(offset, job, now_ms, delay_ms, reason or "its last attempt failed")
         return True
 
-    def acknowledge(self, first: Offset, last: Offset, *, acquisition: int | None, member: str | None) -> bool:
+    def accept_range(self, first: Offset, last: Offset, *, acquisition: int | None, member: str | None) -> bool:
         """Accept adjacent jobs together: the fast path of ``acknowledge`` with ACK.
 
         Returns False, and changes nothing, unless the worker holds all of them.
@@ -548,10 +536,10 @@ class InFlightRecords(InFlightStates):
         if job.attempts >= self._limits().attempts_max:
             self._dead_letter(offset, job, reason)
             return
-        delay_ms = self._usual_delay_ms(job.attempts) if delay_ms is None else delay_ms
+        delay_ms = self._backoff_ms(job.attempts) if delay_ms is None else delay_ms
         self._make_available(offset, job, now_ms + delay_ms if delay_ms else 0, now_ms)
 
-    def _usual_delay_ms(self, attempts: int) -> int:
+    def _backoff_ms(self, attempts: int) -> int:
         """Return the delay before the next attempt, which doubles each time. Up to a half of it is random."""
         limits = self._limits()
         delay_s = exponential_s(attempts - 1, limits.retry_s, max(limits.retry_s_max, limits.retry_s))
@@ -624,6 +612,10 @@ class InFlightRecords(InFlightStates):
         self._change(offset)
         self._make_available(offset, job, 0, now_ms)
         return True
+
+
+def _job_of(run: AcquiredRun) -> InFlightRecord:
+    return InFlightRecord(1, 0, RecordState.HELD, 0, run.until_s, run.member)
 
 
 def _together_after_expiries(job: InFlightRecord, attempts_max: int) -> int:

@@ -19,8 +19,8 @@ from ..replication.replica import Replica
 from .in_flight_state import InFlightRecords
 from .record_states import AcquiredRange
 
-LOOK_BYTES = 256 << 10
-LOOKS_MAX = 8
+SCAN_BYTES = 256 << 10
+SCANS_MAX = 8
 """Reads in one step, if there are not enough jobs in what they find."""
 WINDOW_BYTES = 2 << 20
 """Size of the parsed batches that are kept, or one larger batch. Many workers acquire their jobs from the same few."""
@@ -85,7 +85,9 @@ class ShareLogReader:
         self._window_bytes = 0
         self._bases: list[Offset] = []  # of the window, sorted
 
-    def look(self, jobs: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0) -> bool:
+    def scan(
+        self, in_flight: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0
+    ) -> bool:
         """Scan further records until there is a job. Returns whether another scan may find more.
 
         If there are fewer new jobs than ``wanted``, the scan continues, up to ``max_bytes`` of records. With
@@ -96,17 +98,17 @@ class ShareLogReader:
         high_watermark = self._replica.high_watermark
         limit = log.last_stable_offset(high_watermark) if committed else high_watermark
         size = 0
-        for _ in range(LOOKS_MAX):
-            start = jobs.next_to_look_at
-            is_enough = len(jobs.new) >= wanted or (size >= max_bytes and jobs.has_available)
-            if is_enough or start >= limit or not jobs.may_look_further:
+        for _ in range(SCANS_MAX):
+            start = in_flight.next_scan_offset
+            is_enough = len(in_flight.new) >= wanted or (size >= max_bytes and in_flight.has_available)
+            if is_enough or start >= limit or not in_flight.may_scan_further:
                 return False
-            data = self._read(start, LOOK_BYTES, limit)
+            data = self._read(start, SCAN_BYTES, limit)
             if not data:
                 return False
             size += len(data)
-            self._add(jobs, start, data, now_ms, committed=committed)
-        return not jobs.has_available
+            self._add(in_flight, start, data, now_ms, committed=committed)
+        return not in_flight.has_available
 
     def _read(self, offset: Offset, size: int, limit: Offset) -> bytes:
         try:
@@ -119,7 +121,7 @@ class ShareLogReader:
             message = f"{self._replica.name} cannot be read: {error}"
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, message) from error
 
-    def _add(self, jobs: InFlightRecords, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
+    def _add(self, in_flight: InFlightRecords, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
         aborted = self._replica.log.aborted_in(start, data) if committed else []
         for batch in whole_batches_in(data):
             if batch.next_offset <= start:
@@ -129,12 +131,12 @@ class ShareLogReader:
                 for each in aborted
                 if batch.is_transactional
             ):
-                jobs.found(batch.next_offset, (), {}, now_ms)
+                in_flight.found(batch.next_offset, (), {}, now_ms)
                 continue
             parsed = self._parse(batch)
             try:
                 columns = decode_records(batch, parsed.data, 0)  # no worker may get a batch that it cannot read
-                jobs.found(batch.next_offset, parsed.offsets, _delayed(parsed, columns), now_ms)
+                in_flight.found(batch.next_offset, parsed.offsets, _delayed(parsed, columns), now_ms)
             except (CorruptBatch, IndexError) as error:
                 raise self._corrupt(batch, error) from error
 

@@ -31,7 +31,7 @@ log = structlog.get_logger(__name__)
 
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
 """Pauses between the attempts to reach a share coordinator. There is no limit on their number."""
-LOOK_AGAIN_S = 1.0
+RESCAN_S = 1.0
 """Pause after the partition's log could not be read."""
 _FINAL = frozenset({ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.FENCED_STATE_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND})
 
@@ -61,7 +61,7 @@ class SharePartitionContext(NamedTuple):
     state is committed.
     """
 
-    carry_out: Callable[[StateOperation], Awaitable[StateResult]]
+    execute: Callable[[StateOperation], Awaitable[StateResult]]
     dead_letter: "Callable[[SharePartition, Offset], Awaitable[None]]"
     clock: Clock
     rng: RandomSource
@@ -79,32 +79,32 @@ class SharePartition:
         key: SharePartitionKey,
         replica: Replica,
         limits: Callable[[], ShareLimits],
-        parts: SharePartitionContext,
+        context: SharePartitionContext,
         counts: Counter[str] | None = None,
     ) -> None:
         self.key = key
         self.replica = replica
         self.epoch = replica.leader_epoch
         self.limits = limits
-        self.jobs: InFlightRecords | None = None
+        self.in_flight: InFlightRecords | None = None
         self.made_ms = 0
         self.closed: ApiError | None = None
-        self.used_s = parts.clock.monotonic()
-        self.stored = ShareLogReader(replica)
+        self.used_s = context.clock.monotonic()
+        self.reader = ShareLogReader(replica)
         self.committed_start: Offset | None = None  # all jobs below it are finished permanently; None while loading
-        self._parts = parts
+        self._context = context
         self._counts = counts
-        self.clock = parts.clock
+        self.clock = context.clock
         self.state_epoch = 0
         self._promises: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._writing = False
-        self._on_its_way = 0  # number of the write that is not committed yet
-        self._waiter: dict[FetchWaiter, None] = {}
+        self._pending_write = 0  # number of the write that is not committed yet
+        self._waiters: dict[FetchWaiter, None] = {}
         self._dead_lettering: set[Offset] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
         self._loaded = asyncio.Event()
-        parts.tasks.begin(self._load(), f"load-jobs-{replica.name}")
+        context.tasks.begin(self._load(), f"load-jobs-{replica.name}")
 
     @property
     def leads(self) -> bool:
@@ -114,8 +114,8 @@ class SharePartition:
     @property
     def is_idle(self) -> bool:
         """Whether this can be unloaded, and loaded again later, without any loss."""
-        return not (self._waiter or self._promises or self._writing or self._dead_lettering) and (
-            self.jobs is None or not (self.jobs.held or self.jobs.dying or self.jobs.is_changed)
+        return not (self._waiters or self._promises or self._writing or self._dead_lettering) and (
+            self.in_flight is None or not (self.in_flight.held or self.in_flight.dying or self.in_flight.is_changed)
         )
 
     # --- loading -----------------------------------------------------------------------------------------------------
@@ -130,36 +130,36 @@ class SharePartition:
             end = self.replica.log.end_offset_for_epoch(stored.written_epoch)
             cut = None if end is None else end.offset
         start = stored.start if cut is None else min(stored.start, cut)
-        jobs = InFlightRecords(start, self.limits, lambda: self._parts.rng.randbelow(1000) / 1000, self._counts)
-        jobs.restore(stored, cut, now_s, now_ms)
+        in_flight = InFlightRecords(start, self.limits, lambda: self._context.rng.randbelow(1000) / 1000, self._counts)
+        in_flight.restore(stored, cut, now_s, now_ms)
         self.state_epoch, self.made_ms = stored.state_epoch, stored.made_ms
-        self.jobs, self.committed_start = jobs, start
+        self.in_flight, self.committed_start = in_flight, start
         log.info(
             "queue.loaded",
             group=self.key.group,
             partition=str(self.replica.name),
             epoch=self.epoch,
-            start=jobs.start,
-            held=jobs.held,
+            start=in_flight.start,
+            held=in_flight.held,
         )
         self._loaded.set()
-        self._dead_letter(list(jobs.dying))
-        self.settled()
+        self._dead_letter(list(in_flight.dying))
+        self.state_changed()
 
     async def loaded(self) -> InFlightRecords:
         """Return the in-flight records once they are loaded. Raises ApiError."""
         await self._loaded.wait()
         if self.closed is not None:
             raise self.closed
-        assert self.jobs is not None
-        return self.jobs
+        assert self.in_flight is not None
+        return self.in_flight
 
     async def _retry_forever(self, operation: StateOperation) -> StateResult | None:
         """Retry an operation until the share coordinator has executed it. Returns None if this partition is closed."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while self.leads:
             try:
-                result = await self._parts.carry_out(operation)
+                result = await self._context.execute(operation)
             except ApiError as refused:
                 problem = str(refused)
             else:
@@ -190,9 +190,9 @@ class SharePartition:
         self.replica.unwatch(self)
         if self._timer is not None:
             self._timer.cancel()
-        for waiter in list(self._waiter):
+        for waiter in list(self._waiters):
             waiter.ended(self, refused)
-        self._waiter.clear()
+        self._waiters.clear()
         while self._promises:
             _, future = self._promises.popleft()
             if not future.done():
@@ -203,14 +203,14 @@ class SharePartition:
 
     def add_waiter(self, waiter: FetchWaiter) -> None:
         """Add a request that waits for jobs. Waiters are served in the order of their arrival."""
-        if not self._waiter:
+        if not self._waiters:
             self.replica.watch(self)
-        self._waiter[waiter] = None
+        self._waiters[waiter] = None
 
     def forget(self, waiter: FetchWaiter) -> None:
         """Remove a waiting request."""
-        self._waiter.pop(waiter, None)
-        if not self._waiter:
+        self._waiters.pop(waiter, None)
+        if not self._waiters:
             self.replica.unwatch(self)
 
     def readable(self, replica: Replica) -> None:
@@ -221,35 +221,35 @@ class SharePartition:
 
     def configs_changed(self) -> None:
         """Apply new configs to the requests that wait: the queue may resume after a pause, or give more locks."""
-        if self._waiter:
+        if self._waiters:
             self._try_complete()
 
     def _try_complete(self) -> None:
         """Give available jobs to the requests that wait, one after another."""
-        while self._waiter and self.leads and self.has_jobs():
-            next(iter(self._waiter)).try_complete(self)
+        while self._waiters and self.leads and self.has_jobs():
+            next(iter(self._waiters)).try_complete(self)
 
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
         """Scan the log if needed, and return whether a job is available. See ``ShareLogReader.scan``."""
-        jobs, limits = self.jobs, self.limits()
-        if jobs is None or self.replica.name.topic in limits.paused:
+        in_flight, limits = self.in_flight, self.limits()
+        if in_flight is None or self.replica.name.topic in limits.paused:
             return False
-        jobs.trim(self.replica.log.log_start_offset)
-        is_available = jobs.has_available
-        if is_available and (wanted == 1 or len(jobs.new) >= wanted):
+        in_flight.trim(self.replica.log.log_start_offset)
+        is_available = in_flight.has_available
+        if is_available and (wanted == 1 or len(in_flight.new) >= wanted):
             return True
         now_ms, committed = self.clock.now_ms(), limits.isolation_committed
         try:
-            more = self.stored.look(jobs, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
+            more = self.reader.scan(in_flight, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
         except ApiError as refused:
             log.warning("queue.unreadable", partition=str(self.replica.name), problem=str(refused))
-            asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._try_complete)
+            asyncio.get_running_loop().call_later(RESCAN_S, self._try_complete)
             return is_available
         if more:
             asyncio.get_running_loop().call_soon(self._try_complete)
-        if jobs.delayed:
+        if in_flight.delayed:
             self._arm()
-        return jobs.has_available
+        return in_flight.has_available
 
     # --- acquisition and acknowledgement ------------------------------------------------------------------------------
 
@@ -261,45 +261,47 @@ class SharePartition:
         ``careful`` is explained at ``InFlightRecords.acquire``. With ``whole_batches``, a few jobs more may complete a
         batch.
         """
-        batch_end = self.stored.end_of_batch if whole_batches else None
+        batch_end = self.reader.end_of_batch if whole_batches else None
         self.used_s = self.clock.monotonic()
         while self.has_jobs(count, max_bytes):
-            assert self.jobs is not None
-            acquired_ranges = self.jobs.acquire(member, count, careful=careful, batch_end=batch_end)
+            assert self.in_flight is not None
+            acquired_ranges = self.in_flight.acquire(member, count, careful=careful, batch_end=batch_end)
             try:
-                cut = self.stored.cut(acquired_ranges, max_bytes)
+                cut = self.reader.cut(acquired_ranges, max_bytes)
             except ApiError:
-                self.jobs.unacquire(acquired_ranges)
+                self.in_flight.unacquire(acquired_ranges)
                 raise
-            self.jobs.unacquire(cut.surplus)
+            self.in_flight.unacquire(cut.surplus)
             for offset in cut.gone:
-                self.jobs.removed(offset)
-            self.settled()
+                self.in_flight.removed(offset)
+            self.state_changed()
             if cut.acquired_ranges:
                 return AcquiredRecords(self, cut.acquired_ranges, cut.batches)
         return None
 
-    def settled(self) -> None:
+    def state_changed(self) -> None:
         """Write what was decided, and give jobs to the requests that wait."""
         self._write_soon()
         self._arm()
-        if self._waiter:
+        if self._waiters:
             self._try_complete()
 
     def give_back(self, acquired: AcquiredRecords) -> None:
         """Release jobs that were acquired but not delivered. This does not count as an attempt."""
-        if self.jobs is None or not self.leads:
+        if self.in_flight is None or not self.leads:
             return
         now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
         for each in acquired.acquired_ranges:
             for offset in map(Offset, range(each.first, each.last + 1)):
-                self.jobs.settle(offset, AcknowledgeType.GIVE_BACK, now_s, now_ms, acquisition=each.acquisition)
-        self.settled()
+                self.in_flight.acknowledge(
+                    offset, AcknowledgeType.GIVE_BACK, now_s, now_ms, acquisition=each.acquisition
+                )
+        self.state_changed()
 
     def begin_locks(self, acquired: AcquiredRecords) -> None:
         """Begin the locks of jobs that are being sent."""
-        assert self.jobs is not None
-        self.jobs.begin_locks(acquired.acquired_ranges, self.clock.monotonic())
+        assert self.in_flight is not None
+        self.in_flight.begin_locks(acquired.acquired_ranges, self.clock.monotonic())
         self._arm()
 
     # --- writing -----------------------------------------------------------------------------------------------------
@@ -314,8 +316,8 @@ class SharePartition:
         """Return a future for ``committed``, or None if everything is committed. Raises ApiError, as the future does."""
         if self.closed is not None:
             raise self.closed
-        assert self.jobs is not None
-        number = self.jobs.number + 1 if self.jobs.is_changed else self._on_its_way
+        assert self.in_flight is not None
+        number = self.in_flight.number + 1 if self.in_flight.is_changed else self._pending_write
         if not number:
             return None
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -324,22 +326,22 @@ class SharePartition:
         return future
 
     def _write_soon(self) -> None:
-        if not self._writing and self.closed is None and self.jobs is not None and self.jobs.is_changed:
+        if not self._writing and self.closed is None and self.in_flight is not None and self.in_flight.is_changed:
             self._writing = True
-            self._parts.tasks.begin(self._write(), f"write-jobs-{self.replica.name}")
+            self._context.tasks.begin(self._write(), f"write-jobs-{self.replica.name}")
 
     async def _write(self) -> None:
         """Write until nothing is left. What is decided in the same turn of the loop shares a write."""
-        jobs = self.jobs
-        assert jobs is not None
+        in_flight = self.in_flight
+        assert in_flight is not None
         try:
-            while self.leads and jobs.is_changed:
-                dying = [offset for offset in jobs.dying if offset not in self._dead_lettering]
-                change = jobs.write()
-                self._on_its_way = change.number
+            while self.leads and in_flight.is_changed:
+                dying = [offset for offset in in_flight.dying if offset not in self._dead_lettering]
+                change = in_flight.write()
+                self._pending_write = change.number
                 if await self._retry_forever(WriteState(self.key, self.state_epoch, self.epoch, *change)) is None:
                     return
-                self._on_its_way = 0
+                self._pending_write = 0
                 self.committed_start = change.start
                 self._dead_letter(dying)
                 while self._promises and self._promises[0][0] <= change.number:
@@ -356,14 +358,14 @@ class SharePartition:
     def _dead_letter(self, offsets: list[Offset]) -> None:
         for offset in offsets:
             self._dead_lettering.add(offset)
-            self._parts.tasks.begin(self._write_dead_letter(offset), f"dead-letter-{self.replica.name}")
+            self._context.tasks.begin(self._write_dead_letter(offset), f"dead-letter-{self.replica.name}")
 
     async def _write_dead_letter(self, offset: Offset) -> None:
         try:
-            await self._parts.dead_letter(self, offset)
-            if self.leads and self.jobs is not None:
-                self.jobs.dead_lettered(offset)
-                self.settled()
+            await self._context.dead_letter(self, offset)
+            if self.leads and self.in_flight is not None:
+                self.in_flight.dead_lettered(offset)
+                self.state_changed()
         finally:
             self._dead_lettering.discard(offset)
 
@@ -371,12 +373,15 @@ class SharePartition:
 
     def _arm(self) -> None:
         """Set the timer to the next lock or delay that ends. One that is too early does no harm."""
-        if self.closed is not None or self.jobs is None:
+        if self.closed is not None or self.in_flight is None:
             return
-        if not self.jobs.delayed and (self._timer_s if self._timer is not None else inf) <= self.jobs.next_lock_s:
+        if (
+            not self.in_flight.delayed
+            and (self._timer_s if self._timer is not None else inf) <= self.in_flight.next_lock_s
+        ):
             return  # fast path
         now_s = self.clock.monotonic()
-        next_s = self.jobs.next_event(now_s, self.clock.now_ms())
+        next_s = self.in_flight.next_event(now_s, self.clock.now_ms())
         if next_s is None or (self._timer is not None and self._timer_s <= next_s):
             return
         if self._timer is not None:
@@ -386,6 +391,6 @@ class SharePartition:
 
     def _tick(self) -> None:
         self._timer = None
-        if self.jobs is not None and self.leads:
-            self.jobs.expire(self.clock.monotonic(), self.clock.now_ms())
-            self.settled()
+        if self.in_flight is not None and self.leads:
+            self.in_flight.expire(self.clock.monotonic(), self.clock.now_ms())
+            self.state_changed()

@@ -43,30 +43,34 @@ Totals = dict[tuple[str, str], Counter[str]]
 class QueueMetrics:
     """A collector for Prometheus. ``share_partitions`` returns the loaded partitions."""
 
-    def __init__(self, share_partition: Callable[[], list[SharePartition]], totals: Totals, clock: Clock) -> None:
-        self._share_partition = share_partition
+    def __init__(self, share_partitions: Callable[[], list[SharePartition]], totals: Totals, clock: Clock) -> None:
+        self._share_partitions = share_partitions
         self._totals = totals
         self._clock = clock
 
     def collect(self) -> Iterable[Metric]:
         """Yield the metrics. The registry calls this at every scrape."""
         yield from self._gauges()
-        acquired_ranges = CounterMetricFamily("ottla_queue_taken", "Jobs that workers have got", labels=LABELS)
-        settled = CounterMetricFamily("ottla_queue_settled", "What workers have said of jobs", labels=[*LABELS, "how"])
+        acquired = CounterMetricFamily("ottla_queue_taken", "Jobs delivered to workers", labels=LABELS)
+        settled = CounterMetricFamily(
+            "ottla_queue_settled", "Acknowledgements of jobs, by type", labels=[*LABELS, "how"]
+        )
         others = {
-            "timeout": CounterMetricFamily("ottla_queue_lock_timeouts", "Jobs of silent workers", labels=LABELS),
-            "dead": CounterMetricFamily("ottla_queue_dead", "Jobs that were given up", labels=LABELS),
+            "timeout": CounterMetricFamily("ottla_queue_lock_timeouts", "Jobs whose lock has expired", labels=LABELS),
+            "dead": CounterMetricFamily(
+                "ottla_queue_dead", "Jobs that were rejected or ran out of attempts", labels=LABELS
+            ),
             "expired": CounterMetricFamily(
                 "ottla_queue_expired", "Unfinished jobs that retention has deleted", labels=LABELS
             ),
         }
         for name, counts in list(self._totals.items())[:QUEUES_MAX]:
-            acquired_ranges.add_metric(name, counts["taken"])
+            acquired.add_metric(name, counts["taken"])
             for how in SETTLED:
                 settled.add_metric([*name, how], counts[how])
             for what, family in others.items():
                 family.add_metric(name, counts[what])
-        yield acquired_ranges
+        yield acquired
         yield settled
         yield from others.values()
 
@@ -75,17 +79,17 @@ class QueueMetrics:
         held: Counter[tuple[str, str]] = Counter()
         delayed: Counter[tuple[str, str]] = Counter()
         oldest_s: dict[tuple[str, str], float] = {}
-        for share_partition in self._share_partition():
-            jobs, name = share_partition.jobs, (share_partition.replica.name.topic, share_partition.key.group)
-            if jobs is None or (name not in waiting and len(waiting) >= QUEUES_MAX):
+        for share_partition in self._share_partitions():
+            in_flight, name = share_partition.in_flight, (share_partition.replica.name.topic, share_partition.key.group)
+            if in_flight is None or (name not in waiting and len(waiting) >= QUEUES_MAX):
                 continue
-            waiting[name] += jobs.count_waiting(share_partition.replica.high_watermark)
-            held[name] += jobs.held
-            delayed[name] += jobs.delayed
+            waiting[name] += in_flight.count_waiting(share_partition.replica.high_watermark)
+            held[name] += in_flight.held
+            delayed[name] += in_flight.delayed
             oldest_s[name] = max(oldest_s.get(name, 0.0), self._age_s(share_partition))
         for metric, about, values in (
             ("ottla_queue_waiting", "Jobs that workers can take now", waiting),
-            ("ottla_queue_held", "Jobs that workers have", held),
+            ("ottla_queue_held", "Jobs locked by workers", held),
             ("ottla_queue_delayed", "Jobs that workers can take later", delayed),
             ("ottla_queue_oldest_seconds", "Age of the first unfinished job", oldest_s),
         ):
@@ -95,9 +99,9 @@ class QueueMetrics:
             yield family
 
     def _age_s(self, share_partition: SharePartition) -> float:
-        assert share_partition.jobs is not None
+        assert share_partition.in_flight is not None
         try:
-            written_ms = share_partition.stored.timestamp_ms(share_partition.jobs.start)
+            written_ms = share_partition.reader.timestamp_ms(share_partition.in_flight.start)
         except ApiError:  # the next worker reports it
             return 0.0
         return 0.0 if written_ms is None else max(0.0, (self._clock.now_ms() - written_ms) / 1000)
@@ -122,7 +126,7 @@ class SharePartitionManager:
         self,
         *,
         manager: ReplicaManager,
-        carry_out: Callable[[StateOperation], Awaitable[StateResult]],
+        execute: Callable[[StateOperation], Awaitable[StateResult]],
         dead_letter: Callable[[SharePartition, Offset], Awaitable[None]],
         limits: Callable[[str], ShareLimits],
         rng: RandomSource,
@@ -130,8 +134,8 @@ class SharePartitionManager:
         self._manager = manager
         self.limits = limits
         self._tasks = BackgroundTasks(lambda error: manager.on_bug(error))
-        self._parts = SharePartitionContext(carry_out, dead_letter, manager.clock, rng, self._tasks)
-        self._share_partition: dict[SharePartitionKey, SharePartition] = {}
+        self._context = SharePartitionContext(execute, dead_letter, manager.clock, rng, self._tasks)
+        self._share_partitions: dict[SharePartitionKey, SharePartition] = {}
         self._waiting: dict[int, DelayedShareFetch] = {}
         self._anonymous = 0
         self._finishing = False
@@ -147,33 +151,33 @@ class SharePartitionManager:
         """Return a share partition, perhaps not loaded yet. Raises ApiError if this broker does not lead it."""
         replica = self._manager.require(key.topic_id, key.partition)
         replica.require_leader()
-        found = self._share_partition.get(key)
+        found = self._share_partitions.get(key)
         if found is not None and (found.replica is not replica or not found.leads):
             found.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has another leader epoch now"))
             refused = found.closed
-            del self._share_partition[key]
+            del self._share_partitions[key]
             if refused is not None and refused.error is ErrorCode.GROUP_ID_NOT_FOUND:
                 raise refused  # the next request reads the state again
             found = None
         if found is None:
-            found = self._share_partition[key] = SharePartition(
-                key, replica, lambda: self.limits(key.group), self._parts, self._counts(replica.name.topic, key.group)
+            found = self._share_partitions[key] = SharePartition(
+                key, replica, lambda: self.limits(key.group), self._context, self._counts(replica.name.topic, key.group)
             )
         return found
 
-    def forget(self, asked: UnloadPartitionRequest) -> None:
+    def unload(self, request: UnloadPartitionRequest) -> None:
         """Unload a share partition whose state was deleted or reset. The next request loads it again.
 
         Raises ApiError if another broker has replaced this leader, and may have loaded it too.
         """
-        replica = self._manager.require(asked.key.topic_id, asked.key.partition)
+        replica = self._manager.require(request.key.topic_id, request.key.partition)
         replica.require_leader()
-        if replica.leader_epoch < asked.leader_epoch:
+        if replica.leader_epoch < request.leader_epoch:
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a newer leader")
-        share_partition = self._share_partition.get(asked.key)
-        if share_partition is not None and share_partition.state_epoch < asked.state_epoch:
+        share_partition = self._share_partitions.get(request.key)
+        if share_partition is not None and share_partition.state_epoch < request.state_epoch:
             share_partition.close(
-                ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{asked.key.group} begins anew in {replica.name}")
+                ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{request.key.group} was reset in {replica.name}")
             )
 
     def _counts(self, topic: str, group: str) -> Counter[str]:
@@ -183,7 +187,7 @@ class SharePartitionManager:
 
     # --- acknowledgement and acquisition ------------------------------------------------------------------------------
 
-    async def settle(self, acknowledgements: Sequence[AcknowledgementBatch]) -> tuple[ErrorCode, ...]:
+    async def acknowledge(self, acknowledgements: Sequence[AcknowledgementBatch]) -> tuple[ErrorCode, ...]:
         """Apply acknowledgements, and return the result of each once it is committed."""
         results, touched = await self._decide(acknowledgements)
         return confirmed(acknowledgements, results, await committed(touched))
@@ -195,24 +199,25 @@ class SharePartitionManager:
 
     async def release(self, keys: Iterable[SharePartitionKey], member: str) -> None:
         """Release the jobs that a member still has, because it leaves. This counts as an attempt."""
-        await self._settle_all(keys, member, AcknowledgeType.RETRY, "its worker has left")
+        await self._acknowledge_all(keys, member, AcknowledgeType.RETRY, "its worker has left")
 
     async def renew(self, keys: Iterable[SharePartitionKey], member: str) -> None:
         """Renew all locks of a member."""
         if member:  # locks that were loaded from the share coordinator have no member
-            await self._settle_all(keys, member, AcknowledgeType.RENEW)
+            await self._acknowledge_all(keys, member, AcknowledgeType.RENEW)
 
-    async def _settle_all(
+    async def _acknowledge_all(
         self, keys: Iterable[SharePartitionKey], member: str, how: AcknowledgeType, reason: str = ""
     ) -> None:
         acknowledgements = [
             AcknowledgementBatch(key, offset, offset, how, member=member, reason=reason)
             for key in dict.fromkeys(keys)
-            if (share_partition := self._share_partition.get(key)) is not None and share_partition.jobs is not None
-            for offset, job in share_partition.jobs.acquired_records()
+            if (share_partition := self._share_partitions.get(key)) is not None
+            and share_partition.in_flight is not None
+            for offset, job in share_partition.in_flight.acquired_records()
             if job.member == member
         ]
-        await self.settle(acknowledgements)
+        await self.acknowledge(acknowledgements)
 
     async def _decide(
         self, acknowledgements: Sequence[AcknowledgementBatch]
@@ -223,7 +228,7 @@ class SharePartitionManager:
         for each in acknowledgements:
             try:
                 share_partition = self.share_partition(each.key)
-                if share_partition.jobs is None:
+                if share_partition.in_flight is None:
                     async with asyncio.timeout(LOAD_S):
                         await share_partition.loaded()
                 results.append(acknowledge(share_partition, each, self.clock))
@@ -233,7 +238,7 @@ class SharePartitionManager:
             except TimeoutError:
                 results.append(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         for share_partition in touched:
-            share_partition.settled()
+            share_partition.state_changed()
         return results, list(touched)
 
     async def acquire(
@@ -307,15 +312,17 @@ class SharePartitionManager:
         """Unload share partitions that are idle, or that other brokers lead, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_S)
-            for key, share_partition in list(self._share_partition.items()):
+            for key, share_partition in list(self._share_partitions.items()):
                 quiet_s = self.clock.monotonic() - share_partition.used_s
                 if not share_partition.leads or (quiet_s > IDLE_S and share_partition.is_idle):
-                    share_partition.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "nobody has asked for these jobs"))
-                    del self._share_partition[key]
+                    share_partition.close(
+                        ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "the share partition was idle, and is unloaded")
+                    )
+                    del self._share_partitions[key]
 
     def configs_changed(self) -> None:
         """Apply new configs of groups."""
-        for share_partition in self._share_partition.values():
+        for share_partition in self._share_partitions.values():
             share_partition.configs_changed()
 
     def finish(self) -> None:
@@ -326,7 +333,7 @@ class SharePartitionManager:
 
     async def stop(self) -> None:
         """Close all share partitions, and stop their tasks."""
-        for share_partition in self._share_partition.values():
+        for share_partition in self._share_partitions.values():
             share_partition.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this node is stopping"))
         await self._tasks.stop()
 
@@ -334,6 +341,6 @@ class SharePartitionManager:
         """Return all share partitions that are loaded here."""
         return [
             share_partition
-            for share_partition in self._share_partition.values()
-            if share_partition.jobs is not None and share_partition.leads
+            for share_partition in self._share_partitions.values()
+            if share_partition.in_flight is not None and share_partition.leads
         ]

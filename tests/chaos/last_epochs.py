@@ -27,5 +27,5 @@ def use_up_epochs(shard: TransactionCoordinatorContext, rng: Random) -> int:
         and known.epoch < EPOCH_MAX - LEFT_MAX
     ]
     if records:
-        shard.carry_out(TransactionResult(records))
+        shard.apply_result(TransactionResult(records))
     return len(records)

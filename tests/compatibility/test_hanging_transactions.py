@@ -18,7 +18,7 @@ pytestmark = [
 
 
 def test_a_hanging_transaction_is_found_and_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hanging, "LOOK_S", 1e6)  # the node leaves it to the tool
+    monkeypatch.setattr(hanging, "CHECK_INTERVAL_S", 1e6)  # the node leaves it to the tool
     with one_node(kafka=True) as one, sync.connect(one.servers) as client:
         client.admin.create_topic("t", partitions=1)
         producer = confluent_kafka.Producer(

@@ -54,7 +54,7 @@ def housekeeper_of(
         run_blocking=run_blocking,
         settings=LogCleanerSettings(dedupe_buffer_bytes=memory_bytes),
         must_rest=must_rest,
-        make_room=make_room,
+        free_space=make_room,
     )
 
 

@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ottla.broker.coordinator.schemas.preparation import Preparation
 from ottla.broker.coordinator.schemas.records import RegistryError, decode_record, encode_key, encode_value
-from ottla.broker.coordinator.schemas.requests import asked_in
+from ottla.broker.coordinator.schemas.requests import parse_request
 from ottla.broker.coordinator.schemas.table import SchemaTable
 from ottla.protocol.schemas import SchemasRequest
 
@@ -36,7 +36,7 @@ class MemoryRegistry:
         path = tuple(unquote(part) for part in url.path.split("/") if part)
         request = SchemasRequest(method, path, dict(pairs), json.dumps(body).encode(), properties=properties)
         try:
-            decide = asyncio.run(Preparation(_at_once, lambda: self.level).prepare(self.table, asked_in(request)))
+            decide = asyncio.run(Preparation(_at_once, lambda: self.level).prepare(self.table, parse_request(request)))
             response = decide(self.table)
         except RegistryError as refusal:
             self.message = f"{refusal} {refusal.hint}"

@@ -147,8 +147,8 @@ class Invariants:
                 self._hold(
                     entry is None
                     or entry.leader is not leader
-                    or entry.asked.current_leader_epoch == leader.leader_epoch,
-                    f"{where}: a fetch of epoch {entry and entry.asked.current_leader_epoch} counts in another",
+                    or entry.fetch.current_leader_epoch == leader.leader_epoch,
+                    f"{where}: a fetch of epoch {entry and entry.fetch.current_leader_epoch} counts in another",
                 )
 
     def _check_complete(self, where: str, partition: Any, leader: PartitionLeader) -> None:

@@ -114,7 +114,7 @@ class SchemaAccess:
         if not lists_subjects or not isinstance(response, SchemasResponse) or response.status != 200:
             return response
         from ...coordinator.schemas.reads import page_of  # the registry is loaded at its first use
-        from ...coordinator.schemas.requests import asked_in
+        from ...coordinator.schemas.requests import parse_request
 
         shared = {owner.subject for owner in owners if self._may_use(owner)}
         listed = [
@@ -122,7 +122,7 @@ class SchemaAccess:
             for each in msgspec.json.decode(response.body)
             if (subject := each if isinstance(each, str) else each["subject"]) in shared or self._owns(subject)
         ]
-        return SchemasResponse(200, msgspec.json.encode(page_of(asked_in(request), listed)))
+        return SchemasResponse(200, msgspec.json.encode(page_of(parse_request(request), listed)))
 
     async def _referenced(self, request: SchemasRequest, require: Callable[[], None]) -> Response:
         """Return a version of a subject that the caller may not describe, if a visible schema refers to it."""
@@ -137,9 +137,9 @@ class SchemaAccess:
         if self._describes(SCHEMA_TOPIC):
             return
         from ...coordinator.schemas.records import RegistryError
-        from ...coordinator.schemas.requests import asked_in, given_in
+        from ...coordinator.schemas.requests import given_in, parse_request
 
-        requested = asked_in(request)
+        requested = parse_request(request)
         try:
             references = given_in(requested).references or ()
         except RegistryError:  # the registry refuses it for the same reason

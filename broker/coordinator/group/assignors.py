@@ -128,8 +128,8 @@ def range_(
     owned: dict[str, set[TopicIdPartition]] = {member: set() for member in subscriptions}
     for topic_id, count in counts.items():
         members = sorted(member for member, topics in subscriptions.items() if topic_id in topics)
-        for place, member in enumerate(members):
-            first, end = place * count // len(members), (place + 1) * count // len(members)
+        for index, member in enumerate(members):
+            first, end = index * count // len(members), (index + 1) * count // len(members)
             owned[member].update(TopicIdPartition(topic_id, number) for number in range(first, end))
     return {member: frozenset(partitions) for member, partitions in owned.items()}
 

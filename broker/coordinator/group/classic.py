@@ -49,7 +49,7 @@ def rebalance_ms(request: JoinGroupRequest) -> int:
     return min(request.rebalance_timeout_ms or request.session_timeout_ms, REBALANCE_MS_MAX)
 
 
-class ClassicRebalancer:
+class ClassicProtocol:
     """The state machine of classic groups: handles the requests and timeouts of their members.
 
     Times are monotonic seconds, unless their name ends with ``ms``.
@@ -188,13 +188,6 @@ class ClassicRebalancer:
         if member.syncing is not None:
             out.replies.append((member.syncing, SyncGroupResponse(error)))
         member.joining = member.syncing = None
-
-
-# --- classic ----------------------------------------------------------------------------------------------------------
-
-
-class ClassicProtocol(ClassicRebalancer):
-    """Handles the requests of classic members, and handles their timeouts."""
 
     # --- join --------------------------------------------------------------------------------------------------------
 

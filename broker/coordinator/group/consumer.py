@@ -60,7 +60,7 @@ def retarget(decision: ConsumerGroupDecision, topics: TopicLookup, *, changed: b
     group = decision.group
     wanted = {member_id: names_read(member, topics) for member_id, member in group.members.items()}
     names = set().union(*wanted.values())
-    counts, metadata_hash = look_up(names, topics.find)
+    counts, metadata_hash = topic_metadata(names, topics.find)
     if changed or metadata_hash != group.metadata_hash:
         decision.write_group(CONSUMER_GROUP, ConsumerGroupValue(group.epoch + 1, metadata_hash))
     group = decision.group
@@ -87,7 +87,7 @@ def names_read(member: ConsumerGroupMember, topics: TopicLookup) -> set[str]:
     return {*member.subscription.topics, *(topics.matching(regex) if regex else ())}
 
 
-def look_up(names: set[str], find_topic: FindTopic) -> tuple[dict[TopicId, int], int]:
+def topic_metadata(names: set[str], find_topic: FindTopic) -> tuple[dict[TopicId, int], int]:
     """Return the number of partitions of each topic that exists, and a hash that changes with the topics."""
     found = [(name, *topic) for name in sorted(names) if (topic := find_topic(name)) is not None]
     digest = hashlib.blake2b(msgspec.msgpack.encode(found), digest_size=8).digest()

@@ -121,7 +121,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             records = self.state.sweep(group_id, self._clock.now_ms())
             if records:
                 try:
-                    self.carry_out(GroupResult(records))
+                    self.apply_result(GroupResult(records))
                 except ApiError as refused:
                     log.warning("groups.not_swept", group=group_id, problem=str(refused))
                     return
@@ -231,7 +231,7 @@ class ShareStateInitializer:
                 if left == StateChanges():
                     return
                 some = left.first(AT_ONCE)
-                done = await self._carry_out(group_id, some)
+                done = await self._apply_changes(group_id, some)
                 if done == some:
                     continue
             except ApiError as refused:
@@ -242,20 +242,20 @@ class ShareStateInitializer:
                 log.exception("groups.progress_failed", group=group_id)
             await asyncio.sleep(PAUSE_S)
 
-    async def _carry_out(self, group_id: str, work: StateChanges) -> StateChanges:
+    async def _apply_changes(self, group_id: str, work: StateChanges) -> StateChanges:
         """Apply the changes, and return those that certainly succeeded. Raises ApiError if none did."""
-        makings = [self._make(group_id, each) for each in work.make]
+        initializations = [self._make(group_id, each) for each in work.make]
         removals = [
             self.states.delete(SharePartitionKey(group_id, *partition), epoch) for partition, epoch in work.remove
         ]
-        results = await asyncio.gather(*makings, *removals, return_exceptions=True)
+        results = await asyncio.gather(*initializations, *removals, return_exceptions=True)
         failures = [result for result in results if result is not None]
         for failure in failures:
             if not isinstance(failure, ApiError) or len(failures) == len(results):
                 raise failure
-        made, removed = results[: len(makings)], results[len(makings) :]
+        initialized, removed = results[: len(initializations)], results[len(initializations) :]
         return StateChanges(
-            tuple(each for each, failure in zip(work.make, made, strict=True) if failure is None),
+            tuple(each for each, failure in zip(work.make, initialized, strict=True) if failure is None),
             tuple(each for each, failure in zip(work.remove, removed, strict=True) if failure is None),
         )
 
@@ -286,7 +286,7 @@ async def _left(shard: GroupCoordinatorContext, group_id: str, done: StateChange
 # --- coordinator ------------------------------------------------------------------------------------------------------
 
 
-def why_illegal_id(group_id: str, *, may_be_empty: bool = False) -> str | None:
+def group_id_error(group_id: str, *, may_be_empty: bool = False) -> str | None:
     """Return why a group cannot have this id, or None.
 
     Old Kafka clients without a group id commit and fetch offsets under the empty one. No group with members has it.
@@ -337,10 +337,10 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
 
         Raises ApiError: INVALID_GROUP_ID, NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
         """
-        if (reason := why_illegal_id(group_id, may_be_empty=may_be_empty)) is not None:
+        if (reason := group_id_error(group_id, may_be_empty=may_be_empty)) is not None:
             raise ApiError(ErrorCode.INVALID_GROUP_ID, reason)
         shard = self.context(group_id)
-        self._look_at_topics()
+        self._check_topics()
         return shard
 
     def coordinates(self, group_id: str) -> bool:
@@ -350,18 +350,18 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         except ApiError:
             return False
 
-    def _host(self, replica: Replica) -> GroupCoordinatorContext:
+    def _create_context(self, replica: Replica) -> GroupCoordinatorContext:
         state = GroupCoordinatorShard(self._limits, self.find_topic, self.matching)
         state.topics_version = self._version
         state.count_all = self._count_all
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
         return GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
 
-    def look(self) -> None:
+    def sync_shards(self) -> None:
         """Load and unload shards, and resume the pending state changes of share groups, also those of an earlier
         coordinator.
         """
-        super().look()
+        super().sync_shards()
         for shard in self._shards.values():
             for group_id in list(shard.state.unsettled) if shard.loaded else ():
                 self.initializer.begin(shard, group_id)
@@ -390,7 +390,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         """Return the names of all topics in the newest image that match a valid regular expression."""
         return self._matched.names(pattern, self._manager.image.topics)
 
-    def _look_at_topics(self) -> None:
+    def _check_topics(self) -> None:
         """Inform the shards if topics have changed. Groups check their subscriptions with the next heartbeats."""
         image = self._manager.image
         if self._seen is not None and self._seen.topics is image.topics:
@@ -468,8 +468,8 @@ def _assigned(table: GroupTable, group: object) -> frozenset[TopicPartitionKey]:
 def _committed(table: GroupTable, group_id: str) -> dict[TopicPartitionKey, Offset]:
     """Return the offsets, without negative ones and those of a deleted topic, whose name may have a new topic."""
     found: dict[TopicPartitionKey, Offset] = {}
-    for place, value in table.offsets.of(group_id).items():
-        topic = table.find_topic(place[0])
+    for topic_partition, value in table.offsets.of(group_id).items():
+        topic = table.find_topic(topic_partition[0])
         if topic is not None and value.offset >= 0 and value.topic_id in (None, topic[0]):
-            found[place] = value.offset
+            found[topic_partition] = value.offset
     return found

@@ -222,7 +222,7 @@ DirectRequest = (
     | OffsetDeleteRequest
 )
 """A request that needs only the group's records."""
-ShareRequest = (
+ShareGroupRequest = (
     ShareGroupHeartbeatRequest
     | OpenQueueRequest
     | DescribeShareOffsetsRequest
@@ -230,7 +230,7 @@ ShareRequest = (
     | DeleteShareOffsetsRequest
 )
 """A request to a share group, which may have to wait for the share coordinator."""
-OneGroupRequest = DirectRequest | ShareRequest
+OneGroupRequest = DirectRequest | ShareGroupRequest
 """A request to one group, which only its coordinator can handle."""
 
 

@@ -115,7 +115,7 @@ class GroupTable:
     def _count(self) -> tuple[int, int]:
         return len(self.groups), len(self.offsets)
 
-    def check_room(self, *, joins: bool, group_id: str) -> None:
+    def check_capacity(self, *, joins: bool, group_id: str) -> None:
         """Raise ApiError if the request would create a group, and this broker has reached ``group.max.groups``."""
         if group_id in (self.groups if joins else self.offsets):
             return
@@ -134,7 +134,7 @@ class GroupTable:
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
         if group is not None and (group.members or (isinstance(group, ClassicGroup) and group.pending)):
             raise ApiError(ErrorCode.NON_EMPTY_GROUP, f"{group_id} has {len(group.members)} members; stop them first")
-        records = list(offsets.tombstones(group_id, self.offsets.places(group_id)))
+        records = list(offsets.tombstones(group_id, self.offsets.partitions_of(group_id)))
         return records + (self.forget_group(group) if group is not None else [])
 
     def sweep(self, group_id: str, now_ms: int) -> list[GroupRecord]:

@@ -115,7 +115,7 @@ def _subscription(group: ClassicGroup, member: ClassicMember) -> tuple[MemberVal
         subscription = decode_subscription(metadata)
     except ValueError as error:
         raise _unreadable(group, member, error) from error
-    said = MemberValue(
+    updated = MemberValue(
         instance_id=member.instance_id,
         rack_id=None,
         client_id=member.client_id,
@@ -125,7 +125,7 @@ def _subscription(group: ClassicGroup, member: ClassicMember) -> tuple[MemberVal
         assignor=None,
         classic=metadata_of(int(member.session_s * 1000), member.protocols),
     )
-    return said, frozenset(subscription.owned)
+    return updated, frozenset(subscription.owned)
 
 
 def metadata_of(session_timeout_ms: int, protocols: Iterable[JoinProtocol]) -> ClassicMetadata:
@@ -245,18 +245,18 @@ class MixedProtocol:
         subscription = self._check_join(group, request)
         instance_id = request.group_instance_id
         if not request.member_id and instance_id is None and request.needs_member_id:
-            self._check_room(group, new_id)
+            self._check_capacity(group, new_id)
             self.pending.setdefault(group.group_id, set()).add(new_id)
             self._timers.set((PENDING, group.group_id, new_id), now_s + request.session_timeout_ms / 1000)
             return GroupResult(replies=[(waiter, JoinGroupResponse(ErrorCode.MEMBER_ID_REQUIRED, member_id=new_id))])
         member_id = request.member_id or new_id
         decision = ConsumerGroupDecision(group)
         before = self._admit(decision, request, member_id)
-        said = self._subscription(request, subscription)
+        updated = self._subscription(request, subscription)
         known = decision.group.members.get(member_id)
-        if known is None or known.subscription != said:
-            decision.write_member(MEMBER, member_id, said)
-        changed = before != subscription_of(said)
+        if known is None or known.subscription != updated:
+            decision.write_member(MEMBER, member_id, updated)
+        changed = before != subscription_of(updated)
         if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
             retarget(decision, self._topics, changed=changed)
         current = decision.group.members[member_id].current
@@ -301,7 +301,7 @@ class MixedProtocol:
                 ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the subscription is not a consumer's: {error}"
             ) from error
 
-    def _check_room(self, group: ConsumerGroupState, member_id: str) -> None:
+    def _check_capacity(self, group: ConsumerGroupState, member_id: str) -> None:
         others = self.pending.get(group.group_id, set()) - {member_id}
         if len(group.members) + len(others) >= self._limits.consumer_size_max:
             raise ApiError(
@@ -319,7 +319,7 @@ class MixedProtocol:
             return take_over(decision, owner, member_id)
         if request.member_id and request.member_id not in self.pending.get(group.group_id, ()):
             return subscription_of(require(group, member_id, instance_id).subscription)
-        self._check_room(group, member_id)
+        self._check_capacity(group, member_id)
         return None
 
     @staticmethod

@@ -91,7 +91,7 @@ class OffsetMetadataManager:
         """Return a group's offsets by topic and partition. Empty for an unknown group."""
         return self._groups.get(group_id, {})
 
-    def places(self, group_id: str) -> Collection[TopicPartitionKey]:
+    def partitions_of(self, group_id: str) -> Collection[TopicPartitionKey]:
         """Return the topics and partitions for which the group has committed or pending offsets."""
         committed, pending = self.of(group_id), self.pending.of(group_id)
         return committed.keys() | pending.keys() if pending else committed
@@ -130,24 +130,26 @@ def commit(
     of = request.transaction
     producer = None if of is None else (of.producer_id, ProducerEpoch(of.producer_epoch))
     records, results = [], []
-    for asked in request.partitions:
-        error = _why_not(asked, find_topic, metadata_bytes_max)
-        results.append(CommittedPartition(asked.topic, asked.partition, error))
-        found = find_topic(asked.topic)
+    for requested in request.partitions:
+        error = _commit_error(requested, find_topic, metadata_bytes_max)
+        results.append(CommittedPartition(requested.topic, requested.partition, error))
+        found = find_topic(requested.topic)
         if error is ErrorCode.NONE and found is not None:
-            value = CommittedOffset(Offset(asked.offset), asked.leader_epoch, asked.metadata, now_ms, found[0])
-            key = OffsetCommitKey(request.group_id, asked.topic, asked.partition)
+            value = CommittedOffset(
+                Offset(requested.offset), requested.leader_epoch, requested.metadata, now_ms, found[0]
+            )
+            key = OffsetCommitKey(request.group_id, requested.topic, requested.partition)
             records.append(GroupRecord(key, value, producer))
     return records, tuple(results)
 
 
-def _why_not(asked: CommitPartition, find_topic: FindTopic, metadata_bytes_max: int) -> ErrorCode:
-    if len(asked.metadata.encode("utf-16-le")) > 2 * metadata_bytes_max:  # Kafka counts Java's characters
+def _commit_error(requested: CommitPartition, find_topic: FindTopic, metadata_bytes_max: int) -> ErrorCode:
+    if len(requested.metadata.encode("utf-16-le")) > 2 * metadata_bytes_max:  # Kafka counts Java's characters
         return ErrorCode.OFFSET_METADATA_TOO_LARGE
-    found = find_topic(asked.topic)
-    if found is None or asked.partition >= found[1]:
+    found = find_topic(requested.topic)
+    if found is None or requested.partition >= found[1]:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    if asked.topic_id is not None and asked.topic_id != found[0]:
+    if requested.topic_id is not None and requested.topic_id != found[0]:
         return ErrorCode.UNKNOWN_TOPIC_ID
     return ErrorCode.NONE
 
@@ -173,7 +175,7 @@ def fetch(
         }
         wanted = sorted(current | unstable.keys() | pending.keys())
     else:
-        wanted = ((asked.topic, asked.partition) for asked in request.partitions)
+        wanted = ((requested.topic, requested.partition) for requested in request.partitions)
     return tuple(
         FetchedOffset(*where, error=ErrorCode.UNSTABLE_OFFSET_COMMIT)
         if where in unstable
@@ -187,7 +189,7 @@ def must_wait(offsets: OffsetMetadataManager, request: OffsetFetchRequest) -> bo
     unstable = offsets.pending.of(request.group_id) if request.require_stable else {}
     if request.partitions is None or not unstable:
         return bool(unstable)
-    return any((asked.topic, asked.partition) in unstable for asked in request.partitions)
+    return any((requested.topic, requested.partition) in unstable for requested in request.partitions)
 
 
 def _fetched(

@@ -83,7 +83,7 @@ class GroupCoordinatorShard(GroupTable):
             return self._handle_mixed(group, request, waiter, new_id, now_s)
         upgrade: list[GroupRecord] = []
         if isinstance(request, JoinGroupRequest):
-            self.check_room(joins=True, group_id=request.group_id)
+            self.check_capacity(joins=True, group_id=request.group_id)
             if isinstance(group, ShareGroupState) or (isinstance(group, StreamsGroupState) and group.members):
                 kind = self.listed(request.group_id).group_type
                 raise ApiError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"{request.group_id} is a {kind} group")
@@ -150,7 +150,7 @@ class GroupCoordinatorShard(GroupTable):
     ) -> GroupResult:
         """Decide on a heartbeat of the consumer protocol. Raises ApiError."""
         if request.member_epoch == JOIN_EPOCH:
-            self.check_room(joins=True, group_id=request.group_id)
+            self.check_capacity(joins=True, group_id=request.group_id)
         found = self.groups.get(request.group_id)
         before: list[GroupRecord] = []
         if isinstance(found, ClassicGroup):
@@ -183,7 +183,7 @@ class GroupCoordinatorShard(GroupTable):
                 self.seen_topics[request.group_id] = version
                 self._touch(now, member_id, now_s)
                 stepped = any(r.key == MemberKey(CURRENT, request.group_id, member_id) for r in records)
-                self._watch_revocation(now, member_id, now_s, anew=stepped)
+                self._watch_revocation(now, member_id, now_s, restart=stepped)
             return replies
 
         outcome = GroupResult([*before, *records], [(waiter, response)], accept)
@@ -203,7 +203,9 @@ class GroupCoordinatorShard(GroupTable):
             session_s = self.limits_of(group.group_id).consumer_session_s
             self.timers.set((SESSION, group.group_id, member_id), now_s + session_s)
 
-    def _watch_revocation(self, group: ConsumerGroupState, member_id: str, now_s: float, *, anew: bool = False) -> None:
+    def _watch_revocation(
+        self, group: ConsumerGroupState, member_id: str, now_s: float, *, restart: bool = False
+    ) -> None:
         """Start or cancel the time limit for giving up partitions.
 
         ``restart`` restarts it, because other partitions are revoked.
@@ -212,7 +214,7 @@ class GroupCoordinatorShard(GroupTable):
         # a classic member first learns of it from a heartbeat response
         if member.current.state != UNREVOKED or member.classic:
             self.timers.cancel(key)
-        elif anew or key not in self.timers:
+        elif restart or key not in self.timers:
             self.timers.set(key, now_s + member.subscription.rebalance_timeout_ms / 1000)
 
     # --- the streams protocol ----------------------------------------------------------------------------------------
@@ -223,7 +225,7 @@ class GroupCoordinatorShard(GroupTable):
         """Decide on a heartbeat of the streams protocol. Raises ApiError."""
         joins = request.member_epoch == JOIN_EPOCH
         if joins:
-            self.check_room(joins=True, group_id=request.group_id)
+            self.check_capacity(joins=True, group_id=request.group_id)
         group = self.groups.get(request.group_id)
         before: list[GroupRecord] = []
         if group is not None and not isinstance(group, StreamsGroupState):
@@ -289,7 +291,7 @@ class GroupCoordinatorShard(GroupTable):
     def commit(self, request: OffsetCommitRequest, waiter: ResponseHandle, now_s: float, now_ms: int) -> GroupResult:
         """Decide on an OffsetCommit request. Raises ApiError."""
         self._check_commit(request, now_s)
-        self.check_room(joins=False, group_id=request.group_id)
+        self.check_capacity(joins=False, group_id=request.group_id)
         records, results = offsets.commit(request, self.find_topic, now_ms, self.limits.metadata_bytes_max)
         return GroupResult(
             [] if request.validate_only else records, [(waiter, OffsetCommitResponse(ErrorCode.NONE, results))]
@@ -313,8 +315,8 @@ class GroupCoordinatorShard(GroupTable):
                 raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {request.group_id}")
         elif isinstance(group, StreamsGroupState):
             if group.members or epoch is not None:
-                places = ((each.topic, each.partition) for each in request.partitions)
-                check_commit(group, request.member_id, epoch, places)
+                topic_partitions = ((each.topic, each.partition) for each in request.partitions)
+                check_commit(group, request.member_id, epoch, topic_partitions)
         elif group.members or epoch is not None:
             consumer.check_epoch(group, request.member_id, epoch, request.group_instance_id)
             if group.members[request.member_id].classic:
@@ -342,15 +344,17 @@ class GroupCoordinatorShard(GroupTable):
                 ErrorCode.NON_EMPTY_GROUP, f"{request.group_id} has {len(group.members)} members; stop them first"
             )
         read = self.read_topics(group)
-        held = self.offsets.places(request.group_id)
+        held = self.offsets.partitions_of(request.group_id)
         results, gone = [], []
-        for asked in request.partitions:
-            if read is None or asked.topic in read:
+        for requested in request.partitions:
+            if read is None or requested.topic in read:
                 error = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
             else:
                 error = ErrorCode.NONE
-                gone += [(asked.topic, asked.partition)] if (asked.topic, asked.partition) in held else []
-            results.append(CommittedPartition(asked.topic, asked.partition, error))
+                gone += (
+                    [(requested.topic, requested.partition)] if (requested.topic, requested.partition) in held else []
+                )
+            results.append(CommittedPartition(requested.topic, requested.partition, error))
         records = [] if request.validate_only else list(offsets.tombstones(request.group_id, gone))
         return GroupResult(records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE, tuple(results)))])
 

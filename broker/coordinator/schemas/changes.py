@@ -222,12 +222,12 @@ MODES = ("READWRITE", "READONLY", "IMPORT")
 POLICIES = ("STRICT", "LENIENT")
 
 
-def config(table: SchemaTable, method: str, subject: str, asked: RegistryRequest) -> RegistryResult:
+def config(table: SchemaTable, method: str, subject: str, request: RegistryRequest) -> RegistryResult:
     """Handle a request about settings. Without a subject, they are those of the whole registry. Raises RegistryError."""
     own = table.own_config(subject)
     if method == "PUT":
         _check_writable(table, subject)
-        given = _given(asked)
+        given = _given(request)
         changed = structs.replace(own or RegistryConfig(subject=subject), **given)
         document = {("compatibility" if name == "compatibilityLevel" else name): value for name, value in _json(given)}
         return RegistryResult(document, [RegistryRecord("CONFIG", subject, value=changed)])
@@ -238,7 +238,7 @@ def config(table: SchemaTable, method: str, subject: str, asked: RegistryRequest
         return RegistryResult(_shown(own or table.config(subject)), [RegistryRecord("CONFIG", subject)])
     if method != "GET":
         raise RegistryError(405, "use GET, PUT or DELETE")
-    if subject and own is None and not asked.flag("defaultToGlobal"):
+    if subject and own is None and not request.flag("defaultToGlobal"):
         raise RegistryError(40408, f"{subject[:200]} has no settings of its own", "Add ?defaultToGlobal=true.")
     return RegistryResult(_shown(table.config(subject)))
 
@@ -272,8 +272,8 @@ class _NewConfig(msgspec.Struct, rename="camel"):
     override_rule_set: Any = msgspec.UNSET
 
 
-def _given(asked: RegistryRequest) -> dict[str, Any]:
-    body = structs.asdict(body_of(asked, _NewConfig, 42203))
+def _given(request: RegistryRequest) -> dict[str, Any]:
+    body = structs.asdict(body_of(request, _NewConfig, 42203))
     given = {name: value for name, value in body.items() if value is not msgspec.UNSET}
     if "compatibility" in given:
         given["compatibility_level"] = given.pop("compatibility")
@@ -299,12 +299,12 @@ class _NewMode(msgspec.Struct):
     mode: str = ""
 
 
-def mode(table: SchemaTable, method: str, subject: str, asked: RegistryRequest) -> RegistryResult:
+def mode(table: SchemaTable, method: str, subject: str, request: RegistryRequest) -> RegistryResult:
     """Handle a request about the mode of a subject, a context or the registry. Raises RegistryError."""
     own = table.own_mode(subject)
     if method == "PUT":
-        new = _one_of(body_of(asked, _NewMode, 42204).mode, MODES, 42204, "mode")
-        if new == "IMPORT" and own != new and not asked.flag("force") and (found := _subject_in(table, subject)):
+        new = _one_of(body_of(request, _NewMode, 42204).mode, MODES, 42204, "mode")
+        if new == "IMPORT" and own != new and not request.flag("force") and (found := _subject_in(table, subject)):
             raise RegistryError(42205, f"there are schemas already, such as those of {found}", "Add ?force=true.")
         return RegistryResult({"mode": new}, [RegistryRecord("MODE", subject, value=RegistryMode(subject, new))])
     if method == "DELETE":
@@ -313,7 +313,7 @@ def mode(table: SchemaTable, method: str, subject: str, asked: RegistryRequest) 
         return RegistryResult({"mode": table.mode(subject)}, [RegistryRecord("MODE", subject)])
     if method != "GET":
         raise RegistryError(405, "use GET, PUT or DELETE")
-    if subject and own is None and not asked.flag("defaultToGlobal"):
+    if subject and own is None and not request.flag("defaultToGlobal"):
         raise RegistryError(40409, f"{subject[:200]} has no mode of its own", "Add ?defaultToGlobal=true.")
     return RegistryResult({"mode": table.mode(subject)})
 
@@ -340,12 +340,12 @@ def delete_context(table: SchemaTable, name: str) -> RegistryResult:
 # --- requests without a schema ----------------------------------------------------------------------------------------
 
 
-def handle(table: SchemaTable, asked: RegistryRequest) -> RegistryResult:
+def handle(table: SchemaTable, request: RegistryRequest) -> RegistryResult:
     """Handle a request. Raises RegistryError."""
-    if (found := read(table, asked)) is not None:
+    if (found := read(table, request)) is not None:
         return found
-    for_good = asked.flag("permanent")
-    match asked.method, *asked.path:
+    for_good = request.flag("permanent")
+    match request.method, *request.path:
         case "DELETE", "subjects", subject:
             return delete(table, subject, table.versions(subject, deleted=True), for_good, whole=True)
         case "DELETE", "subjects", subject, "versions", number:
@@ -355,7 +355,7 @@ def handle(table: SchemaTable, asked: RegistryRequest) -> RegistryResult:
         case "DELETE", "contexts", name:
             return delete_context(table, name)
         case method, "config", *rest if len(rest) < 2:
-            return config(table, method, rest[0] if rest else "", asked)
+            return config(table, method, rest[0] if rest else "", request)
         case method, "mode", *rest if len(rest) < 2:
-            return mode(table, method, rest[0] if rest else "", asked)
-    raise RegistryError(404, f"the registry has no request {asked.method} /{'/'.join(asked.path)[:200]}")
+            return mode(table, method, rest[0] if rest else "", request)
+    raise RegistryError(404, f"the registry has no request {request.method} /{'/'.join(request.path)[:200]}")

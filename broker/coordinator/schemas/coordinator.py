@@ -25,7 +25,7 @@ from ..state_machine import CoordinatorResult, ResponseHandle
 from .preparation import DecideSchemaRequest, Preparation
 from .reads import RegistryResult
 from .records import RegistryError, RegistryRecord, decode_record, encode_key, encode_value
-from .requests import RegistryRequest, asked_in
+from .requests import RegistryRequest, parse_request
 from .table import SchemaTable
 
 CONFIGS = {"cleanup.policy": "compact", "unclean.leader.election.enable": "false", "max.message.bytes": str(16 << 20)}
@@ -68,7 +68,7 @@ def refused(refusal: RegistryError) -> SchemasResponse:
 
 
 class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
-    """Handles requests to the registry. ``pass_on`` sends one to the node that leads it.
+    """Handles requests to the registry. ``forward`` sends one to the node that leads it.
 
     ``confirm`` returns once this node has applied all earlier changes of the metadata, and raises ApiError.
     """
@@ -80,15 +80,15 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
         manager: ReplicaManager,
         create_topic: Callable[[], Coroutine[Any, Any, None]],
         confirm: Callable[[], Awaitable[None]],
-        pass_on: ForwardToLeader,
+        forward: ForwardToLeader,
         run_blocking: RunBlocking,
     ) -> None:
         super().__init__(manager, create_topic, sweep_s=3_600.0)
         self._confirm = confirm
-        self._pass_on = pass_on
+        self._forward = pass_on
         self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image))
 
-    def _host(self, replica: Replica) -> SchemaCoordinatorContext:
+    def _create_context(self, replica: Replica) -> SchemaCoordinatorContext:
         return SchemaCoordinatorContext(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)
 
     async def handle(self, request: SchemasRequest) -> SchemasResponse:
@@ -106,7 +106,7 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
             leader = self.topic.partitions[0].leader
             if leader is not None and leader != self._manager.local and not request.passed_on:
                 passed = msgspec.structs.replace(request, passed_on=True)
-                response = await self._pass_on(BrokerId(leader), passed)
+                response = await self._forward(BrokerId(leader), passed)
                 return response or refused(RegistryError(TIMED_OUT, f"n{leader} did not answer in time", "Try again."))
             await self._confirm_lead()
             replica = self._manager.find(TopicIdPartition(self.topic.topic_id, 0))
@@ -124,10 +124,10 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
             reason = "the metadata quorum does not answer, so another node may lead the registry now"
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, reason) from None
 
-    async def _prepared(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
+    async def _prepared(self, table: SchemaTable, request: RegistryRequest) -> DecideSchemaRequest:
         try:
             async with asyncio.timeout(PREPARE_S):
-                return await self._preparation.prepare(table, asked)
+                return await self._preparation.prepare(table, request)
         except TimeoutError:
             reason = (
                 f"the registry is busy checking schemas, and did not finish this one within {PREPARE_S:.0f} seconds"
@@ -136,21 +136,21 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
 
     async def _decided(self, shard: SchemaCoordinatorContext | None, request: SchemasRequest) -> SchemasResponse:
         """Decide on a request. Without a shard, the registry is empty."""
-        asked = asked_in(request)
+        parsed_request = parse_request(request)
         table = SchemaTable() if shard is None else shard.state
         try:
             while True:
                 changes = table.changes
-                decide = await self._prepared(table, asked)
+                decide = await self._prepared(table, parsed_request)
                 if shard is None:
-                    return _answered(decide(table))
+                    return _to_response(decide(table))
                 if table.changes == changes:  # otherwise it was compared with versions that are not the newest ones
-                    return await shard.handle(request, partial(_outcome, decide, table, asked.validate_only))
+                    return await shard.handle(request, partial(_outcome, decide, table, parsed_request.validate_only))
         except RegistryError as refusal:
             return refused(refusal)
 
 
-def _answered(response: RegistryResult) -> SchemasResponse:
+def _to_response(response: RegistryResult) -> SchemasResponse:
     if response.document is None:
         return SchemasResponse(204, b"")
     body = response.document.encode() if isinstance(response.document, str) else msgspec.json.encode(response.document)
@@ -164,4 +164,4 @@ def _outcome(
         response = decide(table)
     except RegistryError as refusal:
         return CoordinatorResult(replies=[(waiter, refused(refusal))])
-    return CoordinatorResult([] if validate_only else list(response.records), [(waiter, _answered(response))])
+    return CoordinatorResult([] if validate_only else list(response.records), [(waiter, _to_response(response))])

@@ -30,30 +30,30 @@ class Preparation:
         self._level = level
         self._run_blocking = run_blocking
 
-    async def prepare(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
+    async def prepare(self, table: SchemaTable, request: RegistryRequest) -> DecideSchemaRequest:
         """Return the decision about a request. Raises RegistryError."""
-        decide = await self._decision(table, asked)
-        form = asked.query.get("format")
+        decide = await self._decision(table, request)
+        form = request.query.get("format")
         if not form or (version := decide(table).shown) is None:
             return decide
         text: str = await self._do(Render(_known(table, version), form), str)
         return lambda table: _with_text(decide(table), text)
 
-    async def _decision(self, table: SchemaTable, asked: RegistryRequest) -> DecideSchemaRequest:
-        match asked.method, *asked.path:
+    async def _decision(self, table: SchemaTable, request: RegistryRequest) -> DecideSchemaRequest:
+        match request.method, *request.path:
             case "POST", "subjects", subject:
-                return await self._look_up(table, subject, asked)
+                return await self._look_up(table, subject, request)
             case "POST", "subjects", subject, "versions":
-                given = given_in(asked)
-                decide = await self._register(table, subject, asked, given)
+                given = given_in(request)
+                decide = await self._register(table, subject, request, given)
                 # Python's serializer keeps the text of this response, and can only read the descriptor that it has
                 # sent.
                 is_protobuf = (given.schema_type or "").upper() == "PROTOBUF"
                 return (lambda table: _with_text(decide(table), given.schema)) if is_protobuf else decide
             case "POST", "compatibility", "subjects", subject, "versions", *rest if len(rest) < 2:
-                document = await self._compare(table, subject, rest[0] if rest else "", asked)
+                document = await self._compare(table, subject, rest[0] if rest else "", request)
                 return lambda table: RegistryResult(document)
-        return lambda table: changes.handle(table, asked)
+        return lambda table: changes.handle(table, request)
 
     async def _do(self, job: SchemaJob, response: Any) -> Any:
         try:
@@ -63,34 +63,38 @@ class Preparation:
 
     # --- requests with a schema --------------------------------------------------------------------------------------
 
-    async def _look_up(self, table: SchemaTable, subject: str, asked: RegistryRequest) -> DecideSchemaRequest:
-        deleted = asked.flag("deleted")
-        schema, others = await self._valid_or_known(table, subject, asked, given_in(asked), deleted=deleted)
-        found = await self._find(table, subject, schema, others, asked, deleted=deleted)
+    async def _look_up(self, table: SchemaTable, subject: str, request: RegistryRequest) -> DecideSchemaRequest:
+        deleted = request.flag("deleted")
+        schema, others = await self._valid_or_known(table, subject, request, given_in(request), deleted=deleted)
+        found = await self._find(table, subject, schema, others, request, deleted=deleted)
         return lambda table: changes.look_up(table, subject, found, deleted=deleted)
 
     async def _register(
-        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody
+        self, table: SchemaTable, subject: str, request: RegistryRequest, given: SchemaBody
     ) -> DecideSchemaRequest:
         wanted = RequestedVersion(given.id if given.id != -1 else None, given.version if given.version != -1 else None)
         if wanted.id is not None:
-            schema, _ = await self._checked(table, subject, asked, given, strict=False)
-            return lambda table: changes.register(table, subject, schema, wanted, [], validate_only=asked.validate_only)
-        schema, others = await self._valid_or_known(table, subject, asked, given, deleted=False)
-        known = await self._find(table, subject, schema, others, asked, deleted=False)
+            schema, _ = await self._checked(table, subject, request, given, strict=False)
+            return lambda table: changes.register(
+                table, subject, schema, wanted, [], validate_only=request.validate_only
+            )
+        schema, others = await self._valid_or_known(table, subject, request, given, deleted=False)
+        known = await self._find(table, subject, schema, others, request, deleted=False)
         if known is not None:
             return lambda table: RegistryResult(shown(known))
         schema = changes.merged(table, subject, schema)
         found = await self._verdicts(table, subject, schema, others, table.versions(subject))
         return lambda table: changes.register(table, subject, schema, wanted, found)
 
-    async def _compare(self, table: SchemaTable, subject: str, version: str, asked: RegistryRequest) -> dict[str, Any]:
-        verbose = asked.flag("verbose")
+    async def _compare(
+        self, table: SchemaTable, subject: str, version: str, request: RegistryRequest
+    ) -> dict[str, Any]:
+        verbose = request.flag("verbose")
         versions = table.versions(subject)
         if version and (versions or version_number(version) is not None):
             versions = [version_at(table, subject, version)]
         try:
-            schema, others = await self._checked(table, subject, asked, given_in(asked))
+            schema, others = await self._checked(table, subject, request, given_in(request))
         except RegistryError as refusal:
             if not verbose or refusal.code != 42201:
                 raise
@@ -102,21 +106,21 @@ class Preparation:
     # --- steps -------------------------------------------------------------------------------------------------------
 
     async def _valid_or_known(
-        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody, *, deleted: bool
+        self, table: SchemaTable, subject: str, request: RegistryRequest, given: SchemaBody, *, deleted: bool
     ) -> tuple[CheckedSchema, tuple[ReferencedSchema, ...]]:
         """Like ``_checked``, but the rules for new schemas do not apply to one that the subject has."""
         try:
-            return await self._checked(table, subject, asked, given)
+            return await self._checked(table, subject, request, given)
         except RegistryError as refusal:
             if refusal.code != 42201 or not table.versions(subject, deleted=deleted):
                 raise
-            schema, others = await self._checked(table, subject, asked, given, strict=False)
-            if await self._find(table, subject, schema, others, asked, deleted=deleted) is None:
+            schema, others = await self._checked(table, subject, request, given, strict=False)
+            if await self._find(table, subject, schema, others, request, deleted=deleted) is None:
                 raise
             return schema, others
 
     async def _checked(
-        self, table: SchemaTable, subject: str, asked: RegistryRequest, given: SchemaBody, *, strict: bool = True
+        self, table: SchemaTable, subject: str, request: RegistryRequest, given: SchemaBody, *, strict: bool = True
     ) -> tuple[CheckedSchema, tuple[ReferencedSchema, ...]]:
         """Return the stored form of a schema, and the schemas that it refers to. Raises RegistryError."""
         references = tuple(_pinned(table, context_of(subject), given.references or (), deleted=not strict))
@@ -124,7 +128,7 @@ class Preparation:
         if (size := sum(len(each.schema) for each in others)) > WHOLE_MAX:
             raise RegistryError(42209, f"the schemas that it refers to have {size} characters, more than {WHOLE_MAX}")
         kind = (given.schema_type or "AVRO").upper()
-        normalize = _normalizes(table, subject, asked)
+        normalize = _normalizes(table, subject, request)
         known, level_2 = RegisteredSchema(kind, SchemaText(given.schema, others)), self._level() < LENIENT_SCHEMAS_LEVEL
         stored = await self._do(Normalize(known, normalize, strict, level_2), StoredSchema)
         more = metadata_in(given.metadata), rules_in(given.rule_set)
@@ -141,7 +145,7 @@ class Preparation:
         subject: str,
         schema: CheckedSchema,
         others: tuple[ReferencedSchema, ...],
-        asked: RegistryRequest,
+        request: RegistryRequest,
         *,
         deleted: bool,
     ) -> CompressedVersion | None:
@@ -149,7 +153,7 @@ class Preparation:
         found = changes.find(table, subject, schema, deleted=deleted)
         if found is not None or schema.has_more:
             return found
-        normalize = _normalizes(table, subject, asked)
+        normalize = _normalizes(table, subject, request)
         versions = table.versions(subject, deleted=deleted)
         may_equal = [each for each in versions if normalize or (each.references and not schema.references)]
         if not may_equal:
@@ -197,8 +201,8 @@ def _pinned(
         yield SchemaReference(each.name, each.subject, version.version)
 
 
-def _normalizes(table: SchemaTable, subject: str, asked: RegistryRequest) -> bool:
-    return asked.flag("normalize") or bool("normalize" not in asked.query and table.config(subject).normalize)
+def _normalizes(table: SchemaTable, subject: str, request: RegistryRequest) -> bool:
+    return request.flag("normalize") or bool("normalize" not in request.query and table.config(subject).normalize)
 
 
 def _group(schema: CheckedSchema | CompressedVersion, name: str) -> str | None:

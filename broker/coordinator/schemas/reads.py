@@ -11,7 +11,7 @@ from ottla.protocol.schemas import DEFAULT_CONTEXT, OWNERS, SchemasRequest, cont
 from ottla.schemas.formats import KINDS
 
 from .records import RegistryError, RegistryRecord
-from .requests import RegistryRequest, asked_in, version_number
+from .requests import RegistryRequest, parse_request, version_number
 from .table import AnyVersion, CompressedVersion, SchemaTable
 
 LISTED_MAX = 1_000
@@ -28,51 +28,53 @@ class RegistryResult(NamedTuple):
     shown: AnyVersion | None = None
 
 
-def read(table: SchemaTable, asked: RegistryRequest) -> RegistryResult | None:
+def read(table: SchemaTable, request: RegistryRequest) -> RegistryResult | None:
     """Handle a request about schemas, or return None if it is none of these. Raises RegistryError."""
-    deleted = asked.flag("deleted")
-    match asked.method, *asked.path:
+    deleted = request.flag("deleted")
+    match request.method, *request.path:
         case "GET", "subjects":
-            return RegistryResult(page_of(asked, _with_prefix(asked, _subjects(table, asked))))
+            return RegistryResult(page_of(request, _with_prefix(request, _subjects(table, request))))
         case "GET", "subjects", subject, "versions":
-            only = _deleted_only(asked)
+            only = _deleted_only(request)
             found = existing(table, subject, deleted=deleted or only)
-            return RegistryResult(page_of(asked, [version.version for version in found if version.deleted or not only]))
+            return RegistryResult(
+                page_of(request, [version.version for version in found if version.deleted or not only])
+            )
         case "GET", "subjects", subject, "versions", number, *rest if rest in ([], ["schema"], ["referencedby"]):
             version = version_at(table, subject, number, deleted=deleted)
             if rest == ["referencedby"]:
                 return RegistryResult(
-                    page_of(asked, sorted({each.id for each in table.referring_to(subject, version.version)}))
+                    page_of(request, sorted({each.id for each in table.referring_to(subject, version.version)}))
                 )
             return RegistryResult(version.schema if rest else shown(version), shown=version)
         case "GET", "subjects", subject, "metadata":
-            version = _with_properties(table, subject, asked)
+            version = _with_properties(table, subject, request)
             return RegistryResult(shown(version), shown=version)
         case "GET", "schemas", "types":
             return RegistryResult(list(KINDS))
         case "GET", "schemas":
-            return RegistryResult(_all(table, asked))
+            return RegistryResult(_all(table, request))
         case "GET", "schemas", "ids", number, *rest if rest in ([], ["schema"], ["subjects"], ["versions"]):
-            return _by_id(table, number, rest, asked)
+            return _by_id(table, number, rest, request)
         case "GET", "schemas", "guids", guid, *rest if rest in ([], ["ids"]):
             return _by_guid(table, guid, rest)
         case "GET", first, *rest if first == OWNERS:
-            return _owners(table, asked_in(SchemasRequest("GET", tuple(rest), dict(asked.query), b"")))
+            return _owners(table, parse_request(SchemasRequest("GET", tuple(rest), dict(request.query), b"")))
         case "GET", "contexts":
-            return RegistryResult(page_of(asked, table.contexts()))
+            return RegistryResult(page_of(request, table.contexts()))
         case "GET", "associations", *_:
             return RegistryResult([])
     return None
 
 
-def _owners(table: SchemaTable, asked: RegistryRequest) -> RegistryResult | None:
+def _owners(table: SchemaTable, request: RegistryRequest) -> RegistryResult | None:
     """List the owners of the schema that a request names. Raises RegistryError."""
-    match asked.path:
+    match request.path:
         case "subjects", subject, "versions", number:
-            deleted = asked.flag("deleted") or version_number(number) is not None
+            deleted = request.flag("deleted") or version_number(number) is not None
             versions = [version_at(table, subject, number, deleted=deleted)]
         case "schemas", "ids", number:
-            versions = _with_id(table, number, asked)
+            versions = _with_id(table, number, request)
         case "schemas", "guids", guid:
             versions = _with_guid(table, guid)[1]
         case _:
@@ -121,65 +123,65 @@ def version_at(table: SchemaTable, subject: str, text: str, *, deleted: bool = F
     )
 
 
-def _deleted_only(asked: RegistryRequest) -> bool:
-    return asked.flag("deletedOnly") or asked.flag("deleted_only")
+def _deleted_only(request: RegistryRequest) -> bool:
+    return request.flag("deletedOnly") or request.flag("deleted_only")
 
 
-def _subjects(table: SchemaTable, asked: RegistryRequest) -> list[str]:
-    if not _deleted_only(asked):
-        return table.subjects(deleted=asked.flag("deleted"))
+def _subjects(table: SchemaTable, request: RegistryRequest) -> list[str]:
+    if not _deleted_only(request):
+        return table.subjects(deleted=request.flag("deleted"))
     exist = set(table.subjects(deleted=False))
     return [subject for subject in table.subjects(deleted=True) if subject not in exist]
 
 
-def _with_prefix(asked: RegistryRequest, subjects: Iterable[str]) -> list[str]:
+def _with_prefix(request: RegistryRequest, subjects: Iterable[str]) -> list[str]:
     """Leave out subjects that begin otherwise. Without a prefix, or after ``:*:``, those of all contexts count."""
-    prefix = asked.query.get("subjectPrefix", ":*:")
+    prefix = request.query.get("subjectPrefix", ":*:")
     if prefix.startswith(":*:"):
         return [subject for subject in subjects if without_context(subject).startswith(prefix[3:])]
     prefix, context = in_context(DEFAULT_CONTEXT, prefix), context_of(prefix)
     return [subject for subject in subjects if context_of(subject) == context and subject.startswith(prefix)]
 
 
-def page_of(asked: RegistryRequest, found: Sequence[Any]) -> list[Any]:
+def page_of(request: RegistryRequest, found: Sequence[Any]) -> list[Any]:
     """Return the part of a list that the parameters ``offset`` and ``limit`` select."""
-    begin, limit = max(0, asked.number("offset", 0)), asked.number("limit", -1)
+    begin, limit = max(0, request.number("offset", 0)), request.number("limit", -1)
     return list(found[begin:] if limit < 0 else found[begin : begin + limit])
 
 
-def _all(table: SchemaTable, asked: RegistryRequest) -> list[Any]:
+def _all(table: SchemaTable, request: RegistryRequest) -> list[Any]:
     found: list[CompressedVersion] = []
-    for subject in _with_prefix(asked, table.subjects(deleted=asked.flag("deleted"))):
-        versions = table.versions(subject, deleted=asked.flag("deleted"))
-        found += versions[-1:] if asked.flag("latestOnly") else versions
-    return [shown(version) for version in page_of(asked, found)[:LISTED_MAX]]
+    for subject in _with_prefix(request, table.subjects(deleted=request.flag("deleted"))):
+        versions = table.versions(subject, deleted=request.flag("deleted"))
+        found += versions[-1:] if request.flag("latestOnly") else versions
+    return [shown(version) for version in page_of(request, found)[:LISTED_MAX]]
 
 
-def _with_properties(table: SchemaTable, subject: str, asked: RegistryRequest) -> CompressedVersion:
-    for version in reversed(existing(table, subject, deleted=asked.flag("deleted"))):
+def _with_properties(table: SchemaTable, subject: str, request: RegistryRequest) -> CompressedVersion:
+    for version in reversed(existing(table, subject, deleted=request.flag("deleted"))):
         properties = (version.metadata and version.metadata.properties) or {}
-        if asked.properties.items() <= properties.items():
+        if request.properties.items() <= properties.items():
             return version
     raise RegistryError(40403, f"no version of {subject[:200]} has these properties in its metadata")
 
 
-def _with_id(table: SchemaTable, text: str, asked: RegistryRequest) -> list[CompressedVersion]:
+def _with_id(table: SchemaTable, text: str, request: RegistryRequest) -> list[CompressedVersion]:
     number = int(text) if text.isascii() and text.isdecimal() and len(text) < 11 else 0
-    found = table.with_id(asked.context, number)
+    found = table.with_id(request.context, number)
     if not found:
         raise RegistryError(40403, f"no schema has the id {text[:20]}")
     return found
 
 
-def _by_id(table: SchemaTable, text: str, rest: list[str], asked: RegistryRequest) -> RegistryResult:
-    found = _with_id(table, text, asked)
+def _by_id(table: SchemaTable, text: str, rest: list[str], request: RegistryRequest) -> RegistryResult:
+    found = _with_id(table, text, request)
     if rest in ([], ["schema"]):
         return RegistryResult(found[0].schema if rest else _content(found[0]), shown=found[0])
-    only = asked.query["subject"] if without_context(asked.query.get("subject", "")) else None
-    seen = [each for each in found if (asked.flag("deleted") or not each.deleted) and only in (None, each.subject)]
+    only = request.query["subject"] if without_context(request.query.get("subject", "")) else None
+    seen = [each for each in found if (request.flag("deleted") or not each.deleted) and only in (None, each.subject)]
     if rest == ["subjects"]:
-        return RegistryResult(page_of(asked, sorted({version.subject for version in seen})))
-    return RegistryResult(page_of(asked, [{"subject": each.subject, "version": each.version} for each in seen]))
+        return RegistryResult(page_of(request, sorted({version.subject for version in seen})))
+    return RegistryResult(page_of(request, [{"subject": each.subject, "version": each.version} for each in seen]))
 
 
 def _with_guid(table: SchemaTable, text: str) -> tuple[dict[str, int], list[CompressedVersion]]:

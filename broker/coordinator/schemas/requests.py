@@ -40,7 +40,7 @@ class RegistryRequest(NamedTuple):
         return context_of(self.query.get("subject", ""))
 
 
-def asked_in(request: SchemasRequest) -> RegistryRequest:
+def parse_request(request: SchemasRequest) -> RegistryRequest:
     """Parse a request. A context before its path becomes a part of the subject's name."""
     context, path = split_path(request.path)
     query = dict(request.query)
@@ -72,19 +72,19 @@ class SchemaBody(msgspec.Struct, rename="camel"):
     version: int | None = None
 
 
-def body_of(asked: RegistryRequest, kind: Any, code: int) -> Any:
+def body_of(request: RegistryRequest, kind: Any, code: int) -> Any:
     """Return the body as a value of the type ``kind``. Raises RegistryError with ``code``."""
     try:
-        return msgspec.json.decode(asked.body, type=kind)
+        return msgspec.json.decode(request.body, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise RegistryError(code, f"the body of the request is not valid: {error}") from error
 
 
-def given_in(asked: RegistryRequest) -> SchemaBody:
+def given_in(request: RegistryRequest) -> SchemaBody:
     """Return the schema in the body. Raises RegistryError."""
-    if len(asked.body) > BODY_MAX:
-        raise RegistryError(42209, f"the request has {len(asked.body)} bytes, more than {BODY_MAX}")
-    given: SchemaBody = body_of(asked, SchemaBody, 42201)
+    if len(request.body) > BODY_MAX:
+        raise RegistryError(42209, f"the request has {len(request.body)} bytes, more than {BODY_MAX}")
+    given: SchemaBody = body_of(request, SchemaBody, 42201)
     if len(given.schema) > TEXT_MAX:
         raise RegistryError(42209, f"the schema has {len(given.schema)} characters, more than {TEXT_MAX}")
     return given

@@ -34,7 +34,7 @@ FIRST_BYTES = 64 << 10
 DICTIONARY_BYTES = 16 << 10
 SAMPLES_MIN = 8
 """The library cannot make a dictionary of fewer."""
-SEGMENT, WORD = 200, 8
+SEGMENT, DMER = 200, 8
 """Bytes that the dictionary takes from a sample at once, and those by which it compares them."""
 ZSTD_LEVEL = 3
 
@@ -44,7 +44,7 @@ class SchemaCompressor:
 
     def __init__(self) -> None:
         self._first: list[bytes | bytearray | memoryview] = []
-        self._room = FIRST_BYTES
+        self._sample_bytes_left = FIRST_BYTES
         self._alone = zstandard.ZstdCompressor(ZSTD_LEVEL, write_checksum=False), zstandard.ZstdDecompressor()
         self._with_dictionary: tuple[zstandard.ZstdCompressor, zstandard.ZstdDecompressor] | None = None
 
@@ -52,15 +52,15 @@ class SchemaCompressor:
         """Return a compressed text. Its first byte shows whether the dictionary is needed."""
         data = text.encode()
         if self._with_dictionary is None:
-            if self._room > 0 or len(self._first) < SAMPLES_MIN:
+            if self._sample_bytes_left > 0 or len(self._first) < SAMPLES_MIN:
                 self._first.append(data)
-                self._room -= len(data)
+                self._sample_bytes_left -= len(data)
                 return b"\0" + self._alone[0].compress(data)
-            made = _dictionary(self._first)
+            trained = _dictionary(self._first)
             self._first = []
             self._with_dictionary = (
-                zstandard.ZstdCompressor(ZSTD_LEVEL, dict_data=made, write_checksum=False, write_dict_id=False),
-                zstandard.ZstdDecompressor(dict_data=made),
+                zstandard.ZstdCompressor(ZSTD_LEVEL, dict_data=trained, write_checksum=False, write_dict_id=False),
+                zstandard.ZstdDecompressor(dict_data=trained),
             )
         return b"\1" + self._with_dictionary[0].compress(data)  # new bytes: the library's own have too much memory
 
@@ -73,11 +73,13 @@ class SchemaCompressor:
 def _dictionary(texts: list[bytes | bytearray | memoryview]) -> zstandard.ZstdCompressionDict:
     """Return what texts have in common. Besides strings this is how often each letter comes, which saves most time."""
     try:
-        made = zstandard.train_dictionary(DICTIONARY_BYTES, texts, k=SEGMENT, d=WORD, level=ZSTD_LEVEL)
+        trained = zstandard.train_dictionary(DICTIONARY_BYTES, texts, k=SEGMENT, d=DMER, level=ZSTD_LEVEL)
     except zstandard.ZstdError:  # they have too little in common
-        made = zstandard.ZstdCompressionDict(b"".join(texts)[-FIRST_BYTES:], dict_type=zstandard.DICT_TYPE_RAWCONTENT)
-    made.precompute_compress(level=ZSTD_LEVEL)
-    return made
+        trained = zstandard.ZstdCompressionDict(
+            b"".join(texts)[-FIRST_BYTES:], dict_type=zstandard.DICT_TYPE_RAWCONTENT
+        )
+    trained.precompute_compress(level=ZSTD_LEVEL)
+    return trained
 
 
 class CompressedVersion(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -152,7 +154,7 @@ class ContextIds:
 
     highest: int = 0
     by_identity: dict[str, int] = field(default_factory=dict)
-    places: dict[int, tuple[SubjectVersion, ...]] = field(default_factory=dict)
+    subject_versions: dict[int, tuple[SubjectVersion, ...]] = field(default_factory=dict)
 
 
 class SchemaTable:
@@ -195,28 +197,32 @@ class SchemaTable:
 
     def _add(self, version: CompressedVersion) -> None:
         subject, schema_id = version.subject, version.id
-        ids, place = self._ids[context_of(subject)], (subject, version.version)
+        ids, subject_version = self._ids[context_of(subject)], (subject, version.version)
         if schema_id > ids.highest:
             ids.highest = schema_id
         ids.by_identity[version.identity] = schema_id
-        ids.places[schema_id] = (*ids.places[schema_id], place) if schema_id in ids.places else (place,)
+        ids.subject_versions[schema_id] = (
+            (*ids.subject_versions[schema_id], subject_version)
+            if schema_id in ids.subject_versions
+            else (subject_version,)
+        )
         if subject in self._subjects:
             self._subjects[subject][version.version] = version
         else:
             self._subjects[subject] = {version.version: version}
         for reference in version.references:
-            self._users[place_of(version, reference)].add(place)
+            self._users[referenced_version(version, reference)].add(subject_version)
 
     def _remove(self, record: RegistryRecord) -> None:
         versions = self._subjects.get(record.subject, {})
         before = versions.pop(record.version, None)
         if before is None:
             return
-        place = (record.subject, record.version)
-        places = self._ids[context_of(record.subject)].places
-        places[before.id] = tuple(each for each in places[before.id] if each != place)
+        subject_version = (record.subject, record.version)
+        subject_versions = self._ids[context_of(record.subject)].subject_versions
+        subject_versions[before.id] = tuple(each for each in subject_versions[before.id] if each != subject_version)
         for reference in before.references:
-            self._users[place_of(before, reference)].discard(place)
+            self._users[referenced_version(before, reference)].discard(subject_version)
         if not versions:
             del self._subjects[record.subject]
 
@@ -241,13 +247,13 @@ class SchemaTable:
         found = sorted(self._subjects.get(subject, {}).items())
         return [version for _, version in found if deleted or not version.deleted]
 
-    def at(self, place: SubjectVersion) -> CompressedVersion | None:
+    def at(self, subject_version: SubjectVersion) -> CompressedVersion | None:
         """Return a version, also a deleted one."""
-        return self._subjects.get(place[0], {}).get(place[1])
+        return self._subjects.get(subject_version[0], {}).get(subject_version[1])
 
     def with_id(self, context: str, schema_id: int) -> list[CompressedVersion]:
         """Return all versions with this id, also deleted ones."""
-        return self._all_at(self._ids[context].places.get(schema_id, ())) if context in self._ids else []
+        return self._all_at(self._ids[context].subject_versions.get(schema_id, ())) if context in self._ids else []
 
     def ids_of(self, identity: str) -> dict[str, int]:
         """Return the ids that a schema has, or had, by context."""
@@ -275,11 +281,20 @@ class SchemaTable:
             new = self._users.get(pending.pop(), set()) - referring
             referring |= new
             pending += new
-        places = ((place, refers) for refers, found in ((False, own), (True, referring)) for place in found)
-        return sorted({SchemaOwner(place[0], refers, bool(self._users.get(place))) for place, refers in places})
+        subject_versions = (
+            (subject_version, refers)
+            for refers, found in ((False, own), (True, referring))
+            for subject_version in found
+        )
+        return sorted(
+            {
+                SchemaOwner(subject_version[0], refers, bool(self._users.get(subject_version)))
+                for subject_version, refers in subject_versions
+            }
+        )
 
-    def _all_at(self, places: Iterable[SubjectVersion]) -> list[CompressedVersion]:
-        return [self._subjects[subject][number] for subject, number in sorted(places)]
+    def _all_at(self, subject_versions: Iterable[SubjectVersion]) -> list[CompressedVersion]:
+        return [self._subjects[subject][number] for subject, number in sorted(subject_versions)]
 
     # --- settings ----------------------------------------------------------------------------------------------------
 
@@ -309,7 +324,7 @@ def _scopes(subject: str) -> list[str]:
     return list(dict.fromkeys((subject, in_context(context_of(subject), ""), "")))
 
 
-def place_of(version: AnyVersion, reference: SchemaReference) -> SubjectVersion:
+def referenced_version(version: AnyVersion, reference: SchemaReference) -> SubjectVersion:
     """Return to which version a reference points. Without a context, it is in that of its schema."""
     return in_context(context_of(version.subject), reference.subject), reference.version
 
@@ -320,8 +335,8 @@ def others_of(table: SchemaTable, context: str, references: Iterable[SchemaRefer
     opened = set()
     pending = _named(context, references)
     while pending:
-        each = place, name = pending[-1]
-        other = table.at(place)
+        each = subject_version, name = pending[-1]
+        other = table.at(subject_version)
         if other is None or each in found:
             pending.pop()
         elif each in opened:

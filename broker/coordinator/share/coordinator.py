@@ -69,14 +69,14 @@ class ShareCoordinatorContext(
         super()._append(records)
         first = self.end - len(records)
         for number, record in enumerate(records):
-            self.state.place(record, Offset(first + number))
+            self.state.note_offset(record, Offset(first + number))
 
     def sweep(self) -> None:
         """Write new snapshots in place of old ones, and delete the log below the oldest snapshot that is needed."""
         if not self.leads or not self.loaded or self._hold.keeps:
             return
         try:
-            self.carry_out(CoordinatorResult(self.state.old_snapshots(self._clock.now_ms())))
+            self.apply_result(CoordinatorResult(self.state.old_snapshots(self._clock.now_ms())))
             needed = self.state.needed_from
             wanted = min(self.replica.high_watermark, self.end if needed is None else needed)
             if wanted > self.replica.log.log_start_offset:
@@ -103,7 +103,7 @@ class ShareCoordinator(CoordinatorRuntime[ShareCoordinatorContext]):
         self._hold = hold
         self._commit_timeout_s = commit_timeout_s
 
-    def _host(self, replica: Replica) -> ShareCoordinatorContext:
+    def _create_context(self, replica: Replica) -> ShareCoordinatorContext:
         return ShareCoordinatorContext(replica, ShareCoordinatorShard(), self.clock, self._commit_timeout_s, self._hold)
 
     async def handle(self, number: int, operations: tuple[StateOperation, ...]) -> tuple[StateResult, ...]:

@@ -28,7 +28,7 @@ from .coordinator import ShareCoordinator
 from .interface import ShareStartPosition, ShareSummary, SinceTimestamp
 from .records import ShareSnapshot, StateRecord, decode_record, encode_record
 
-PLACES_MAX = 10_000
+CACHED_KEYS_MAX = 10_000
 """Size of the cache of ``state_partition_of``. Each write calls it here and at the share coordinator."""
 PAUSES_S = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
 """Pauses between attempts, for example while the first use of a share group creates `__share_group_state`."""
@@ -40,8 +40,8 @@ FindStart = Callable[[SharePartitionKey, str | SinceTimestamp], Awaitable[Offset
 """Returns the current offset of "earliest", "latest" or a time in a partition. Raises ApiError."""
 
 
-@lru_cache(PLACES_MAX)
-def place(key: SharePartitionKey, partitions: int) -> int:
+@lru_cache(CACHED_KEYS_MAX)
+def state_partition_of(key: SharePartitionKey, partitions: int) -> int:
     """Return the partition of `__share_group_state` that stores the share state, as in Kafka."""
     return partition_of(f"{key.group}:{key.topic_id}:{key.partition}", partitions)
 
@@ -50,22 +50,26 @@ class RemotePersister:
     """The ``Persister`` of the group coordinator. The leaders of share partitions use it too, through ``execute``."""
 
     def __init__(
-        self, share_coordinator: ShareCoordinator, ask: SendStateRequest, find_start: FindStart, forget: UnloadPartition
+        self,
+        share_coordinator: ShareCoordinator,
+        send_request: SendStateRequest,
+        find_start: FindStart,
+        forget: UnloadPartition,
     ) -> None:
         self._share_coordinator = share_coordinator
-        self._ask = ask
+        self._send_request = send_request
         self._find_start = find_start
         self.forget = forget
         self._next: dict[BrokerId, dict[SharePartitionKey, tuple[StateOperation, asyncio.Future[StateResult]]]] = {}
         self._sending: set[asyncio.Task[None]] = set()
 
-    async def carry_out(self, operation: StateOperation) -> StateResult:
+    async def execute(self, operation: StateOperation) -> StateResult:
         """Return the share coordinator's result.
 
         Errors are part of it. Raises ApiError if no coordinator is reachable now.
         """
         topic = await self._share_coordinator.require_topic()
-        leader = topic.partitions[place(operation.key, len(topic.partitions))].leader
+        leader = topic.partitions[state_partition_of(operation.key, len(topic.partitions))].leader
         if leader is None:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition with the group's progress has no leader")
         result: asyncio.Future[StateResult] = asyncio.get_running_loop().create_future()
@@ -90,7 +94,9 @@ class RemotePersister:
             del self._next[broker]
         futures = [future for _, future in waiting.values()]
         try:
-            response = await self._ask(broker, ShareStateRequest(tuple(operation for operation, _ in waiting.values())))
+            response = await self._send_request(
+                broker, ShareStateRequest(tuple(operation for operation, _ in waiting.values()))
+            )
         except LinkLost as lost:
             _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)))
             return
@@ -98,67 +104,72 @@ class RemotePersister:
             _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node is stopping"))
             raise
         if not isinstance(response, ShareStateResponse) or len(response.results) != len(futures):
-            _fail(futures, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the keeper answered {response}"[:300]))
+            _fail(
+                futures,
+                ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"the share coordinator responded with {response}"[:300]),
+            )
             return
         for future, result in zip(futures, response.results, strict=True):
             if not future.done():
                 future.set_result(result)
 
-    async def handle(self, asked: ShareStateRequest) -> ShareStateResponse:
+    async def handle(self, request: ShareStateRequest) -> ShareStateResponse:
         """Handle a request to this broker's share coordinator."""
         topic = self._share_coordinator.topic
         if topic is None:
             missing = StateResult(ErrorCode.COORDINATOR_NOT_AVAILABLE, "this node does not know the topic yet")
-            return ShareStateResponse((missing,) * len(asked.operations))
+            return ShareStateResponse((missing,) * len(request.operations))
         by_partition: dict[int, list[int]] = {}
-        for index, operation in enumerate(asked.operations):
-            by_partition.setdefault(place(operation.key, len(topic.partitions)), []).append(index)
+        for index, operation in enumerate(request.operations):
+            by_partition.setdefault(state_partition_of(operation.key, len(topic.partitions)), []).append(index)
         if len(by_partition) == 1:  # fast path, which needs no tasks
-            return ShareStateResponse(await self._share_coordinator.handle(next(iter(by_partition)), asked.operations))
+            return ShareStateResponse(
+                await self._share_coordinator.handle(next(iter(by_partition)), request.operations)
+            )
         responses = await asyncio.gather(
             *(
-                self._share_coordinator.handle(number, tuple(asked.operations[index] for index in indexes))
+                self._share_coordinator.handle(number, tuple(request.operations[index] for index in indexes))
                 for number, indexes in by_partition.items()
             )
         )
         results: dict[int, StateResult] = {}
         for indexes, response in zip(by_partition.values(), responses, strict=True):
             results.update(zip(indexes, response, strict=True))
-        return ShareStateResponse(tuple(results[index] for index in range(len(asked.operations))))
+        return ShareStateResponse(tuple(results[index] for index in range(len(request.operations))))
 
     # --- for the coordinator of a group ------------------------------------------------------------------------------
 
     async def initialize(self, key: SharePartitionKey, state_epoch: int, start: ShareStartPosition) -> None:
         if not isinstance(start, int):
             start = await self._find_start(key, start)
-        made = await self.patiently(InitializeState(key, state_epoch, start))
-        _check(made)
-        if made.leader_epoch >= 0:
-            await self.forget(UnloadPartitionRequest(key, state_epoch, made.leader_epoch))
+        result = await self.execute_with_retries(InitializeState(key, state_epoch, start))
+        _check(result)
+        if result.leader_epoch >= 0:
+            await self.forget(UnloadPartitionRequest(key, state_epoch, result.leader_epoch))
 
     async def delete(self, key: SharePartitionKey, state_epoch: int) -> None:
-        dropped = await self.patiently(DeleteState(key, state_epoch))
+        dropped = await self.execute_with_retries(DeleteState(key, state_epoch))
         _check(dropped)
         await self.forget(UnloadPartitionRequest(key, state_epoch + 1, dropped.leader_epoch))
 
     async def summary(self, key: SharePartitionKey) -> ShareSummary | None:
-        result = await self.patiently(ReadStateSummary(key))
+        result = await self.execute_with_retries(ReadStateSummary(key))
         if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
         _check(result)
         return ShareSummary(result.state_epoch, result.start, result.finished)
 
-    async def patiently(self, operation: StateOperation) -> StateResult:
+    async def execute_with_retries(self, operation: StateOperation) -> StateResult:
         """Execute an operation, and retry briefly while the share coordinator is starting. Raises ApiError."""
         for pause_s in PAUSES_S:
             try:
-                result = await self.carry_out(operation)
+                result = await self.execute(operation)
                 if not result.error.retriable:
                     return result
             except ApiError:
                 pass
             await asyncio.sleep(pause_s)
-        return await self.carry_out(operation)
+        return await self.execute(operation)
 
     async def end(self, key: SharePartitionKey) -> Offset:
         return await self._find_start(key, "latest")
@@ -199,15 +210,15 @@ async def restore_progress(
     assert record is not None
     assert isinstance(record.value, ShareSnapshot)
     stored = record.value
-    present = await _carry_out(states, ReadState(key, epoch))
+    present = await _execute(states, ReadState(key, epoch))
     number = max(present.number, stored.number) + 1
     write = WriteState(key, present.state_epoch, epoch, number, stored.start, stored.jobs, stored.finished)
-    await _carry_out(states, write)
+    await _execute(states, write)
     await states.forget(UnloadPartitionRequest(key, present.state_epoch + 1, epoch))
 
 
-async def _carry_out(states: RemotePersister, operation: StateOperation) -> StateResult:
-    result = await states.patiently(operation)
+async def _execute(states: RemotePersister, operation: StateOperation) -> StateResult:
+    result = await states.execute_with_retries(operation)
     if result.error is not ErrorCode.NONE:
         raise ApiError(result.error, result.message)
     return result

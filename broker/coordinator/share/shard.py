@@ -98,7 +98,7 @@ class ShareCoordinatorShard:
             self._apply(record)
         else:
             self._apply(record[0])
-            self.place(*record)
+            self.note_offset(*record)
 
     def _apply(self, record: StateRecord) -> None:
         value = record.value
@@ -121,7 +121,7 @@ class ShareCoordinatorShard:
         elif (state := self.states.get(record.key)) is not None:
             _update(state, value)
 
-    def place(self, record: StateRecord, offset: Offset) -> None:
+    def note_offset(self, record: StateRecord, offset: Offset) -> None:
         """Note the offset of a record that was replayed just now."""
         if isinstance(record.value, ShareSnapshot) and record.key in self.states:
             self.states[record.key].snapshot_at = offset
@@ -162,43 +162,45 @@ class ShareCoordinatorShard:
                 records.append(record)
         return state_machine.CoordinatorResult(records, [(waiter, tuple(results))])
 
-    def _decide(self, asked: StateOperation, now_ms: int) -> tuple[StateResult, StateRecord | None]:
-        state = self.states.get(asked.key)
-        if isinstance(asked, InitializeState):
-            return self._make(asked, state, now_ms)
-        if isinstance(asked, DeleteState):
-            if state is None or state.state_epoch > asked.state_epoch:
+    def _decide(self, operation: StateOperation, now_ms: int) -> tuple[StateResult, StateRecord | None]:
+        state = self.states.get(operation.key)
+        if isinstance(operation, InitializeState):
+            return self._initialize(operation, state, now_ms)
+        if isinstance(operation, DeleteState):
+            if state is None or state.state_epoch > operation.state_epoch:
                 return StateResult(ErrorCode.NONE), None
-            return state.summary(), StateRecord(asked.key, None)
+            return state.summary(), StateRecord(operation.key, None)
         if state is None:
-            name = f"{asked.key.group} has no progress in partition {asked.key.partition} of {asked.key.topic_id}"
+            name = f"{operation.key.group} has no progress in partition {operation.key.partition} of {operation.key.topic_id}"
             return StateResult(ErrorCode.GROUP_ID_NOT_FOUND, name), None
-        if isinstance(asked, ReadStateSummary):
+        if isinstance(operation, ReadStateSummary):
             return state.summary(), None
-        if isinstance(asked, ReadState):
-            return _load(asked, state)
-        return _write(asked, state, now_ms)
+        if isinstance(operation, ReadState):
+            return _load(operation, state)
+        return _write(operation, state, now_ms)
 
-    def _make(
-        self, asked: InitializeState, state: SharePartitionState | None, now_ms: int
+    def _initialize(
+        self, operation: InitializeState, state: SharePartitionState | None, now_ms: int
     ) -> tuple[StateResult, StateRecord | None]:
-        if state is not None and state.state_epoch >= asked.state_epoch:
+        if state is not None and state.state_epoch >= operation.state_epoch:
             return state.summary(), None
         made_ms = max(now_ms, self._newest_ms + 1)  # no two states have the same creation time
         epoch, leader = (0, NO_LEADER) if state is None else (state.snapshot_epoch + 1, state.leader_epoch)
-        snapshot = ShareSnapshot(epoch, asked.state_epoch, leader, asked.start, made_ms, now_ms, (), 0, 0, NO_LEADER)
-        result = StateResult(
-            ErrorCode.NONE, "", asked.state_epoch, NO_LEADER, asked.start, made_ms, leader_epoch=leader
+        snapshot = ShareSnapshot(
+            epoch, operation.state_epoch, leader, operation.start, made_ms, now_ms, (), 0, 0, NO_LEADER
         )
-        return result, StateRecord(asked.key, snapshot)
+        result = StateResult(
+            ErrorCode.NONE, "", operation.state_epoch, NO_LEADER, operation.start, made_ms, leader_epoch=leader
+        )
+        return result, StateRecord(operation.key, snapshot)
 
 
-def _load(asked: ReadState, state: SharePartitionState) -> tuple[StateResult, StateRecord | None]:
+def _load(operation: ReadState, state: SharePartitionState) -> tuple[StateResult, StateRecord | None]:
     """Fence all other leaders. This is written even if the epoch is the current one.
 
     Only a coordinator that is not deposed can commit it, so the response is the newest state.
     """
-    if asked.leader_epoch < state.leader_epoch:
+    if operation.leader_epoch < state.leader_epoch:
         return _fenced(state), None
     result = state.summary()
     result = StateResult(
@@ -212,23 +214,28 @@ def _load(asked: ReadState, state: SharePartitionState) -> tuple[StateResult, St
         result.finished,
         tuple(state.jobs),
     )
-    update = ShareUpdate(state.snapshot_epoch, asked.leader_epoch, None, (), state.finished, state.number)
-    return result, StateRecord(asked.key, update)
+    update = ShareUpdate(state.snapshot_epoch, operation.leader_epoch, None, (), state.finished, state.number)
+    return result, StateRecord(operation.key, update)
 
 
-def _write(asked: WriteState, state: SharePartitionState, now_ms: int) -> tuple[StateResult, StateRecord | None]:
-    if asked.state_epoch != state.state_epoch:
-        reason = f"the group's progress has state epoch {state.state_epoch}, not {asked.state_epoch}"
+def _write(operation: WriteState, state: SharePartitionState, now_ms: int) -> tuple[StateResult, StateRecord | None]:
+    if operation.state_epoch != state.state_epoch:
+        reason = f"the group's progress has state epoch {state.state_epoch}, not {operation.state_epoch}"
         return StateResult(ErrorCode.FENCED_STATE_EPOCH, reason), None
-    if asked.leader_epoch != state.leader_epoch:
+    if operation.leader_epoch != state.leader_epoch:
         return _fenced(state), None
-    if asked.number <= state.number:
+    if operation.number <= state.number:
         return StateResult(ErrorCode.NONE), None  # a repeated write, which newer ones may have followed
     update = ShareUpdate(
-        state.snapshot_epoch, asked.leader_epoch, asked.start, asked.jobs, asked.finished, asked.number
+        state.snapshot_epoch,
+        operation.leader_epoch,
+        operation.start,
+        operation.jobs,
+        operation.finished,
+        operation.number,
     )
     if state.updates < UPDATES_MAX:
-        return StateResult(ErrorCode.NONE), StateRecord(asked.key, update)
+        return StateResult(ErrorCode.NONE), StateRecord(operation.key, update)
     after = SharePartitionState(
         state.snapshot_epoch,
         state.state_epoch,
@@ -242,7 +249,7 @@ def _write(asked: WriteState, state: SharePartitionState, now_ms: int) -> tuple[
         StateBatches(state.jobs),
     )
     _update(after, update)
-    return StateResult(ErrorCode.NONE), StateRecord(asked.key, after.snapshot(now_ms))
+    return StateResult(ErrorCode.NONE), StateRecord(operation.key, after.snapshot(now_ms))
 
 
 def _fenced(state: SharePartitionState) -> StateResult:

@@ -44,7 +44,7 @@ async def join_transaction(
     Clients of Produce and of groups retry after different errors, so the caller names the one for ``retry``.
     """
     producer, epoch = transaction.producer_id, ProducerEpoch(transaction.producer_epoch)
-    ask = AddToTransactionRequest(
+    add_request = AddToTransactionRequest(
         transaction.transactional_id,
         producer,
         epoch,
@@ -55,11 +55,11 @@ async def join_transaction(
     while not replica.log.is_in_transaction(producer, epoch):
         ended = replica.log.markers_of(producer)
         try:
-            response = await join(ask)
+            response = await join(add_request)
         except ApiError as refused:
-            raise ApiError(_told(refused.error, retry), str(refused)) from refused
+            raise ApiError(_client_error(refused.error, retry), str(refused)) from refused
         if response.error:
-            raise ApiError(_told(response.error, retry), response.message)
+            raise ApiError(_client_error(response.error, retry), response.message)
         if response.missing:
             raise ApiError(
                 ErrorCode.TRANSACTION_ABORTABLE,
@@ -70,7 +70,7 @@ async def join_transaction(
         # The transaction that the coordinator confirmed may have ended here meanwhile.
 
 
-def _told(error: ErrorCode, retry: ErrorCode) -> ErrorCode:
+def _client_error(error: ErrorCode, retry: ErrorCode) -> ErrorCode:
     if error is ErrorCode.PRODUCER_FENCED:
         return ErrorCode.INVALID_PRODUCER_EPOCH
     return error if error in _FINAL else retry
@@ -85,13 +85,13 @@ PRODUCERS_MAX = 1_000
 class _Transaction:
     """A producer's newest transaction here, whose end raises the producer's epoch. All partitions are in this order."""
 
-    __slots__ = ("before", "epoch", "joined", "request", "used", "usual", "waiting")
+    __slots__ = ("before", "epoch", "joined", "predicted", "request", "used", "waiting")
 
     def __init__(self, epoch: ProducerEpoch, last: "_Transaction | None") -> None:
         self.epoch = epoch
         self.used: WeakKeyDictionary[Replica, None] = WeakKeyDictionary()
         self.before = {} if last is None else last.used
-        self.usual = [] if last is None else [each for each in last.used if each in last.before]
+        self.predicted = [] if last is None else [each for each in last.used if each in last.before]
         self.joined: WeakKeyDictionary[Replica, int] = WeakKeyDictionary()  # with the markers that were there before
         self.waiting: dict[Replica, None] = {}  # for the next request
         self.request: asyncio.Task[TransactionResponse] | None = None
@@ -128,14 +128,16 @@ class AddPartitionsManager:
             return await self._join(request)
         known.waiting[replica] = None
         if known.request is None:  # its task begins after all tasks that wait for their first step now
-            known.request = asyncio.create_task(self._ask(known, request), name=f"join-{request.transactional_id}")
-        asked = known.request
-        await asyncio.wait([asked])
-        return asked.result()
+            known.request = asyncio.create_task(
+                self._send_batch(known, request), name=f"join-{request.transactional_id}"
+            )
+        pending = known.request
+        await asyncio.wait([pending])
+        return pending.result()
 
-    async def _ask(self, known: _Transaction, request: AddToTransactionRequest) -> TransactionResponse:
-        wanted = dict.fromkeys([*known.waiting, *(each for each in known.usual if each.leader is not None)])
-        known.waiting, known.usual, known.request = {}, [], None
+    async def _send_batch(self, known: _Transaction, request: AddToTransactionRequest) -> TransactionResponse:
+        wanted = dict.fromkeys([*known.waiting, *(each for each in known.predicted if each.leader is not None)])
+        known.waiting, known.predicted, known.request = {}, [], None
         markers = {each: each.log.markers_of(request.producer_id) for each in wanted}
         partitions = tuple((each.name.topic, each.name.partition) for each in wanted)
         response = await self._join(replace(request, partitions=partitions))

@@ -131,10 +131,10 @@ class TransactionCoordinatorContext(
         waiting = [(request, waiter) for waiter, request in held.items() if not waiter.done()]
         now_s, now_ms = self._clock.monotonic(), self._clock.now_ms()
         try:
-            self.carry_out(self.state.completed(name, waiting, now_s, now_ms))
+            self.apply_result(self.state.completed(name, waiting, now_s, now_ms))
         finally:
             for waiter in held:
-                self._ask_again(waiter)
+                self._respond_concurrent(waiter)
 
     def decide(self, request: TransactionRequest, until_s: float, waiter: ResponseHandle) -> TransactionResult:
         """Decide on a request. If the previous transaction has not ended, this happens when it has. Raises ApiError.
@@ -154,9 +154,9 @@ class TransactionCoordinatorContext(
 
     def _stop_holding(self, name: str, waiter: ResponseHandle) -> None:
         if name in self._held and self._held[name].pop(waiter, None) is not None:
-            self._ask_again(waiter)
+            self._respond_concurrent(waiter)
 
-    def _ask_again(self, waiter: ResponseHandle) -> None:
+    def _respond_concurrent(self, waiter: ResponseHandle) -> None:
         """Respond with CONCURRENT_TRANSACTIONS to a request on which nothing was decided."""
         if not waiter.done() and waiter not in self._promised:
             message = "the transaction before has not ended in all partitions yet"
@@ -167,7 +167,7 @@ class TransactionCoordinatorContext(
         records = self.state.expired_ids(self._clock.now_ms()) if self.leads and self.loaded else []
         if records:
             try:
-                self.carry_out(TransactionResult(records))
+                self.apply_result(TransactionResult(records))
             except ApiError as refused:
                 log.warning("transactions.not_swept", problem=str(refused))
 
@@ -237,7 +237,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         self._refilling: asyncio.Task[None] | None = None
         self._ended: Counter[TransactionState] = Counter()  # transactions that ended here, since this node started
 
-    def _host(self, replica: Replica) -> TransactionCoordinatorContext:
+    def _create_context(self, replica: Replica) -> TransactionCoordinatorContext:
         state = TransactionShard(self._limits)
         return TransactionCoordinatorContext(replica, state, self.clock, self._commit_timeout_s, self._end_and_count)
 
@@ -277,9 +277,9 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
             if shard.state.spare_id is None:
                 shard.state.spare_id = spare
 
-    def look(self) -> None:
+    def sync_shards(self) -> None:
         """Load and unload shards. Each shard gets a spare producer id, because timeouts may need one too."""
-        super().look()
+        super().sync_shards()
         lacking = [shard for shard in self._shards.values() if shard.loaded and shard.state.spare_id is None]
         if lacking and (self._refilling is None or self._refilling.done()):
             self._refilling = asyncio.create_task(self._refill(lacking), name="spare-producer-ids")
@@ -320,33 +320,33 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
 
 
 async def find_transactions(
-    coordinator: TransactionCoordinator, asked: FindTransactionsRequest
+    coordinator: TransactionCoordinator, request: FindTransactionsRequest
 ) -> FindTransactionsResponse:
     """Return which of the transactions have not ended, or were committed as the last ones of their producers."""
     try:
-        shards = await coordinator.certain(asked.coordinated)
+        shards = await coordinator.certain(request.coordinated)
     except ApiError as declined:
         return FindTransactionsResponse(declined.error, message=str(declined))
     wanted: defaultdict[int, list[int]] = defaultdict(list)
-    for number, each in enumerate(asked.transactions):
+    for number, each in enumerate(request.transactions):
         wanted[each.producer_id].append(number)
-    found: list[KnownTransaction | None] = [None] * len(asked.transactions)
+    found: list[KnownTransaction | None] = [None] * len(request.transactions)
     for shard in shards:
         for name, transaction in shard.transactions.items():
             for producer_id in {transaction.producer_id, transaction.previous_producer_id} & wanted.keys():
                 for number in wanted[producer_id]:
-                    found[number] = _known(name, transaction, asked.transactions[number]) or found[number]
+                    found[number] = _known(name, transaction, request.transactions[number]) or found[number]
     return FindTransactionsResponse(ErrorCode.NONE, tuple(found))
 
 
-def _known(name: str, transaction: TransactionMetadata, asked: OpenInPartition) -> KnownTransaction | None:
+def _known(name: str, transaction: TransactionMetadata, request: OpenInPartition) -> KnownTransaction | None:
     is_open = transaction.state is TransactionState.ONGOING or transaction.state.is_decided
-    if is_open and transaction.producer_id == asked.producer_id:
-        there = TopicPartition(asked.topic, asked.partition) in transaction.partitions
+    if is_open and transaction.producer_id == request.producer_id:
+        there = TopicPartition(request.topic, request.partition) in transaction.partitions
         return KnownTransaction(name, is_committed=False) if there else None
     # Only if each transaction has an epoch of its own, the last one is certainly the requested one.
     is_committed = transaction.state is TransactionState.COMPLETE_COMMIT and transaction.version == RAISES_EPOCH
-    is_last = ProducerIdentity(asked.producer_id, asked.producer_epoch) == _identity_before(transaction)
+    is_last = ProducerIdentity(request.producer_id, request.producer_epoch) == _identity_before(transaction)
     return KnownTransaction(name, is_committed=True) if is_committed and is_last else None
 
 

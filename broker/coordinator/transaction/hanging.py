@@ -78,13 +78,13 @@ class HangingTransactions:
         self,
         manager: ReplicaManager,
         coordinator: TransactionCoordinator,
-        ask: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
+        send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]],
         append: AppendMarker,
         commit_timeout_s: float,
     ) -> None:
         self._manager = manager
         self._coordinator = coordinator
-        self._ask = ask
+        self._send = send
         self._append = append
         self._commit_timeout_s = commit_timeout_s
 
@@ -140,17 +140,19 @@ class HangingTransactions:
         """
         known: list[KnownTransaction | None] = []
         for start in range(0, len(transactions), FIND_MAX):
-            asked = tuple(
+            requested = tuple(
                 OpenInPartition(*each.replica.name, each.transaction.producer_id, each.transaction.producer_epoch)
                 for each in transactions[start : start + FIND_MAX]
             )
             responses = await asyncio.gather(
                 *(
-                    self._known_at(leader, FindTransactionsRequest(numbers, asked))
+                    self._known_at(leader, FindTransactionsRequest(numbers, requested))
                     for leader, numbers in (await self._coordinators()).items()
                 )
             )
-            known += (next((each for each in told if each is not None), None) for told in zip(*responses, strict=True))
+            known += (
+                next((each for each in results if each is not None), None) for results in zip(*responses, strict=True)
+            )
         return known
 
     async def _coordinators(self) -> dict[BrokerId, tuple[int, ...]]:
@@ -167,7 +169,7 @@ class HangingTransactions:
         self, leader: BrokerId, request: FindTransactionsRequest
     ) -> tuple[KnownTransaction | None, ...]:
         try:
-            response = await self._ask(leader, request)
+            response = await self._send(leader, request)
         except LinkLost as lost:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(lost)) from lost
         if not isinstance(response, FindTransactionsResponse) or len(response.transactions) != len(
@@ -199,7 +201,7 @@ class HangingTransactions:
 # --- monitor ----------------------------------------------------------------------------------------------------------
 # Ends hanging transactions automatically, so that read_committed consumers do not wait for ever.
 
-LOOK_S = 5.0
+CHECK_INTERVAL_S = 5.0
 GRACE_S = 300.0
 """A transaction is suspicious if it is still open this long after the longest timeout."""
 
@@ -217,30 +219,30 @@ class HangingTransactionMonitor:
         self._manager = manager
         self._hanging = hanging
         self._timeout_s = timeout_max_s + GRACE_S
-        self._ask_at_s: dict[_Key, float] = {}
+        self._check_at_s: dict[_Key, float] = {}
 
     async def run(self) -> None:
         """Check periodically until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             try:
-                await self.look()
+                await self.check()
             except ApiError as refused:  # the next check retries
                 log.info("transactions.not_compared", problem=str(refused))
             except Exception:  # a bug; the node can do without this
                 log.exception("transactions.not_compared")
 
-    async def look(self) -> None:
+    async def check(self) -> None:
         """End the hanging ones among the transactions that are due. Raises ApiError if a coordinator is unavailable.
 
         One that is certainly committed has only lost its marker, and gets it again.
         """
         due = await self._due()
         found = list(zip(due, await self._hanging.known(due), strict=True))
-        ask_again_at_s = self._manager.clock.monotonic() + self._timeout_s
+        recheck_at_s = self._manager.clock.monotonic() + self._timeout_s
         for each, known in found:
             if known is not None and not known.is_committed:
-                self._ask_at_s[_key(each)] = ask_again_at_s
+                self._check_at_s[_key(each)] = recheck_at_s
         await asyncio.gather(
             *(
                 self._end(each, commits=known is not None)
@@ -251,26 +253,28 @@ class HangingTransactionMonitor:
 
     async def _due(self) -> list[OpenPartitionTransaction]:
         """Return the transactions that are due for a check."""
-        before, self._ask_at_s = self._ask_at_s, {}
+        before, self._check_at_s = self._check_at_s, {}
         now_s = self._manager.clock.monotonic()
         due = []
         async for some in in_turns(self._manager.led):
             for each in (each for replica in some for each in open_in(replica)):
                 key = _key(each)
-                at_s = self._ask_at_s[key] = before.get(key, now_s if _is_inherited(each) else now_s + self._timeout_s)
+                at_s = self._check_at_s[key] = before.get(
+                    key, now_s if _is_inherited(each) else now_s + self._timeout_s
+                )
                 if at_s <= now_s:
                     due.append(each)
         return due
 
     async def _end(self, hanging: OpenPartitionTransaction, *, commits: bool) -> None:
         described = hanging.described
-        place = {"partition": str(hanging.replica.name), "producer": described.producer_id, "commits": commits}
+        fields = {"partition": str(hanging.replica.name), "producer": described.producer_id, "commits": commits}
         try:
             await self._hanging.end(hanging, commits=commits)
         except ApiError as refused:
-            log.warning("transaction.hanging", **place, problem=str(refused))
+            log.warning("transaction.hanging", **fields, problem=str(refused))
         else:
-            log.warning("transaction.hanging.ended", **place, first_offset=described.first_offset)
+            log.warning("transaction.hanging.ended", **fields, first_offset=described.first_offset)
 
 
 def _key(each: OpenPartitionTransaction) -> _Key:

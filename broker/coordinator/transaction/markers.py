@@ -110,7 +110,7 @@ class MarkerSender:
     async def _send(self, leader: BrokerId, posted: list[tuple[PartitionMarker, Written]]) -> None:
         errors: tuple[ErrorCode, ...] = ()
         try:
-            response = await self._peers.ask(leader, WriteMarkersRequest(tuple(marker for marker, _ in posted)))
+            response = await self._peers.send(leader, WriteMarkersRequest(tuple(marker for marker, _ in posted)))
             if isinstance(response, WriteMarkersResponse) and len(response.errors) == len(posted):
                 errors = response.errors
         except LinkLost as lost:
@@ -159,12 +159,12 @@ class _Commit:
         self.error: asyncio.Future[ErrorCode] = asyncio.get_running_loop().create_future()
 
     def committed(self, replica: Replica) -> None:
-        self._tell(ErrorCode.NONE)
+        self._respond(ErrorCode.NONE)
 
     def lost(self, replica: Replica, error: ErrorCode) -> None:
-        self._tell(error)
+        self._respond(error)
 
-    def _tell(self, error: ErrorCode) -> None:
+    def _respond(self, error: ErrorCode) -> None:
         if not self.error.done():
             self.error.set_result(error)
 
@@ -181,16 +181,16 @@ async def write_markers(
 
 
 def _begin(
-    manager: ReplicaManager, asked: PartitionMarker, append: AppendMarker
+    manager: ReplicaManager, request: PartitionMarker, append: AppendMarker
 ) -> ErrorCode | tuple[Replica, Offset, _Commit]:
-    topic = manager.image.topics.get(asked.topic)
+    topic = manager.image.topics.get(request.topic)
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    replica = manager.find(TopicIdPartition(topic.topic_id, asked.partition))
+    replica = manager.find(TopicIdPartition(topic.topic_id, request.partition))
     if replica is None:
         return ErrorCode.NOT_LEADER_OR_FOLLOWER
     try:
-        end = append(replica, asked)
+        end = append(replica, request)
     except ApiError as refused:
         return refused.error
     commit = _Commit()

@@ -17,13 +17,9 @@ from .. import state_machine
 from ..state_machine import ResponseHandle, Timers
 from .records import EPOCH_MAX, NO_EPOCH, NO_PRODUCER, TransactionMetadata, TransactionRecord, TransactionState
 
-# O.
-#
-# ``new_id`` is a producer id that nobody has/--- transitions of one transactional id ``new_id`` is an unused producer
-# id/O.
-#
-# ``new_id`` is a producer id that nobody has, or None while there is none. The decisions follow Kafka's, except where a
-# comment says so. ``ApiError`` has the error for the client:
+# --- transitions of one transactional id ------------------------------------------------------------------------------
+# ``new_id`` is an unused producer id, or None while there is none. The decisions follow Kafka's, except where a comment
+# notes a difference. ``ApiError`` has the error for the client:
 #
 #     INVALID_PRODUCER_ID_MAPPING   the producer id does not belong to the transactional id
 #     PRODUCER_FENCED               another producer has taken over the transactional id
@@ -58,23 +54,23 @@ class Transition(NamedTuple):
 
 def init(
     known: TransactionMetadata | None,
-    asker: ProducerIdentity | None,
+    requester: ProducerIdentity | None,
     timeout_ms: int,
     new_id: ProducerId | None,
     now_ms: int,
 ) -> Transition:
     """Give the transactional id to a producer. ``requester`` is the identity that it already had, or None."""
     if known is None:
-        made = TransactionMetadata(_needed(new_id), 0, timeout_ms, updated_ms=now_ms)
-        return Transition(made, identity_of(made))
+        created = TransactionMetadata(_needed(new_id), 0, timeout_ms, updated_ms=now_ms)
+        return Transition(created, identity_of(created))
     if known.state.is_decided:
         _wait()
-    is_current = asker == identity_of(known)
-    if asker is not None and not is_current:
+    is_current = requester == identity_of(known)
+    if requester is not None and not is_current:
         # Kafka compares only the producer id while a transaction is open, and so lets a fenced producer abort it.
-        if known.state is not TransactionState.ONGOING and _had(known, asker):
+        if known.state is not TransactionState.ONGOING and _had(known, requester):
             return Transition(None, identity_of(known))  # it did not get the response
-        _fenced(known, asker)
+        _fenced(known, requester)
     if known.state is TransactionState.ONGOING:
         # If the request is the current producer's, it must be recognised when it is decided again.
         had = known.epoch if is_current else NO_EPOCH
@@ -92,17 +88,17 @@ def init(
 
 def add(
     known: TransactionMetadata | None,
-    asker: ProducerIdentity,
+    requester: ProducerIdentity,
     partitions: Collection[TopicPartition],
     version: int,
     now_ms: int,
 ) -> Transition:
     """Add partitions to the transaction, and begin one if none is open."""
-    known = _checked(known, asker)
+    known = _checked(known, requester)
     if known.state is TransactionState.ONGOING:
         if known.partitions.issuperset(partitions):
-            return Transition(known, asker)  # written again, see Transition
-        return Transition(known._replace(partitions=known.partitions.union(partitions), updated_ms=now_ms), asker)
+            return Transition(known, requester)  # written again, see Transition
+        return Transition(known._replace(partitions=known.partitions.union(partitions), updated_ms=now_ms), requester)
     begun = known._replace(
         state=TransactionState.ONGOING,
         partitions=frozenset(partitions),
@@ -111,21 +107,21 @@ def add(
         version=version,
         last_epoch=NO_EPOCH,
     )
-    return Transition(begun, asker)
+    return Transition(begun, requester)
 
 
 def missing_partitions(
-    known: TransactionMetadata | None, asker: ProducerIdentity, partitions: Collection[TopicPartition]
+    known: TransactionMetadata | None, requester: ProducerIdentity, partitions: Collection[TopicPartition]
 ) -> list[TopicPartition]:
     """Return the partitions that are not in the producer's open transaction."""
-    known = _checked(known, asker)
+    known = _checked(known, requester)
     present = known.partitions if known.state is TransactionState.ONGOING else ()
     return [each for each in partitions if each not in present]
 
 
 def end(
     known: TransactionMetadata | None,
-    asker: ProducerIdentity,
+    requester: ProducerIdentity,
     *,
     commits: bool,
     version: int,
@@ -134,24 +130,29 @@ def end(
 ) -> Transition:
     """Commit or abort the transaction, as its producer requests."""
     if version == RAISES_EPOCH:
-        return _end_and_raise(known, asker, commits=commits, new_id=new_id, now_ms=now_ms)
-    known = _checked(known, asker)
+        return _end_and_raise(known, requester, commits=commits, new_id=new_id, now_ms=now_ms)
+    known = _checked(known, requester)
     wanted = TransactionState.PREPARE_COMMIT if commits else TransactionState.PREPARE_ABORT
     if known.state is TransactionState.ONGOING:
-        return Transition(known._replace(state=wanted, updated_ms=now_ms, version=version), asker)
+        return Transition(known._replace(state=wanted, updated_ms=now_ms, version=version), requester)
     # Kafka declines to abort if nothing was begun, which ends librdkafka's producer.
     done = TransactionState.COMPLETE_COMMIT if commits else TransactionState.COMPLETE_ABORT
     if known.state is done or (known.state is TransactionState.EMPTY and not commits):
-        return Transition(known, asker)  # written again, see Transition
+        return Transition(known, requester)  # written again, see Transition
     _no_transaction(known, commits)
 
 
 def _end_and_raise(
-    known: TransactionMetadata | None, asker: ProducerIdentity, *, commits: bool, new_id: ProducerId | None, now_ms: int
+    known: TransactionMetadata | None,
+    requester: ProducerIdentity,
+    *,
+    commits: bool,
+    new_id: ProducerId | None,
+    now_ms: int,
 ) -> Transition:
-    if known is not None and _asks_again(known, asker):
+    if known is not None and _is_retry(known, requester):
         return Transition(None, _identity_after(known, commits))
-    known = _checked(known, asker)
+    known = _checked(known, requester)
     if known.state is TransactionState.ONGOING and commits:
         ended = _ending(known, TransactionState.PREPARE_COMMIT, new_id, now_ms)
     elif not commits:  # also without a transaction, because the producer cannot know whether one was begun
@@ -234,35 +235,35 @@ def _needed(new_id: ProducerId | None) -> ProducerId:
     return new_id
 
 
-def _checked(known: TransactionMetadata | None, asker: ProducerIdentity) -> TransactionMetadata:
+def _checked(known: TransactionMetadata | None, requester: ProducerIdentity) -> TransactionMetadata:
     """Return the state if ``requester`` is the current producer and no end is under way. Raises ApiError."""
     if known is None:
         raise ApiError(ErrorCode.INVALID_PRODUCER_ID_MAPPING, "this transactional id has no producer")
-    if known.state.is_decided and asker in (identity_of(known), next_identity(known)):
+    if known.state.is_decided and requester in (identity_of(known), next_identity(known)):
         _wait()
-    if asker != identity_of(known):
-        if asker.producer_id != known.producer_id:
+    if requester != identity_of(known):
+        if requester.producer_id != known.producer_id:
             raise ApiError(
                 ErrorCode.INVALID_PRODUCER_ID_MAPPING,
-                f"producer {asker.producer_id} does not belong to this transactional id",
+                f"producer {requester.producer_id} does not belong to this transactional id",
             )
-        _fenced(known, asker)
+        _fenced(known, requester)
     return known
 
 
-def _had(known: TransactionMetadata, asker: ProducerIdentity) -> bool:
+def _had(known: TransactionMetadata, requester: ProducerIdentity) -> bool:
     """Return whether ``requester`` is the identity with which the current producer requested its current one."""
     before = known.producer_id if known.previous_producer_id == NO_PRODUCER else known.previous_producer_id
-    return known.last_epoch != NO_EPOCH and asker == ProducerIdentity(before, known.last_epoch)
+    return known.last_epoch != NO_EPOCH and requester == ProducerIdentity(before, known.last_epoch)
 
 
-def _asks_again(known: TransactionMetadata, asker: ProducerIdentity) -> bool:
+def _is_retry(known: TransactionMetadata, requester: ProducerIdentity) -> bool:
     """Return whether this is a retry: ``requester`` is the previous identity, whose last response may have been lost."""
     if known.version != RAISES_EPOCH:
         return False  # the transaction's end has not raised the epoch, so another producer has
     if known.epoch:
-        return asker == ProducerIdentity(known.producer_id, known.epoch - 1)
-    return known.previous_producer_id != NO_PRODUCER and asker == ProducerIdentity(
+        return requester == ProducerIdentity(known.producer_id, known.epoch - 1)
+    return known.previous_producer_id != NO_PRODUCER and requester == ProducerIdentity(
         known.previous_producer_id, EPOCH_MAX
     )
 
@@ -271,10 +272,10 @@ def _wait() -> NoReturn:
     raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, "the transaction before has not ended in all partitions yet")
 
 
-def _fenced(known: TransactionMetadata, asker: ProducerIdentity) -> NoReturn:
+def _fenced(known: TransactionMetadata, requester: ProducerIdentity) -> NoReturn:
     raise ApiError(
         ErrorCode.PRODUCER_FENCED,
-        f"another producer has taken over this transactional id: it has epoch {known.epoch}, not {asker.epoch}",
+        f"another producer has taken over this transactional id: it has epoch {known.epoch}, not {requester.epoch}",
     )
 
 
@@ -386,26 +387,28 @@ class TransactionShard:
                 f"the timeout is {request.timeout_ms} ms, not 1 to {self._limits.timeout_max_ms}; the setting is "
                 "transaction.max.timeout.ms",
             )
-        asker = None
+        requester = None
         if request.producer_id is not None and request.producer_epoch is not None:
-            asker = ProducerIdentity(request.producer_id, request.producer_epoch)
-        return init(known, asker, request.timeout_ms, self.spare_id, now_ms)
+            requester = ProducerIdentity(request.producer_id, request.producer_epoch)
+        return init(known, requester, request.timeout_ms, self.spare_id, now_ms)
 
     def _decide(
         self, known: TransactionMetadata | None, request: TransactionRequest, now_ms: int
     ) -> tuple[TransactionMetadata | None, TransactionResponse]:
         """Return the next state, or None if nothing changes, and the response. Raises ApiError."""
         if isinstance(request, InitTransactionsRequest):
-            return _answered(self._init(known, request, now_ms))
-        asker = ProducerIdentity(request.producer_id, request.producer_epoch)
+            return _with_response(self._init(known, request, now_ms))
+        requester = ProducerIdentity(request.producer_id, request.producer_epoch)
         if isinstance(request, EndTransactionRequest):
             commits, version = request.commits, request.version
-            return _answered(end(known, asker, commits=commits, version=version, new_id=self.spare_id, now_ms=now_ms))
+            return _with_response(
+                end(known, requester, commits=commits, version=version, new_id=self.spare_id, now_ms=now_ms)
+            )
         partitions = [TopicPartition(*each) for each in request.partitions]
         if request.verifies:
-            missing = tuple((each.topic, each.partition) for each in missing_partitions(known, asker, partitions))
-            return None, TransactionResponse(ErrorCode.NONE, *asker, missing)
-        return _answered(add(known, asker, partitions, request.version, now_ms))
+            missing = tuple((each.topic, each.partition) for each in missing_partitions(known, requester, partitions))
+            return None, TransactionResponse(ErrorCode.NONE, *requester, missing)
+        return _with_response(add(known, requester, partitions, request.version, now_ms))
 
     def _outcome(
         self,
@@ -429,7 +432,7 @@ class TransactionShard:
         self.timers.set(name, now_s + max(0, left_ms) / 1000)
 
 
-def _answered(step: Transition) -> tuple[TransactionMetadata | None, TransactionResponse]:
+def _with_response(step: Transition) -> tuple[TransactionMetadata | None, TransactionResponse]:
     if step.identity is None:
         message = "the open transaction is being aborted"
         return step.transaction, TransactionResponse(ErrorCode.CONCURRENT_TRANSACTIONS, message=message)

@@ -75,7 +75,7 @@ async def share_fetch(
     acks = [PartitionAcknowledgements(ack.key, [], denied[ack.key].error) if ack.key in denied else ack for ack in acks]
     acknowledgements = [each for ack in acks for each in ack.acknowledgements]
     if epoch == FINAL:
-        errors = await view.api.queues.settle(acknowledgements)
+        errors = await view.api.queues.acknowledge(acknowledgements)
         await view.api.queues.release(keys, member)
         return _fetch_response(view, caller, group, {}, {}, _ack_errors(acks, errors))
     only_acknowledges = renews or charge(view, caller, CONSUME, 0) > 0  # a client above its quota gets no records
@@ -99,7 +99,7 @@ async def share_fetch(
     }
     charge(view, caller, CONSUME, sum(len(batches) for _, batches in records.values()))
     failed = {key: error for key, error in fetched.refused.items() if error.error not in _HIDDEN} | denied
-    return _fetch_response(view, caller, group, records, failed, _ack_errors(acks, fetched.settled))
+    return _fetch_response(view, caller, group, records, failed, _ack_errors(acks, fetched.acknowledged))
 
 
 def _denied(
@@ -143,7 +143,7 @@ async def share_acknowledge(
         acks = _acks(group, member, request.topics, renews=field(request, "is_renew_ack", False))
     except ApiError as refused:
         return _refusal(refused)
-    errors = await view.api.queues.settle([each for ack in acks for each in ack.acknowledgements])
+    errors = await view.api.queues.acknowledge([each for ack in acks for each in ack.acknowledgements])
     if epoch == FINAL:
         await view.api.queues.release(_keys(group, session), member)
     found = _ack_errors(acks, errors)

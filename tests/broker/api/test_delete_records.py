@@ -171,7 +171,7 @@ async def test_a_followers_steps(broker):
     replica = broker.replica()
     append(broker, 2)
     replica.leave()
-    replica.apply(FollowerStep(start_anew_at=Offset(10)), memoryview(b""))
+    replica.apply(FollowerStep(reset_to=Offset(10)), memoryview(b""))
     assert (replica.log.log_start_offset, replica.log.log_end_offset, replica.high_watermark) == (10, 10, 10)
     wide = stored(8, 4)
     replica.apply(FollowerStep(append=True, high_watermark=Offset(12), log_start=Offset(10)), memoryview(wide))

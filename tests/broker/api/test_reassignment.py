@@ -45,7 +45,7 @@ def move(broker: OneBroker, *target: BrokerId) -> None:
 
 def session_of(broker: OneBroker, follower: BrokerId) -> ReplicaSession:
     manager = broker.manager
-    return ReplicaSession(follower, broker.quorum.epochs[follower], manager.find, broker.clock, manager.giving)
+    return ReplicaSession(follower, broker.quorum.epochs[follower], manager.find, broker.clock, manager.leader_throttle)
 
 
 def ask(session: ReplicaSession, offset: int, epoch: int = 0) -> tuple[tuple[FetchResult, ...], list[bytes]]:

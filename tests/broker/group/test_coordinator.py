@@ -228,19 +228,19 @@ async def test_groups_that_could_not_be_read_are_read_again(
         replay(shard, record, written_ms)
 
     monkeypatch.setattr(GroupCoordinatorShard, "replay", stumbles)
-    monkeypatch.setattr(runtime, "LOOK_S", 0.0)
+    monkeypatch.setattr(runtime, "CHECK_INTERVAL_S", 0.0)
     async with asyncio.timeout(120):
         assert (await (await fresh.fetch())).partitions[0].offset == 9
     await fresh.coordinator.stop()
 
 
 async def test_the_regular_checks_begin_when_the_internal_topic_exists(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runtime, "LOOK_S", 0.0)
+    monkeypatch.setattr(runtime, "CHECK_INTERVAL_S", 0.0)
     quorum = SmallQuorum(A, B, C)
     here = Coordinating(quorum, OneBroker(quorum))
     await here.broker.start()
     looks: asyncio.Queue[None] = asyncio.Queue()
-    monkeypatch.setattr(here.coordinator, "look", lambda: looks.put_nowait(None))
+    monkeypatch.setattr(here.coordinator, "sync_shards", lambda: looks.put_nowait(None))
     running = asyncio.create_task(here.coordinator.run())
     for _ in range(5):
         await asyncio.sleep(0)

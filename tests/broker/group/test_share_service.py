@@ -95,7 +95,7 @@ async def test_a_new_coordinator_finishes_what_the_last_one_began(here: Sharing)
     opening.cancel()
     here.progress.open.set()
     after = here.successor()
-    await until(lambda: after.coordinator.look() or len(here.progress.starts()) == 3)  # without any request
+    await until(lambda: after.coordinator.sync_shards() or len(here.progress.starts()) == 3)  # without any request
     await after.coordinator.stop()
 
 
@@ -108,7 +108,7 @@ async def test_progress_is_not_stored_before_the_decision_is_committed(here: Sha
     opening = asyncio.create_task(here.ask(OPEN))
     for _ in range(100):
         await asyncio.sleep(0)
-    here.coordinator.look()
+    here.coordinator.sync_shards()
     for _ in range(100):
         await asyncio.sleep(0)
     assert waiting
@@ -130,7 +130,7 @@ async def test_progress_in_deleted_topics_is_removed(here: Sharing) -> None:
     here.quorum.decide(DeleteTopic(JOBS))
     await here.see()
     here.coordinator.shard_of("workers").sweep()
-    await until(lambda: here.coordinator.look() or not here.progress.starts())
+    await until(lambda: here.coordinator.sync_shards() or not here.progress.starts())
     assert here.progress.starts(topic_id=MAILS)
 
 

@@ -142,7 +142,7 @@ def test_an_id_whose_transaction_was_aborted_by_hand_is_replaced(ottla_cluster: 
 
 
 def test_a_hanging_transaction_is_listed_and_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hanging, "LOOK_S", 1e6)  # the node leaves it to the request
+    monkeypatch.setattr(hanging, "CHECK_INTERVAL_S", 1e6)  # the node leaves it to the request
     with one_node() as one, sync.connect(one.servers) as client:
         client.admin.create_topic("t", partitions=1)
         with client.consumer("t") as consumer:

@@ -21,9 +21,9 @@ def test_only_the_unanswered_question_fails() -> None:
     async def run() -> None:
         stream = FakeStream()
         link = RpcChannel(stream, lambda number, question: b"", lambda frame: (frame[0], "yes"), "the other")
-        first = asyncio.create_task(link.ask("?"))
+        first = asyncio.create_task(link.call("?"))
         await asyncio.sleep(RESPONSE_TIMEOUT_S / 2)
-        second = asyncio.create_task(link.ask("?"))
+        second = asyncio.create_task(link.call("?"))
         with pytest.raises(LinkLost, match="the other does not answer"):
             await asyncio.wait_for(first, RESPONSE_TIMEOUT_S)
         stream.on_message(b"\x01")  # too late

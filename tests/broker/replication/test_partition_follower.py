@@ -30,7 +30,7 @@ def handle(cache: LeaderEpochCache, log_end: int, diverging: tuple[int, int]) ->
     def end_offset(epoch):
         return cache.end_offset_for(epoch, Offset(log_end))
 
-    step = follower().answered(
+    step = follower().handle_response(
         result(diverging=DivergingEpoch(LeaderEpoch(diverging[0]), Offset(diverging[1]))), Offset(log_end), end_offset
     )
     assert not step.append
@@ -38,13 +38,13 @@ def handle(cache: LeaderEpochCache, log_end: int, diverging: tuple[int, int]) ->
 
 
 def test_data_is_appended_and_the_high_watermark_follows():
-    step = follower().answered(result(size=100, high_watermark=Offset(7)), Offset(9), lambda epoch: None)
+    step = follower().handle_response(result(size=100, high_watermark=Offset(7)), Offset(9), lambda epoch: None)
     assert (step.truncate_to, step.append, step.high_watermark, step.wait) == (None, True, 7, False)
 
 
 @pytest.mark.parametrize("error", [ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.UNKNOWN_TOPIC_ID])
 def test_an_error_changes_nothing(error: ErrorCode):
-    step = follower().answered(result(error=error, high_watermark=Offset(3)), Offset(9), lambda epoch: None)
+    step = follower().handle_response(result(error=error, high_watermark=Offset(3)), Offset(9), lambda epoch: None)
     assert step.wait
     assert step.truncate_to is None
     assert step.high_watermark is None
@@ -64,5 +64,5 @@ def test_nothing_in_common_cuts_everything():
 
 
 def test_the_question_carries_both_epochs():
-    asked = follower().ask(Offset(9), LeaderEpoch(3), 1000)
+    asked = follower().next_fetch(Offset(9), LeaderEpoch(3), 1000)
     assert (asked.fetch_offset, asked.current_leader_epoch, asked.last_fetched_epoch) == (9, 5, 3)

@@ -60,7 +60,7 @@ def test_a_member_asked_for_already_holds_the_high_watermark_back():
     leader.appended(Offset(10))
     leader.fetched(B, Offset(10), stream())
     leader.fetched(C, Offset(10), stream())
-    leader.isr.ask(frozenset({A, B, C}))
+    leader.isr.propose(frozenset({A, B, C}))
     leader.appended(Offset(20))
     assert not leader.fetched(B, Offset(20), stream())
     assert leader.high_watermark == 10
@@ -72,7 +72,7 @@ def test_a_member_whose_removal_is_asked_for_still_counts():
     leader.appended(Offset(10))
     leader.fetched(B, Offset(10), stream(LAG_S + 1))
     assert leader.propose_isr(LAG_S + 1, anyone) == {A, B}
-    leader.isr.ask(frozenset({A, B}))
+    leader.isr.propose(frozenset({A, B}))
     assert leader.high_watermark == 0
     assert leader.propose_isr(LAG_S + 2, anyone) is None
     assert leader.isr_committed((A, B), PartitionEpoch(1))
@@ -184,7 +184,7 @@ class LeaderHistory(RuleBasedStateMachine):
     def propose(self) -> None:
         members = self.leader.propose_isr(self.now_s, anyone)
         if members is not None:
-            self.leader.isr.ask(members)
+            self.leader.isr.propose(members)
 
     @invariant()
     def a_complete_isr_is_seen_at_once_and_only_then(self) -> None:

@@ -294,7 +294,7 @@ async def test_a_copy_that_is_only_being_made_asks_for_more_when_the_throttle_le
     await link.next()
     clock = HandClock()
     fetcher = world.broker.manager.fetchers._fetchers[B]
-    fetcher._taking = bucket = TokenBucket(lambda: 10, clock)
+    fetcher._follower_throttle = bucket = TokenBucket(lambda: 10, clock)
     world.broker.replica().is_throttled = True
     batch = leaders_batch(0)
     link.handle(
@@ -403,7 +403,7 @@ async def test_a_stream_that_cannot_be_closed_ends_the_node_instead_of_replicati
     assert str(await asyncio.wait_for(world.bugs.get(), 10)) == "a bug of ours"
 
 
-@pytest.mark.parametrize("step", ["_request", "_go_on"])
+@pytest.mark.parametrize("step", ["_request", "_continue_fetching"])
 async def test_a_request_that_cannot_be_made_ends_the_stream(world, monkeypatch, step):
     link = await world.link()
     await link.next()

@@ -75,7 +75,7 @@ async def test_an_isr_change_counts_once_its_outcome_is_known_though_its_partiti
     await broker.manager.settled()
     replica = broker.replica()
     leader = replica.leader
-    leader.isr.ask(frozenset({A, B, C}))
+    leader.isr.propose(frozenset({A, B, C}))
     quorum.alter_isr(TOPIC, A, B, C)
     quorum.decide(AlterConfigs(OTHER, "", (ConfigChange("retention.ms", "set", "5"),)))
     broker.manager.apply_image(quorum.image)

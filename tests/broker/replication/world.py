@@ -305,7 +305,7 @@ class World:
             self.counts["short question"] += 1
             stream.session.receive_short(decode_question(encode_question([(0, log.log_end_offset)])))
         else:
-            asked = follower.ask(log.log_end_offset, log.latest_epoch, 1 << 20)
+            asked = follower.next_fetch(log.log_end_offset, log.latest_epoch, 1 << 20)
             stream.session.receive(ReplicaFetchRequest(0, 1 << 20, (asked,)))
             stream.known = follower, log.latest_epoch
         stream.named = True
@@ -322,7 +322,7 @@ class World:
             stream.known = None
         if result.error is ErrorCode.NONE and result.leader_epoch != replica.follower.leader_epoch:
             return
-        step = replica.follower.answered(result, replica.log.log_end_offset, replica.log.end_offset_for_epoch)
+        step = replica.follower.handle_response(result, replica.log.log_end_offset, replica.log.end_offset_for_epoch)
         if step.truncate_to is not None:
             self.counts["truncated"] += step.truncate_to < replica.log.log_end_offset
         replica.apply(step, memoryview(data))
@@ -381,7 +381,7 @@ class World:
         members = leader.propose_isr(self.clock.monotonic(), eligible)
         if members is None:
             return
-        leader.isr.ask(members)
+        leader.isr.propose(members)
         epochs = []
         for member in sorted(members):
             follower = leader.followers.get(member)

@@ -63,7 +63,7 @@ class History:
     def store(self, records):
         for record in records:
             self.keeper.replay(record, 0)
-            self.keeper.place(record, len(self.log))
+            self.keeper.note_offset(record, len(self.log))
             self.log.append(record)
 
     def restore_keeper(self):
@@ -74,7 +74,7 @@ class History:
         self.keeper = ShareCoordinatorShard()
         for offset, record in enumerate(self.log[first:], first):
             self.keeper.replay(record, 0)
-            self.keeper.place(record, offset)
+            self.keeper.note_offset(record, offset)
 
     # --- leaders ------------------------------------------------------------------------------------------------------
 
@@ -95,7 +95,7 @@ class History:
 
     def look(self, leader):
         jobs = leader.jobs
-        start = jobs.next_to_look_at
+        start = jobs.next_scan_offset
         if not jobs.has_available and start < self.end:
             end = min(self.end, start + 4)
             found = [offset for offset in self.records if start <= offset < end]
@@ -136,7 +136,7 @@ class History:
         while (following_one := following.get((leader, jobs[-1].last + 1, taken.acquisition))) is not None:
             jobs.append(following_one)
             self.acquired_records.remove((leader, following_one))
-        together = leader.jobs.acknowledge(taken.first, jobs[-1].last, acquisition=taken.acquisition, member=None)
+        together = leader.jobs.accept_range(taken.first, jobs[-1].last, acquisition=taken.acquisition, member=None)
         for each in jobs:
             if together:
                 self.settled(leader, each, AcknowledgeType.ACK, True)
@@ -145,7 +145,7 @@ class History:
 
     def settle(self, leader, taken, how):
         offset = taken.first
-        ok = leader.jobs.settle(offset, how, self.now_s, int(self.now_s * 1000), acquisition=taken.acquisition)
+        ok = leader.jobs.acknowledge(offset, how, self.now_s, int(self.now_s * 1000), acquisition=taken.acquisition)
         self.settled(leader, taken, how, ok)
 
     def settled(self, leader, taken, how, ok):

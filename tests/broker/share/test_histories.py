@@ -52,9 +52,11 @@ def late_write_counts(patch):
 
 
 def any_taking_acks(patch):
-    real = in_flight_state.InFlightRecords.settle
+    real = in_flight_state.InFlightRecords.acknowledge
     patch.setattr(
-        in_flight_state.InFlightRecords, "settle", lambda *args, acquisition, **rest: real(*args, taking=None, **rest)
+        in_flight_state.InFlightRecords,
+        "acknowledge",
+        lambda *args, acquisition, **rest: real(*args, acquisition=None, **rest),
     )
 
 
@@ -104,7 +106,7 @@ def dying_forgotten(patch):
 
 
 def taking_used_twice(patch):
-    real = in_flight_state.InFlightRecords.settle
+    real = in_flight_state.InFlightRecords.acknowledge
 
     def settle(self, offset, how, *rest, **named):
         job = self._job(offset)
@@ -113,7 +115,7 @@ def taking_used_twice(patch):
             job.acquisition, job.uncounted = job.acquisition - 1, job.uncounted - 1
         return ok
 
-    patch.setattr(in_flight_state.InFlightRecords, "settle", settle)
+    patch.setattr(in_flight_state.InFlightRecords, "acknowledge", settle)
 
 
 def merges_unlike(patch):
@@ -140,7 +142,7 @@ def state_compacted(patch):
         self.keeper = shard.ShareCoordinatorShard()
         for offset in sorted(newest.values()):
             self.keeper.replay(self.log[offset], 0)
-            self.keeper.place(self.log[offset], offset)
+            self.keeper.note_offset(self.log[offset], offset)
 
     patch.setattr(histories.History, "restore_keeper", restore)
 

@@ -30,17 +30,19 @@ def test_a_repeated_word_is_ok_and_another_one_is_not(said: AcknowledgeType, ref
     jobs = jobs_with(3)
     first, second, _ = offsets_of(jobs.acquire("worker", 3))
     for job in (second, first):  # behind an unfinished job, and at the beginning
-        assert [jobs.settle(job, how, 0.0, 0, acquisition=1) for how in (said, said)] == [True, True]
-    assert not jobs.settle(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
+        assert [jobs.acknowledge(job, how, 0.0, 0, acquisition=1) for how in (said, said)] == [True, True]
+    assert not jobs.acknowledge(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
 
 
 def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> None:
     jobs = jobs_with(8, ShareLimits(attempts_max=4))
     for acquisition in (1, 2, 3):
         taken = offsets_of(jobs.acquire("worker", 8, careful=True))
-        assert [jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, acquisition=acquisition) for job in taken] == [True] * 8
+        assert [jobs.acknowledge(job, AcknowledgeType.RETRY, 0.0, 0, acquisition=acquisition) for job in taken] == [
+            True
+        ] * 8
     (poisoned,) = offsets_of(jobs.acquire("worker", 8, careful=True))
-    assert jobs.settle(poisoned, AcknowledgeType.RETRY, 0.0, 0, acquisition=4)
+    assert jobs.acknowledge(poisoned, AcknowledgeType.RETRY, 0.0, 0, acquisition=4)
     assert (jobs.counts["dead"], jobs.count_waiting(Offset(8))) == (1, 7)
 
 
@@ -58,7 +60,7 @@ def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone()
 def test_jobs_that_fail_in_a_living_worker_still_come_together() -> None:
     jobs = jobs_with(8)
     for job in offsets_of(jobs.acquire("worker", 8)):
-        jobs.settle(job, AcknowledgeType.RETRY, 0.0, 0, acquisition=1)
+        jobs.acknowledge(job, AcknowledgeType.RETRY, 0.0, 0, acquisition=1)
     assert [each.together for each in jobs.acquire("worker", 8)] == [0] * 8
 
 
@@ -81,7 +83,7 @@ def test_records_that_replaced_others_are_new_jobs() -> None:
         StateBatch(Offset(6), Offset(6), StoredState.DYING, 2),
     )
     jobs.restore(StateResult(ErrorCode.NONE, number=7, jobs=kept), Offset(3), 0.0, 0)
-    jobs.found(Offset(8), [Offset(offset) for offset in range(jobs.next_to_look_at, 8)], {}, 0)
+    jobs.found(Offset(8), [Offset(offset) for offset in range(jobs.next_scan_offset, 8)], {}, 0)
     assert offsets_of(jobs.acquire("worker", 10)) == [3, 4, 5, 6, 7]
     assert not jobs.dying
 
@@ -99,10 +101,10 @@ def test_jobs_taken_together_can_be_settled_in_any_parts() -> None:
     jobs = jobs_with(10, ShareLimits(lock_s=10.0))
     (taken,) = jobs.acquire("worker", 10)
     jobs.begin_locks([taken], 0.0)
-    assert jobs.acknowledge(Offset(4), Offset(5), acquisition=1, member="worker")
-    assert not jobs.acknowledge(Offset(3), Offset(6), acquisition=1, member="worker"), "some are done already"
-    assert not jobs.acknowledge(Offset(0), Offset(1), acquisition=1, member="another")
-    assert jobs.settle(Offset(7), AcknowledgeType.RETRY, 0.0, 0, acquisition=1, delay_ms=0)
+    assert jobs.accept_range(Offset(4), Offset(5), acquisition=1, member="worker")
+    assert not jobs.accept_range(Offset(3), Offset(6), acquisition=1, member="worker"), "some are done already"
+    assert not jobs.accept_range(Offset(0), Offset(1), acquisition=1, member="another")
+    assert jobs.acknowledge(Offset(7), AcknowledgeType.RETRY, 0.0, 0, acquisition=1, delay_ms=0)
     jobs.expire(20.0, 20_000)
     again = jobs.acquire("another", 10)
     assert offsets_of(again) == [0, 1, 2, 3, 6, 7, 8, 9]

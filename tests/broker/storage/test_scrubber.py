@@ -127,7 +127,7 @@ async def test_a_follower_that_met_damage_has_its_leader_look(world, rotten):
     session = ReplicaSession(B, world.broker.quorum.epochs[B], world.broker.manager.find, world.broker.clock)
     session.receive(ReplicaFetchRequest(0, 1 << 20, (asked(0, damaged=True),)))
     assert world.scrubber._suspects == {world.replica: 0}
-    await world.scrubber.look(world.replica, Offset(0))
+    await world.scrubber.check_at(world.replica, Offset(0))
     assert world.is_given_up == rotten
 
 
@@ -142,7 +142,7 @@ async def test_whoever_suspects_for_ever_costs_a_look_now_and_then(world):
         read(world.replica, asked(0, damaged=True), 1 << 20)
         assert world.scrubber.suspicions == 1
         world.scrubber._suspects.clear()
-        await world.scrubber.look(world.replica, Offset(0))
+        await world.scrubber.check_at(world.replica, Offset(0))
     world.broker.clock.seconds += SUSPECT_PAUSE_S
     read(world.replica, asked(0, damaged=True), 1 << 20)
     assert world.scrubber.suspicions == 2
@@ -150,7 +150,7 @@ async def test_whoever_suspects_for_ever_costs_a_look_now_and_then(world):
 
 @pytest.mark.parametrize("offset", [0, 4, 5, 99])
 async def test_any_offset_may_be_suspected(world, offset):
-    await world.scrubber.look(world.replica, Offset(offset))
+    await world.scrubber.check_at(world.replica, Offset(offset))
     assert not world.is_given_up
 
 
@@ -163,5 +163,5 @@ async def test_a_length_that_cannot_be_is_looked_at_by_itself(world):
     result, data = read(world.replica, asked(0, damaged=False), 1 << 20)
     assert result.error is ErrorCode.KAFKA_STORAGE_ERROR
     assert list(world.scrubber._suspects) == [world.replica]
-    await world.scrubber.look(world.replica, Offset(0))
+    await world.scrubber.check_at(world.replica, Offset(0))
     assert world.is_given_up

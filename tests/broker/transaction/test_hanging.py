@@ -24,7 +24,7 @@ from tests.inside_node import OneNode, append, one_node
 def one() -> Iterator[OneNode]:
     """Start a node that does not look for such transactions by itself."""
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(hanging, "LOOK_S", 1e6)
+        patched.setattr(hanging, "CHECK_INTERVAL_S", 1e6)
         with one_node(kafka=True) as node:
             yield node
 

@@ -74,7 +74,7 @@ class Watched:
     async def look(self, at_s: float) -> tuple[int, int]:
         """Return how often the leader has asked, and how many transactions it has ended."""
         self.now_s = at_s
-        await self._watch.look()
+        await self._watch.check()
         return self.hanging.asked, len(self.hanging.ended)
 
 

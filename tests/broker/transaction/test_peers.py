@@ -24,7 +24,7 @@ class Link:
         self.closed = False
         self._carries = carries
 
-    async def ask(self, question: CoordinatorRequest) -> CoordinatorResponse:
+    async def call(self, question: CoordinatorRequest) -> CoordinatorResponse:
         if not self._carries:
             raise LinkLost("no answer in time")
         return ANSWER
@@ -43,8 +43,8 @@ async def test_a_stream_without_answers_is_replaced() -> None:
 
     peers = CoordinatorClient(A, dial, None)  # type: ignore[arg-type]
     with pytest.raises(LinkLost):
-        await peers.ask(B, QUESTION)
-    assert [await peers.ask(B, QUESTION) for _ in range(2)] == [ANSWER] * 2
+        await peers.send(B, QUESTION)
+    assert [await peers.send(B, QUESTION) for _ in range(2)] == [ANSWER] * 2
     assert dialed == links
     assert [link.closed for link in links] == [True, False]
 
@@ -56,4 +56,4 @@ async def test_a_node_that_stops_opens_no_more_links() -> None:
     peers = CoordinatorClient(A, dial, None)  # type: ignore[arg-type]
     await peers.close()
     with pytest.raises(LinkLost):
-        await peers.ask(B, QUESTION)
+        await peers.send(B, QUESTION)

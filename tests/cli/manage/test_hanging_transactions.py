@@ -13,7 +13,7 @@ from tests.inside_node import one_node
 def test_a_hanging_transaction_is_shown_and_aborted(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hanging, "LOOK_S", 1e6)  # the node leaves it to the command
+    monkeypatch.setattr(hanging, "CHECK_INTERVAL_S", 1e6)  # the node leaves it to the command
     with one_node() as one, sync.connect(one.servers) as client:
         servers = ("--servers", *one.servers)
         client.admin.create_topic("t", partitions=1)

@@ -9,7 +9,7 @@ from ottla.broker.coordinator.group import consumer
 from ottla.broker.coordinator.group.classic import ClassicProtocol
 from ottla.broker.coordinator.group.coordinator import GroupCoordinatorContext
 from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
-from ottla.broker.coordinator.runtime import DeferredResponses, _tell
+from ottla.broker.coordinator.runtime import DeferredResponses, _respond
 from ottla.client.consume.unfinished_records import UnfinishedRecords
 from ottla.client.group.commits import Commits, OffsetAndMetadata
 from ottla.client.group.consumer_member import MemberStateMachine
@@ -26,12 +26,12 @@ def _nothing(*_: Any, **__: Any) -> None:
 
 def _tells_at_once(shard: GroupCoordinatorContext, replies: list[Any]) -> None:
     for future, response in replies:
-        _tell(future, response)
+        _respond(future, response)
 
 
 def _tells_all_the_same(pending: DeferredResponses, replica: Any, error: ErrorCode) -> None:
     for future, response, _ in pending._take():
-        _tell(future, response)
+        _respond(future, response)
 
 
 async def _takes_itself_for_the_coordinator(api: GroupsApi) -> None:

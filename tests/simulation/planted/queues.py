@@ -46,7 +46,7 @@ def _restores(change: Any) -> Any:
 
 
 def _asks_no_number(
-    jobs: InFlightRecords, *rest: Any, acquisition: Any = None, real: Any = InFlightRecords.settle, **named: Any
+    jobs: InFlightRecords, *rest: Any, acquisition: Any = None, real: Any = InFlightRecords.acknowledge, **named: Any
 ) -> bool:
     return real(jobs, *rest, **named)
 
@@ -81,7 +81,7 @@ def _revives_by_renewing(
     return _settle(jobs, offset, how, now_s, *rest, **named)
 
 
-_settle = InFlightRecords.settle
+_settle = InFlightRecords.acknowledge
 
 
 def _ends_locks_of_finished_jobs(
@@ -137,10 +137,10 @@ QUEUES: dict[str, Bug] = {
         "queues",
     ),
     "any_taking_acks": Bug(
-        put(InFlightRecords, "settle", _asks_no_number), "An older taking cannot settle a job", "KIP-932"
+        put(InFlightRecords, "acknowledge", _asks_no_number), "An older taking cannot settle a job", "KIP-932"
     ),
     "ack_answered_early": Bug(
-        put(share_partition_manager.SharePartitionManager, "settle", _settles_without_waiting),
+        put(share_partition_manager.SharePartitionManager, "acknowledge", _settles_without_waiting),
         "An acknowledgement is answered when it is committed",
         "NATS #5482",
     ),
@@ -153,12 +153,12 @@ QUEUES: dict[str, Bug] = {
         put(InFlightRecords, "_advance", _skips_what_is_held), "The progress passes only finished jobs", "NATS #8102"
     ),
     "give_back_counts": Bug(
-        put(InFlightRecords, "settle", _counts_what_was_given_back),
+        put(InFlightRecords, "acknowledge", _counts_what_was_given_back),
         "A job that is given back unbegun keeps its attempts",
         "RabbitMQ 4.3",
     ),
     "taking_used_twice": Bug(
-        put(InFlightRecords, "settle", _uses_a_number_again),
+        put(InFlightRecords, "acknowledge", _uses_a_number_again),
         "Each taking of a job has a number of its own",
         "RabbitMQ 4.3",
     ),
@@ -180,7 +180,7 @@ QUEUES: dict[str, Bug] = {
         "KIP-932",
     ),
     "renew_revives": Bug(
-        put(InFlightRecords, "settle", _revives_by_renewing),
+        put(InFlightRecords, "acknowledge", _revives_by_renewing),
         "Renewing does not bring back a job that was lost",
         "KIP-1222",
     ),

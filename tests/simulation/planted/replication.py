@@ -49,7 +49,7 @@ def _fetch_counts_after_append(
     entry.replica.follower_fetched(session.follower, entry.leader.log_end, session.clock)
 
 
-def _committed_as_asked(isr: InSyncReplicas, members: Any, *, ask: Any = InSyncReplicas.ask) -> None:
+def _committed_as_asked(isr: InSyncReplicas, members: Any, *, ask: Any = InSyncReplicas.propose) -> None:
     ask(isr, members)
     isr.committed = members
 
@@ -113,7 +113,7 @@ REPLICATION = {
         "KIP-497",
     ),
     "isr_counted_before_committed": Bug(
-        put(InSyncReplicas, "ask", _committed_as_asked),
+        put(InSyncReplicas, "propose", _committed_as_asked),
         "An ISR change counts once the quorum has committed it",
         "KIP-497",
     ),

@@ -18,7 +18,7 @@ def _believes_it_leads(self: SchemaCoordinator, *given: Any, real: Any = SchemaC
 
 def _count_those_left(self: SchemaTable) -> dict[str, int]:
     return {
-        context: max((each for each, places in ids.places.items() if places), default=0)
+        context: max((each for each, places in ids.subject_versions.items() if places), default=0)
         for context, ids in self._ids.items()
     }
 

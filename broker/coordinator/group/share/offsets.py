@@ -145,10 +145,10 @@ def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
     Members get the new partitions with the next epoch.
     """
     group = decision.group
-    made = {each.partition: each.state_epoch for each in done.make}
+    initialized = {each.partition: each.state_epoch for each in done.make}
     removed = frozenset(each.partition for each in done.remove)
     changed: dict[TopicId, TopicProgress | None] = {}
-    for topic_id in {each.topic_id for each in (*made, *removed)} & group.progress.keys():
+    for topic_id in {each.topic_id for each in (*initialized, *removed)} & group.progress.keys():
         topic = group.progress[topic_id]
         if topic.deleting:
             if all(TopicIdPartition(topic_id, number) in removed for number in range(len(topic.state_epochs))):
@@ -157,7 +157,7 @@ def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
         making = {
             number: start
             for number, start in topic.making.items()
-            if made.get(TopicIdPartition(topic_id, number)) != topic.state_epochs[number]
+            if initialized.get(TopicIdPartition(topic_id, number)) != topic.state_epochs[number]
         }
         if len(making) < len(topic.making):
             changed[topic_id] = replace(topic, making=making)
@@ -169,7 +169,7 @@ def note_done(decision: ShareGroupDecision, done: StateChanges) -> None:
 # --- offsets ----------------------------------------------------------------------------------------------------------
 
 
-def places(
+def requested_partitions(
     group: ShareGroupState, request: DescribeShareOffsetsRequest, find_topic: FindTopic
 ) -> dict[TopicPartitionKey, TopicId | None]:
     """Return the partitions that a request names, and their topics' ids. None: there is no such partition."""
@@ -177,7 +177,7 @@ def places(
         return {
             (topic.name, number): topic_id
             for topic_id, topic in sorted(group.progress.items(), key=lambda each: each[1].name)
-            for number in sorted(topic.made)
+            for number in sorted(topic.initialized)
         }
     found: dict[TopicPartitionKey, TopicId | None] = {}
     for each in request.partitions:

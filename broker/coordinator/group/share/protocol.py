@@ -27,7 +27,7 @@ from ....errors import ApiError
 from ...state_machine import ResponseHandle, Timers
 from ..assignors import Subscriptions, TargetAssignment, all_partitions, uniform
 from ..classic import SESSION, GroupTimerKey
-from ..consumer import as_topics, look_up
+from ..consumer import as_topics, topic_metadata
 from ..decision import FindTopic, GroupLimits, GroupReply, GroupResult, refusal
 from ..group_table import GroupTable
 from ..records import AssignedPartitions, GroupKey, TargetMemberValue, TargetValue, by_topic
@@ -164,7 +164,7 @@ def _names_read(decision: ShareGroupDecision) -> list[str]:
 def _retarget(decision: ShareGroupDecision, find_topic: FindTopic, *, changed: bool) -> None:
     """Start a new group epoch if members or topics have changed, and compute its target assignment."""
     names = set(_names_read(decision))
-    counts, metadata_hash = look_up(names, find_topic)
+    counts, metadata_hash = topic_metadata(names, find_topic)
     if changed or metadata_hash != decision.group.metadata_hash:
         decision.write_group(GROUP, ShareGroupValue(decision.group.epoch + 1, metadata_hash))
     group = decision.group
@@ -216,7 +216,7 @@ class ShareProtocol:
     def _begin(self, group_id: str, group: ShareGroupState | None) -> ShareGroupDecision:
         """Begin a decision about a group that may not exist yet. Raises ApiError."""
         if group is None:
-            self._table.check_room(joins=True, group_id=group_id)
+            self._table.check_capacity(joins=True, group_id=group_id)
         return ShareGroupDecision(group or ShareGroupState(group_id))
 
     # --- members -----------------------------------------------------------------------------------------------------
@@ -381,7 +381,7 @@ def describe(group: ShareGroupState) -> DescribedShareGroup:
         NAME,
         members,
         tuple(
-            SharedPartitions(topic_id, topic.name, tuple(sorted(topic.made)))
+            SharedPartitions(topic_id, topic.name, tuple(sorted(topic.initialized)))
             for topic_id, topic in sorted(group.progress.items(), key=lambda each: each[1].name)
             if not topic.deleting
         ),

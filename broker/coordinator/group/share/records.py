@@ -66,7 +66,7 @@ class TopicProgress(msgspec.Struct, frozen=True):
     deleting: bool = False
 
     @property
-    def made(self) -> frozenset[int]:
+    def initialized(self) -> frozenset[int]:
         """The partitions that are certainly initialized."""
         return frozenset() if self.deleting else frozenset(range(len(self.state_epochs))) - self.making.keys()
 
@@ -138,7 +138,7 @@ def _partitions(partitions: frozenset[TopicIdPartition]) -> bytes:
 
 
 def _progress(topics: Mapping[TopicId, TopicProgress]) -> bytes:
-    making, made, deleting = [], [], []
+    making, initialized, deleting = [], [], []
     for topic_id, topic in sorted(topics.items()):
         head = topic_id_bytes(topic_id) + compact(topic.name)
         if topic.deleting:
@@ -148,9 +148,9 @@ def _progress(topics: Mapping[TopicId, TopicProgress]) -> bytes:
             numbers = sorted(topic.making)
             starts = [_encode_start(topic.making[number]) for number in numbers]
             making.append(head + _numbers(topic, numbers, {_STARTS: compact_array(starts, i64)}))
-        if topic.made:
-            made.append(head + _numbers(topic, sorted(topic.made), {}))
-    return b"".join(compact_array(each, bytes) for each in (making, made, deleting))
+        if topic.initialized:
+            initialized.append(head + _numbers(topic, sorted(topic.initialized), {}))
+    return b"".join(compact_array(each, bytes) for each in (making, initialized, deleting))
 
 
 def _numbers(topic: TopicProgress, numbers: Sequence[int], more: dict[int, bytes]) -> bytes:
@@ -197,17 +197,17 @@ def _read_progress(reader: RecordCursor) -> ProgressValue:
     epochs: dict[TopicId, dict[int, int]] = {}
     making: dict[TopicId, dict[int, ShareStartPosition]] = {}
 
-    def partitions(*, made: bool) -> None:
+    def partitions(*, initialized: bool) -> None:
         topic_id = reader.uuid()
         names[topic_id] = reader.compact()
         numbers, more = reader.compact_array(reader.i32), reader.tagged_fields()
         epochs.setdefault(topic_id, {}).update(_pairs(numbers, _tagged(more, _EPOCHS, RecordCursor.i32)))
-        if not made:
+        if not initialized:
             starts = map(_read_start, _tagged(more, _STARTS, RecordCursor.i64))
             making[topic_id] = dict(_pairs(numbers, list(starts)))
 
-    reader.compact_array(lambda: partitions(made=False))
-    reader.compact_array(lambda: partitions(made=True))
+    reader.compact_array(lambda: partitions(initialized=False))
+    reader.compact_array(lambda: partitions(initialized=True))
     topics = {
         topic_id: TopicProgress(name, _by_number(epochs[topic_id]), making.get(topic_id, {}))
         for topic_id, name in names.items()

@@ -30,8 +30,8 @@ from ottla.protocol.share_groups import (
 from ....errors import ApiError
 from ...share.interface import SharePartitionKey
 from ..coordinator import GroupCoordinator, GroupCoordinatorContext
-from ..decision import GroupResult, OneGroupRequest, ShareRequest, refusal
-from .offsets import places
+from ..decision import GroupResult, OneGroupRequest, ShareGroupRequest, refusal
+from .offsets import requested_partitions
 from .protocol import NOT_SETTLED, check_request
 
 ResponseT = TypeVar(
@@ -62,7 +62,7 @@ class ShareService:
         self._level = level
         self._confirm = confirm
 
-    async def handle(self, request: ShareRequest) -> GroupResponse:
+    async def handle(self, request: ShareGroupRequest) -> GroupResponse:
         """Handle a request. Errors are part of the response."""
         try:
             self._check()
@@ -142,26 +142,36 @@ class ShareService:
 
     async def _describe_offsets(self, request: DescribeShareOffsetsRequest) -> GroupResponse:
         group = self._coordinator.shard_of(request.group_id).state.share.existing(request.group_id)
-        wanted = places(group, request, self._coordinator.find_topic)
-        found = [self._describe_offset(group.group_id, place, topic_id) for place, topic_id in wanted.items()]
+        wanted = requested_partitions(group, request, self._coordinator.find_topic)
+        found = [
+            self._describe_offset(group.group_id, topic_partition, topic_id)
+            for topic_partition, topic_id in wanted.items()
+        ]
         return DescribeShareOffsetsResponse(ErrorCode.NONE, tuple(await asyncio.gather(*found)))
 
-    async def _describe_offset(self, group_id: str, place: TopicPartitionKey, topic_id: TopicId | None) -> ShareOffset:
+    async def _describe_offset(
+        self, group_id: str, topic_partition: TopicPartitionKey, topic_id: TopicId | None
+    ) -> ShareOffset:
         if topic_id is None:
-            return ShareOffset(*place, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        key = SharePartitionKey(group_id, topic_id, place[1])
+            return ShareOffset(*topic_partition, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        key = SharePartitionKey(group_id, topic_id, topic_partition[1])
         try:
             found = await self._initializer.states.summary(key)
         except ApiError as refused:
-            return ShareOffset(*place, refused.error, message=str(refused))
+            return ShareOffset(*topic_partition, refused.error, message=str(refused))
         if found is None:
-            return ShareOffset(*place, ErrorCode.NONE)
+            return ShareOffset(*topic_partition, ErrorCode.NONE)
         end = None
         with contextlib.suppress(ApiError):
             end = await self._initializer.states.end(key)
         lag = None if end is None else max(0, end - found.start - found.finished)
         return ShareOffset(
-            *place, ErrorCode.NONE, found.start, end, lag, self._coordinator.leader_epoch(topic_id, place[1])
+            *topic_partition,
+            ErrorCode.NONE,
+            found.start,
+            end,
+            lag,
+            self._coordinator.leader_epoch(topic_id, topic_partition[1]),
         )
 
     # --- share state --------------------------------------------------------------------------------------------------

@@ -329,9 +329,9 @@ def _status(
         found.append(StreamsStatus(ASSIGNMENT_DELAYED, "the first assignment waits for more members"))
     if plan.problem is not None:
         found.append(plan.problem)
-    asker = group.shutdown_by or (member_id if request.shutdown_application else None)
-    if asker is not None:
-        found.append(StreamsStatus(SHUTDOWN_APPLICATION, f"member {asker} has asked all members to stop"))
+    requester = group.shutdown_by or (member_id if request.shutdown_application else None)
+    if requester is not None:
+        found.append(StreamsStatus(SHUTDOWN_APPLICATION, f"member {requester} has asked all members to stop"))
     return tuple(found)
 
 
@@ -400,19 +400,19 @@ def check_request(request: StreamsGroupHeartbeatRequest) -> None:
         problem = "only a member that joins sends a topology"
     if problem is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, problem)
-    if request.topology is not None and (reason := _why_illegal(request.topology)) is not None:
+    if request.topology is not None and (reason := _topology_error(request.topology)) is not None:
         raise ApiError(ErrorCode.STREAMS_INVALID_TOPOLOGY, reason)
 
 
-def _why_illegal(topology: Topology) -> str | None:
+def _topology_error(topology: Topology) -> str | None:
     """Return the reason why the topology is invalid, or None."""
     ids = [each.subtopology_id for each in topology.subtopologies]
     if not ids or len(ids) != len(set(ids)):
         return "a topology has subtopologies, each with an id of its own"
-    return next((reason for each in topology.subtopologies if (reason := _why_illegal_part(each)) is not None), None)
+    return next((reason for each in topology.subtopologies if (reason := _subtopology_error(each)) is not None), None)
 
 
-def _why_illegal_part(part: Subtopology) -> str | None:
+def _subtopology_error(part: Subtopology) -> str | None:
     what = f"subtopology {part.subtopology_id}"
     if not part.sources:
         return f"{what} has no source topic"
@@ -499,7 +499,7 @@ class StreamsProtocol:
             self._note_shutdown(now, request)
             self._count(records)
             stepped = any(each.key == MemberKey(CURRENT, group.group_id, request.member_id) for each in records)
-            self._watch(now, request.member_id, now_s, anew=stepped)
+            self._watch(now, request.member_id, now_s, restart=stepped)
             return [(waiter, self._with_endpoints(now, request, response))]
 
         return GroupResult(records, accept=accept)
@@ -538,7 +538,7 @@ class StreamsProtocol:
 
     # --- time --------------------------------------------------------------------------------------------------------
 
-    def _watch(self, group: StreamsGroupState, member_id: str, now_s: float, *, anew: bool = False) -> None:
+    def _watch(self, group: StreamsGroupState, member_id: str, now_s: float, *, restart: bool = False) -> None:
         """Restart a member's session, and start or cancel its time limit for giving up tasks.
 
         ``restart`` restarts the limit, because it must give up other tasks.
@@ -549,7 +549,7 @@ class StreamsProtocol:
         key = (REVOKE, group.group_id, member_id)
         if member.current.state != UNREVOKED:
             self._timers.cancel(key)
-        elif anew or key not in self._timers:
+        elif restart or key not in self._timers:
             self._timers.set(key, now_s + member.subscription.rebalance_timeout_ms / 1000)
 
     def expire(self, group: StreamsGroupState, key: GroupTimerKey) -> GroupResult:
@@ -580,7 +580,7 @@ class StreamsProtocol:
 
 
 def check_commit(
-    group: StreamsGroupState, member_id: str, epoch: int | None, places: Iterable[tuple[str, int]]
+    group: StreamsGroupState, member_id: str, epoch: int | None, topic_partitions: Iterable[tuple[str, int]]
 ) -> None:
     """Raise ApiError unless the member may commit offsets for these topics and partitions.
 
@@ -595,7 +595,7 @@ def check_commit(
     topology = group.topology
     readers = {} if topology is None else {name: s.subtopology_id for s in topology.subtopologies for name in s.sources}
     since = group.members[member_id].current.since
-    for topic, number in places:
+    for topic, number in topic_partitions:
         if since.get(TaskId(readers.get(topic, ""), number), current) > epoch:
             raise ApiError(
                 ErrorCode.STALE_MEMBER_EPOCH, f"the member has no task that reads {topic}-{number} since epoch {epoch}"

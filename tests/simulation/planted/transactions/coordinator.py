@@ -45,7 +45,7 @@ def _keeps_the_epoch(known: TransactionMetadata, new_id: Any) -> TransactionMeta
 def _ends_the_next_one_too(
     known: TransactionMetadata | None, asker: Any, *, end: Any = table.end, **named: Any
 ) -> table.Transition:
-    if known is not None and known.state is TransactionState.ONGOING and table._asks_again(known, asker):
+    if known is not None and known.state is TransactionState.ONGOING and table._is_retry(known, asker):
         asker = table.identity_of(known)
     return end(known, asker, **named)
 
@@ -93,7 +93,7 @@ TXN_COORDINATOR: dict[str, Bug] = {
         together(
             put_at("ottla.broker.coordinator.transaction.coordinator._known", lambda name, transaction, asked: None),
             put_at(
-                "ottla.broker.coordinator.transaction.hanging.LOOK_S", 0.02
+                "ottla.broker.coordinator.transaction.hanging.CHECK_INTERVAL_S", 0.02
             ),  # few transactions last until the next look
         ),
         "A leader aborts no transaction that a coordinator knows",
