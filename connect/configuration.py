@@ -50,10 +50,19 @@ EXTRAS = {
     "redis": "redis",
 }
 """The extra of this package that installs what a connector imports."""
-OF_OURS = ("transforms.", "predicates")
+TRANSFORM_PREFIXES = ("transforms.", "predicates")
 """The first parts of the names of settings for Kafka's transforms."""
 ENTRY_POINTS = "ottla.connect"
-OURS = ("use", "topics", "transforms", "use_schema", "errors_tolerance", "tasks_max", "memory_max", "python")
+FRAMEWORK_SETTINGS = (
+    "use",
+    "topics",
+    "transforms",
+    "use_schema",
+    "errors_tolerance",
+    "tasks_max",
+    "memory_max",
+    "python",
+)
 """Settings that each connector has, beside its own. The last three are for workers."""
 
 
@@ -109,7 +118,11 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
     if not isinstance(use, str):
         raise ConfigError("use is missing.", hint=f"Name a connector: {', '.join(BUILT_IN)}, or module:Class.")
     kind = find_connector(use)
-    own = {key: value for key, value in given.items() if normal_name(key) not in OURS and not key.startswith(OF_OURS)}
+    own = {
+        key: value
+        for key, value in given.items()
+        if normal_name(key) not in FRAMEWORK_SETTINGS and not key.startswith(TRANSFORM_PREFIXES)
+    }
     configured(kind, own, resolves=False)
     topics = given.get("topics", [])
     topics = [part.strip() for part in topics.split(",")] if isinstance(topics, str) else topics
@@ -150,7 +163,7 @@ def _transforms(given: Mapping[str, Any]) -> list[Callable[[Any], Any]]:
     """Return functions, named as ``module:name``, and Kafka's transforms, which have settings."""
     names = given.get("transforms", [])
     names = [part.strip() for part in names.split(",") if part.strip()] if isinstance(names, str) else names
-    settings = {key: str(value) for key, value in given.items() if key.startswith(OF_OURS)}
+    settings = {key: str(value) for key, value in given.items() if key.startswith(TRANSFORM_PREFIXES)}
     return [find_object(each) if ":" in each else chosen_transforms([each], settings)[0] for each in names]
 
 
@@ -162,22 +175,22 @@ def installed_connectors() -> dict[str, str]:
 def find_connector(use: str) -> type[Connector]:
     """Return a connector by its name, or as ``module:Class``. Raises ConfigError."""
     installed = installed_connectors()
-    place = installed.get(use, use)
-    if ":" not in place:
+    reference = installed.get(use, use)
+    if ":" not in reference:
         near = difflib.get_close_matches(use, installed, 1)
         hint = f"Did you mean {near[0]}?" if near else f"There are {', '.join(sorted(installed))}."
         raise ConfigError(f"there is no connector {use}.", hint=hint)
-    found = find_object(place)
+    found = find_object(reference)
     if not isinstance(found, type) or not issubclass(found, Source | Sink):
         raise ConfigError(f"{use} is no connector.", hint="It must be a class derived from Source or Sink.")
     return found
 
 
-def find_object(place: str) -> Any:
+def find_object(reference: str) -> Any:
     """Return the object that ``module:name`` names. Raises ConfigError."""
-    module, _, name = place.partition(":")
+    module, _, name = reference.partition(":")
     if not module or not name:
-        raise ConfigError(f"{place!r:.100} is not module:name.")
+        raise ConfigError(f"{reference!r:.100} is not module:name.")
     if os.getcwd() not in sys.path:
         sys.path.append(os.getcwd())
     try:
@@ -185,6 +198,6 @@ def find_object(place: str) -> Any:
     except ImportError as error:
         extra = EXTRAS.get(getattr(error, "name", None) or "")
         hint = f"Install it: pip install 'ottla[{extra}]'" if extra else ""
-        raise ConfigError(f"{place} cannot be imported: {error}.", hint=hint) from error
+        raise ConfigError(f"{reference} cannot be imported: {error}.", hint=hint) from error
     except AttributeError:
         raise ConfigError(f"the module {module} has no {name}.") from None

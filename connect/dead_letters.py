@@ -23,7 +23,7 @@ from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, Ott
 from .configuration import Configured
 from .model import Bad, Headers, Record
 from .table_headers import TABLE, TableHeader, header, parse_table
-from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TIME, TYPES, dead_letters_of
+from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TIME, TYPES, dead_letter_topic
 from .tasks.encoding import NoSchema, SchemaForm, encoded, field_values
 from .tasks.transforms import chain
 
@@ -39,16 +39,16 @@ SAMPLE_KEYS = 20
 log = logging.getLogger("ottla.connect")
 
 NEWER_RECORD = "the topic has a newer record of the same key"
-NEWER_LETTER = "there is a newer dead letter of the same key"
+NEWER_DEAD_LETTER = "there is a newer dead letter of the same key"
 NEWER_GENERATION = "the table was truncated or copied again since"
 DUPLICATE = "there is another dead letter of the same record"
-SUPERSEDED = (NEWER_RECORD, NEWER_LETTER, NEWER_GENERATION, DUPLICATE)
+SUPERSEDED = (NEWER_RECORD, NEWER_DEAD_LETTER, NEWER_GENERATION, DUPLICATE)
 """The reasons to skip a letter that lose nothing."""
 CUT = "the value had been cut for its size"
 NO_TOPIC = "the letter names no topic"
 NO_HISTORY = "records since then were deleted from the topic, and one of them may have been newer"
 NO_ORDER = "the topic has a record of the same key, and timestamps do not show which is newer"
-NO_LETTER_ORDER = "dead letters of the same key are in several partitions, and it is not known which is newer"
+NO_DEAD_LETTER_ORDER = "dead letters of the same key are in several partitions, and it is not known which is newer"
 NO_IDENTITY = "the topic has a later record, and it is not known whether the sink takes it for the same row"
 MOVED = "the topic has got more partitions, and the key may belong to another one now"
 NO_ORIGINAL = "the topic has a schema, the letter has the value as JSON, and the original record cannot be read"
@@ -94,13 +94,13 @@ class _Rows:
     """Finds newer records for the letters whose rows are not identified by their keys."""
 
     def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
-        self.letters = [each for each in dead_letters if each.identity != ()]
-        self._fields = {each.identity or () for each in self.letters}
-        self._wanted = {(each.identity, _row_of(each)) for each in self.letters}
+        self.dead_letters = [each for each in dead_letters if each.identity != ()]
+        self._fields = {each.identity or () for each in self.dead_letters}
+        self._wanted = {(each.identity, _row_of(each)) for each in self.dead_letters}
         self._last: defaultdict[object, dict[int, int]] = defaultdict(dict)  # offsets by partition
 
     def add(self, record: StoredDeadLetter) -> None:
-        kinds: list[object] = ["any"] if self.letters else []
+        kinds: list[object] = ["any"] if self.dead_letters else []
         for fields in filter(None, self._fields):
             row = field_values(fields, record.key, record.value)
             if row is None:
@@ -110,7 +110,7 @@ class _Rows:
         for kind in kinds:
             self._last[kind][record.partition] = max(self._last[kind].get(record.partition, 0), record.offset)
 
-    def objection(self, dead_letter: DeadLetter) -> str | None:
+    def skip_reason(self, dead_letter: DeadLetter) -> str | None:
         """Return why a letter must not be written again, or None."""
         fields, row, has_key = dead_letter.identity, _row_of(dead_letter), dead_letter.record.key is not None
         if fields == () or (fields is not None and row is None and has_key):
@@ -147,7 +147,7 @@ class RetryResult(NamedTuple):
 
 def _group(name: str) -> str:
     """Return the group whose offsets say which letters were retried."""
-    return f"{dead_letters_of(name)}-retried"
+    return f"{dead_letter_topic(name)}-retried"
 
 
 async def _retried_offsets(client: Client, name: str) -> dict[int, int]:
@@ -164,7 +164,7 @@ async def expired_dead_letters(client: Client, name: str) -> int:
     """Return how many letters were deleted without a retry, at most: transaction markers have offsets, too."""
     done = await _retried_offsets(client, name)
     try:
-        async with client.consumer(dead_letters_of(name)) as consumer:
+        async with client.consumer(dead_letter_topic(name)) as consumer:
             starts = await consumer.beginning_offsets()
     except TopicNotFound:
         return 0
@@ -180,20 +180,20 @@ async def _handled_offsets(client: Client, name: str, dead_letters: Sequence[Dea
         )
     if not done:
         return {}
-    async with client.consumer(dead_letters_of(name)) as consumer:
+    async with client.consumer(dead_letter_topic(name)) as consumer:
         ends = await consumer.end_offsets()
         async for record in consumer.read_to_end(dict(ends)):
             if record.offset >= done.get(record.partition, 0):
                 ends[record.partition] = min(ends[record.partition], record.offset)
-    return {(dead_letters_of(name), number): max(offset, ends[number]) for number, offset in done.items()}
+    return {(dead_letter_topic(name), number): max(offset, ends[number]) for number, offset in done.items()}
 
 
 async def waiting_dead_letters(client: Client, name: str) -> list[DeadLetter]:
     """Return the dead letters of a connector that were not retried yet, with the timestamps of their records."""
     done = await _retried_offsets(client, name)
     try:
-        async with client.consumer(dead_letters_of(name)) as consumer:
-            found = [_letter(record) async for record in consumer.read_to_end()]
+        async with client.consumer(dead_letter_topic(name)) as consumer:
+            found = [_parse_dead_letter(record) async for record in consumer.read_to_end()]
     except TopicNotFound:
         return []
     return [
@@ -201,7 +201,7 @@ async def waiting_dead_letters(client: Client, name: str) -> list[DeadLetter]:
     ]
 
 
-def _letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
+def _parse_dead_letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
     about = {key.removeprefix(PREFIX): (value or b"").decode("utf-8", "replace") for key, value in record.headers}
     if about.get("timestamp", "").isdecimal():
         record = record._replace(timestamp_ms=int(about["timestamp"]))
@@ -214,7 +214,7 @@ class _History:
     def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
         self.ends: dict[int, int] = {}  # up to which it was read at least
         self.forgets_before_ms = 0  # records and tombstones before this time may have been deleted
-        self._places = {(each.number("partition"), each.number("offset")): each for each in dead_letters}
+        self._by_coordinates = {(each.number("partition"), each.number("offset")): each for each in dead_letters}
         self._keys = {_canonical(each.record.key) for each in dead_letters} - {None}
         self.rows = _Rows(dead_letters)
         self._originals: dict[tuple[int | None, int | None], StoredDeadLetter] = {}
@@ -234,7 +234,7 @@ class _History:
             self._samples[record.partition].append(record.key)
         if record.value is not None and len(record.value) > 5 and record.value[:2] == b"\0\0":  # magic byte and id
             self.has_schema = True
-        dead_letter = self._places.get((record.partition, record.offset))
+        dead_letter = self._by_coordinates.get((record.partition, record.offset))
         if dead_letter is not None and dead_letter.record.timestamp_ms == record.timestamp_ms:
             self._originals[record.partition, record.offset] = record
             if record.key is not None:
@@ -255,14 +255,14 @@ class _History:
         """Return the record of a sink's letter as the topic has it, or None."""
         return self._originals.get((dead_letter.number("partition"), dead_letter.number("offset")))
 
-    def objection(self, dead_letter: DeadLetter) -> str | None:
+    def skip_reason(self, dead_letter: DeadLetter) -> str | None:
         """Return why a letter must not be written again, or None."""
         record, table = dead_letter.record, _table_of(dead_letter.record.headers)
         if table is not None and self._generations[table.source, table.schema, table.table] > table.generation:
             return NEWER_GENERATION
         if table is None and self._truncated_ms is not None and self._truncated_ms >= record.timestamp_ms:
             return NEWER_GENERATION
-        if (reason := self.rows.objection(dead_letter)) is not None:
+        if (reason := self.rows.skip_reason(dead_letter)) is not None:
             return reason
         if record.key is None:
             if self.has_schema and self.may_be_decoded(dead_letter):
@@ -433,11 +433,11 @@ async def _finish(
             records = list(chain(source.transforms if step == b"transforms" else ())(_as_yielded(dead_letter)))
             parts = []
             for record in records:
-                made = await form.written(record) if source.use_schema else record
+                serialized = await form.written(record) if source.use_schema else record
                 changed = stored._replace(
-                    key=encoded(made.key), value=encoded(made.value), headers=(*made.headers, *ours)
+                    key=encoded(serialized.key), value=encoded(serialized.value), headers=(*serialized.headers, *ours)
                 )
-                parts.append(DeadLetter(changed, made.topic, dead_letter.error))
+                parts.append(DeadLetter(changed, serialized.topic, dead_letter.error))
         except NoSchema:
             raise
         except Exception:  # a transform may raise anything
@@ -539,7 +539,7 @@ def _choose(
     chosen, skipped = [], []
     seen: set[tuple[object, ...]] = set()
     for dead_letter in in_order:
-        reason = histories[dead_letter.topic].objection(dead_letter) if dead_letter.topic else NO_TOPIC
+        reason = histories[dead_letter.topic].skip_reason(dead_letter) if dead_letter.topic else NO_TOPIC
         last = newest[dead_letter.topic, _canonical(dead_letter.record.key)]
         is_same_partition = last.number("partition") == dead_letter.number("partition")
         is_other = (last.record.partition, last.record.offset) != (
@@ -548,9 +548,9 @@ def _choose(
         )
         if reason not in SUPERSEDED and dead_letter.record.key is not None:
             if (dead_letter.topic, _canonical(dead_letter.record.key)) in unclear:
-                reason = NO_LETTER_ORDER
+                reason = NO_DEAD_LETTER_ORDER
             elif is_other and is_same_partition:
-                reason = NEWER_LETTER
+                reason = NEWER_DEAD_LETTER
         if reason is None and not dead_letter.is_whole and histories[dead_letter.topic].original(dead_letter) is None:
             reason = CUT
         if reason is None and (offset := dead_letter.number("offset")) is not None:
@@ -588,6 +588,6 @@ async def _check_rows(
         async for record in consumer.read_to_end():
             if (topic, record.partition, record.offset) not in own:
                 history.rows.add(record)
-    if any(map(history.rows.objection, sent)):
+    if any(map(history.rows.skip_reason, sent)):
         message = f"records for the rows of dead letters are being written to {topic}. Nothing was retried."
         raise _Overtaken(message, hint="Try again.")

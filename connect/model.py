@@ -31,7 +31,7 @@ class Record:
     origin: "Origin | None" = field(default=None, compare=False, repr=False)  # set after the transforms of a sink
 
     @property
-    def place(self) -> "Origin":
+    def coordinates(self) -> "Origin":
         """Where a sink's record was read. It is unique, also if transforms have routed or multiplied the record."""
         return self.origin or Origin(self.topic, self.partition or 0, self.offset or 0)
 
@@ -145,7 +145,7 @@ class Batch(Sequence[Record]):
             return self.read.ends
         return {(columns.topic, columns.partition): columns.offsets[-1] + 1 for columns in self.columns}
 
-    def _made(self) -> list[Record]:
+    def _materialized(self) -> list[Record]:
         if self._records is None:
             self._records = [
                 Record(columns.topic, value, key, headers, time_ms, None, columns.partition, offset)
@@ -160,22 +160,22 @@ class Batch(Sequence[Record]):
         return sum(len(columns.offsets) for columns in self.columns)
 
     def __iter__(self) -> Iterator[Record]:
-        return iter(self._made())
+        return iter(self._materialized())
 
     @overload
     def __getitem__(self, index: int) -> Record: ...
     @overload
     def __getitem__(self, index: slice) -> "Batch": ...
     def __getitem__(self, index: int | slice) -> "Record | Batch":
-        return Batch(self._made()[index]) if isinstance(index, slice) else self._made()[index]
+        return Batch(self._materialized()[index]) if isinstance(index, slice) else self._materialized()[index]
 
     def __repr__(self) -> str:
-        return f"Batch({self._made()})"
+        return f"Batch({self._materialized()})"
 
 
 def _consumed(record: Record) -> ConsumerRecord[bytes, bytes]:
-    place = record.topic, record.partition or 0, record.offset or 0
-    return ConsumerRecord(*place, record.timestamp_ms or 0, record.key, record.value, record.headers)
+    topic_partition = record.topic, record.partition or 0, record.offset or 0
+    return ConsumerRecord(*topic_partition, record.timestamp_ms or 0, record.key, record.value, record.headers)
 
 
 class Bad(Exception):

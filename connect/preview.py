@@ -33,20 +33,22 @@ async def preview(connector: Configured, servers: str, count: int) -> list[str]:
 
 
 async def _previewed(connector: Configured, servers: str, count: int) -> list[str]:
-    made, transform = connector.make(), chain(connector.transforms)
+    instance, transform = connector.make(), chain(connector.transforms)
     try:
-        await call(made.open)
-        if isinstance(made, Source):
+        await call(instance.open)
+        if isinstance(instance, Source):
             async with AsyncExitStack() as stack:
                 client = await stack.enter_async_context(connect(servers)) if connector.use_schema else None
-                found = await _of_source(made, transform, None if client is None else SchemaForm(client).written, count)
-                return [*(f"# {note}" for note in made.sample_notes), *found]
-        assert isinstance(made, Sink)
+                found = await _of_source(
+                    instance, transform, None if client is None else SchemaForm(client).written, count
+                )
+                return [*(f"# {note}" for note in instance.sample_notes), *found]
+        assert isinstance(instance, Sink)
         batch = await _first(connector.topics, servers, count)
         batch = Batch(each for record in batch for each in transform(record))
-        return list(await call(made.describe, batch)) or ["The topics have no records."]
+        return list(await call(instance.describe, batch)) or ["The topics have no records."]
     finally:
-        await call(made.close)
+        await call(instance.close)
 
 
 async def _of_source(source: Source, transform: Transform, form: Form | None, count: int) -> list[str]:
@@ -90,10 +92,10 @@ async def _shown(record: Record | Bad, transform: Transform, form: Form | None) 
         return [f"dead letter: {record}"]
     found = []
     try:
-        for made in transform(record):
+        for transformed in transform(record):
             if form is not None:
-                await form(made)  # people read JSON, so only its errors matter
-            found.append(f"{made.topic} {_text(made.key)} {_text(made.value)}")
+                await form(transformed)  # people read JSON, so only its errors matter
+            found.append(f"{transformed.topic} {_text(transformed.key)} {_text(transformed.value)}")
     except Bad as bad:
         found.append(f"dead letter: {bad}")
     return found

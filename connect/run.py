@@ -10,7 +10,7 @@ from ottla.client import Client, ConfigError, Fenced, connect
 
 from .configuration import Configured
 from .connector import Sink, Source
-from .tasks.dead_letters import dead_letters_of, write_dead_letter_in_transaction, write_dead_letters
+from .tasks.dead_letters import dead_letter_topic, write_dead_letter_in_transaction, write_dead_letters
 from .tasks.encoding import SchemaForm
 from .tasks.group_inputs import group_inputs
 from .tasks.offset_store import ClusterOffsetStore
@@ -108,7 +108,7 @@ def make_task(
     progress = progress or TaskProgress(each.name)
     if isinstance(connector, Source):
         of_group = (f"{offset_store.group}-{kind}" for kind in ("configs", "status", "work"))
-        connector.connect_topics |= {*of_group, *group_topics, offset_store.offsets, dead_letters_of(each.name)}
+        connector.connect_topics |= {*of_group, *group_topics, offset_store.offsets, dead_letter_topic(each.name)}
         form = SchemaForm(client).written if each.use_schema else None
         write_dead_letter = partial(write_dead_letter_in_transaction, each.name)
         return SourceTask(connector, offset_store, write_dead_letter, transform, form=form, progress=progress)

@@ -40,10 +40,12 @@ def resolve(setting: str, text: str) -> str:
         try:
             if kind == "env":
                 return os.environ[rest]
-            place, _, name = rest.rpartition(":")
+            location, _, name = rest.rpartition(":")
             if kind == "dir":
-                return (Path(place) / name).read_text().removesuffix("\n")
-            lines = (line.partition("=") for line in Path(place).read_text().splitlines() if not line.startswith("#"))
+                return (Path(location) / name).read_text().removesuffix("\n")
+            lines = (
+                line.partition("=") for line in Path(location).read_text().splitlines() if not line.startswith("#")
+            )
             return {key.strip(): content.strip() for key, _, content in lines}[name]
         except KeyError:
             raise ConfigError(f"{setting}: there is no {found[0]}.", hint="Set it, and start again.") from None

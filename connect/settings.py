@@ -17,7 +17,7 @@ from .connector import Connector, Sink, Source
 from .secrets import Secret, check_reference, resolve
 
 
-class Setting(NamedTuple):
+class ConnectorSetting(NamedTuple):
     """One setting of a connector. ``default`` is ``inspect.Parameter.empty`` if it must be given."""
 
     name: str
@@ -30,11 +30,11 @@ class Setting(NamedTuple):
         return self.default is inspect.Parameter.empty
 
 
-def settings_of(kind: type[Connector]) -> dict[str, Setting]:
+def settings_of(kind: type[Connector]) -> dict[str, ConnectorSetting]:
     """Return the settings of a connector by name: the annotated fields of its class without an underscore."""
     missing = inspect.Parameter.empty
     hints = {name: hint for name, hint in get_type_hints(kind).items() if not name.startswith("_")}
-    return {name: Setting(name, hint, getattr(kind, name, missing)) for name, hint in hints.items()}
+    return {name: ConnectorSetting(name, hint, getattr(kind, name, missing)) for name, hint in hints.items()}
 
 
 def normal_name(name: str) -> str:
@@ -64,12 +64,12 @@ def configured(kind: type[Connector], given: Mapping[str, Any], *, resolves: boo
     return connector
 
 
-def check_setting(setting: Setting, given: Any) -> None:
+def check_setting(setting: ConnectorSetting, given: Any) -> None:
     """Check the value of one setting. Raises ConfigError."""
     _value(setting, given, resolves=False)
 
 
-def _value(setting: Setting, given: Any, resolves: bool) -> Any:
+def _value(setting: ConnectorSetting, given: Any, resolves: bool) -> Any:
     if setting.type is Secret:
         if not isinstance(given, str):
             raise ConfigError(f"{setting.name} must be text.")
@@ -120,7 +120,7 @@ def _is_list(kind: Any) -> bool:
 # The description of each setting of a connector, taken from its class.
 
 
-class Described(NamedTuple):
+class SettingDescription(NamedTuple):
     """A setting in words. ``default`` is None if the setting must be given."""
 
     name: str
@@ -129,11 +129,11 @@ class Described(NamedTuple):
     meaning: str
 
 
-def describe_settings(kind: type[Connector]) -> list[Described]:
+def describe_settings(kind: type[Connector]) -> list[SettingDescription]:
     """Return the settings of a connector. Their meaning is the text below the field in its class."""
     meanings = {name: text for each in reversed(kind.__mro__) for name, text in _texts(each).items()}
     return [
-        Described(
+        SettingDescription(
             name=name,
             type=_type_name(setting.type),
             default=None if setting.is_required else _shown(setting.default),

@@ -87,21 +87,26 @@ class MemorySourceOutputs:
 
         return roll_back
 
-    async def room(self) -> None: ...
+    async def drain(self) -> None: ...
 
 
-async def read_source(source: Source, ledger: MemoryOffsetStore | None = None) -> list[Seen]:
-    """Run a source until it has nothing more, and return what it has written. Raises what it raises."""
-    ledger = ledger or MemoryOffsetStore()
-    await _until_idle(_source_task(source, ledger))
-    return ledger.seen
+async def read_source(
+    source: Source, ledger: MemoryOffsetStore | None = None, *, offset_store: MemoryOffsetStore | None = None
+) -> list[Seen]:
+    """Run a source until it is idle, and return the records that it has written. Raises what the source raises.
+
+    The source resumes from the positions in ``offset_store``. ``ledger`` is an earlier name of that argument.
+    """
+    offset_store = offset_store or ledger or MemoryOffsetStore()
+    await _until_idle(_source_task(source, offset_store))
+    return offset_store.seen
 
 
 def _source_task(source: Source, offset_store: MemoryOffsetStore, transform: Transform = UNCHANGED) -> SourceTask:
-    def write_dead_letters(outputs: SourceOutputs, bad: Bad) -> None:
+    def write_dead_letter(outputs: SourceOutputs, bad: Bad) -> None:
         outputs.send(Record("dead", str(bad)))
 
-    return SourceTask(source, offset_store, write_dead_letters, transform, again_s=STEP_S, quiet_commit_s=0)
+    return SourceTask(source, offset_store, write_dead_letter, transform, poll_interval_s=STEP_S, quiet_commit_s=0)
 
 
 async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool:
@@ -136,12 +141,12 @@ async def check_source(
     Returns the records; dead letters have the topic ``dead``. Raises AssertionError, which names the first difference.
     """
     expected = await read_source(make())
-    for moment in range(1, INTERRUPTIONS_MAX, every):
+    for turn in range(1, INTERRUPTIONS_MAX, every):
         offset_store = MemoryOffsetStore()
-        interrupted = await _until_idle(_source_task(make(), offset_store), moment)
-        found = await read_source(make(), offset_store)
+        interrupted = await _until_idle(_source_task(make(), offset_store), turn)
+        found = await read_source(make(), offset_store=offset_store)
         is_same = sorted(found, key=repr) == sorted(expected, key=repr)
-        assert is_same, f"killed at moment {moment}: {_difference(found, expected)}"
+        assert is_same, f"killed at moment {turn}: {_difference(found, expected)}"
         if not interrupted:
             break
     for tolerance in ("all", "none"):
@@ -167,7 +172,7 @@ async def _check_refusal(make: Callable[[], Source], expected: list[Seen], toler
     source.errors_tolerance = before
     with suppress(ConfigError):  # any other cause comes again below
         await _until_idle(task)
-    found = await read_source(make(), offset_store)
+    found = await read_source(make(), offset_store=offset_store)
     if tolerance == "all" and refused:
         expected = [*expected, ("dead", None, b"refused")]
         found += refused
@@ -177,10 +182,10 @@ async def _check_refusal(make: Callable[[], Source], expected: list[Seen], toler
 
 async def _check_recreated_origin(make: Callable[[], Source], recreate: Callable[[], Awaitable[object]]) -> None:
     offset_store = MemoryOffsetStore()
-    before = len(await read_source(make(), offset_store))
+    before = len(await read_source(make(), offset_store=offset_store))
     await recreate()
     try:
-        found = (await read_source(make(), offset_store))[before:]
+        found = (await read_source(make(), offset_store=offset_store))[before:]
     except AssertionError:
         raise
     except Exception:  # it stops and says why
@@ -202,7 +207,7 @@ class _Cluster:
     topic_id: str = OLD_ID
     committed: dict[TopicPartitionKey, int] = field(default_factory=dict)
     suspects: list[Record] = field(default_factory=list)
-    letters: dict[tuple[TopicPartitionKey, int | None], str] = field(
+    dead_letters: dict[tuple[TopicPartitionKey, int | None], str] = field(
         default_factory=dict
     )  # the reasons, by place and offset
 
@@ -224,15 +229,15 @@ class _MemoryInputs:
     async def begin(self, sink: Sink) -> None:
         """Skip what is committed, or what the destination has."""
         cluster = self._cluster
-        places = {_place(record): 0 for record in self._records}
-        sink.topic_ids = {topic: cluster.topic_id for topic, _ in places}
-        stored = await call(sink.offsets, list(places))
-        passed = [each for each in cluster.suspects if (each.offset or 0) < stored.get(_place(each), 0)]
+        partitions = {_topic_partition(record): 0 for record in self._records}
+        sink.topic_ids = {topic: cluster.topic_id for topic, _ in partitions}
+        stored = await call(sink.offsets, list(partitions))
+        passed = [each for each in cluster.suspects if (each.offset or 0) < stored.get(_topic_partition(each), 0)]
         await self.write_dead_letters([Bad(each, "passed") for each in passed])
         if not self.is_cut:
             cluster.suspects = []
-        begins = {**places, **cluster.committed, **stored}
-        self._records = [record for record in self._records if (record.offset or 0) >= begins[_place(record)]]
+        begins = {**partitions, **cluster.committed, **stored}
+        self._records = [record for record in self._records if (record.offset or 0) >= begins[_topic_partition(record)]]
 
     def is_behind(self) -> bool:
         return bool(self._records)
@@ -250,7 +255,9 @@ class _MemoryInputs:
 
     async def write_dead_letters(self, bad: list[Bad]) -> None:
         if not self.is_cut:
-            self._cluster.letters |= {(_place(each.record), each.record.offset): str(each) for each in bad}
+            self._cluster.dead_letters |= {
+                (_topic_partition(each.record), each.record.offset): str(each) for each in bad
+            }
 
     async def read(self) -> Batch:
         while not self._records:  # noqa: ASYNC110
@@ -264,7 +271,7 @@ class _MemoryInputs:
             self._cluster.committed |= ends
 
 
-def _place(record: Record) -> tuple[str, int]:
+def _topic_partition(record: Record) -> tuple[str, int]:
     return record.topic, record.partition or 0
 
 
@@ -291,22 +298,28 @@ async def check_sink(
       stops this kind of sink. A sink with ``checks_topic_ids`` is checked for that without them, too.
     """
     numbered = _numbered(records)
-    letters = {(_place(each), each.offset) for each in dead_letters}
+    expected_dead_letters = {(_topic_partition(each), each.offset) for each in dead_letters}
 
     async def finish(cluster: _Cluster, when: str) -> Any:
         await _write(make(), _MemoryInputs(numbered, cluster, batch), None)
         found = await read()
-        refused = {place: reason for place, reason in cluster.letters.items() if place not in letters}
+        refused = {
+            coordinates: reason
+            for coordinates, reason in cluster.dead_letters.items()
+            if coordinates not in expected_dead_letters
+        }
         assert not refused, f"{when}: the sink refused records: {refused}"
-        assert letters <= cluster.letters.keys(), f"{when}: no dead letters for {letters - cluster.letters.keys()}"
+        assert expected_dead_letters <= cluster.dead_letters.keys(), (
+            f"{when}: no dead letters for {expected_dead_letters - cluster.dead_letters.keys()}"
+        )
         return found
 
     expected = await finish(_Cluster(), "without a failure")
-    for moment in range(1, INTERRUPTIONS_MAX, every):
+    for turn in range(1, INTERRUPTIONS_MAX, every):
         cluster = _Cluster()
-        is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch), moment)
-        found = await finish(cluster, f"killed at moment {moment}")
-        assert found == expected, f"killed at moment {moment}: {found!r:.500} instead of {expected!r:.500}"
+        is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch), turn)
+        found = await finish(cluster, f"killed at moment {turn}")
+        assert found == expected, f"killed at moment {turn}: {found!r:.500} instead of {expected!r:.500}"
         if is_done:
             break
     for writes in range(1, INTERRUPTIONS_MAX, every):
@@ -348,11 +361,13 @@ async def _check_recreated_topics(
     if not new and not sink.checks_topic_ids:
         return
     await _write(sink, _MemoryInputs(old, _Cluster(), batch), None)
-    sink, places = make(), list({_place(record) for record in old})
-    sink.topic_ids = {topic: NEW_ID for topic, _ in places}
+    sink, partitions = make(), list({_topic_partition(record) for record in old})
+    sink.topic_ids = {topic: NEW_ID for topic, _ in partitions}
     try:
         await call(sink.open)
-        stale = {place: offset for place, offset in (await call(sink.offsets, places)).items() if offset}
+        stale = {
+            coordinates: offset for coordinates, offset in (await call(sink.offsets, partitions)).items() if offset
+        }
     finally:
         await call(sink.close)
     await _write(make(), _MemoryInputs(_numbered([replace(each) for each in new]), _Cluster(NEW_ID), batch), None)
@@ -373,8 +388,8 @@ def _numbered(records: Sequence[Record]) -> list[Record]:
     ends: dict[tuple[str, int], int] = {}
     for record in records:
         record.partition = record.partition or 0
-        record.offset = ends.get(_place(record), 0)
-        ends[_place(record)] = record.offset + 1
+        record.offset = ends.get(_topic_partition(record), 0)
+        ends[_topic_partition(record)] = record.offset + 1
         record.key, record.value = encoded(record.key), encoded(record.value)
     return list(records)
 

@@ -52,7 +52,7 @@ def report_retained(name: str, properties: Properties, servers: str | None = Non
             source.stored_positions = with_client(
                 servers, partial(stored_positions, name=name, topic=offsets, waits=False)
             )
-        size = run_async(_ask(source))
+        size = run_async(_retained_bytes(source))
     except Exception as error:  # such as a secret that only the workers have, or one of the driver
         talk(f"What {name} holds back cannot be seen from here: {type(error).__name__}.")
         return
@@ -60,7 +60,7 @@ def report_retained(name: str, properties: Properties, servers: str | None = Non
         talk(f"The other system keeps {show_bytes(size)} until {name} has read them, or is removed.")
 
 
-async def _ask(source: Any) -> int | None:
+async def _retained_bytes(source: Any) -> int | None:
     async with asyncio.timeout(TIMEOUT_S):
         found: int | None = await call(source.held_back)
         return found
@@ -93,13 +93,13 @@ def _row(each: ConnectorOverview) -> dict[str, Any]:
 def show(name: str, servers: str, group: str, output: Output, watch: bool) -> None:
     """Print a connector with a row for each task. With ``watch``, repeat this every second. Raises NotFound."""
 
-    async def look(client: Client) -> tuple[Overview, int | None]:
+    async def fetch_overview(client: Client) -> tuple[Overview, int | None]:
         found = await overview(client, group_of(group))
         known = found.connectors.get(name)
         return found, await _lag(client, name) if known is not None and is_sink(known.properties) else None
 
     while True:
-        found, lag = with_client(servers, look)
+        found, lag = with_client(servers, fetch_overview)
         if name not in found.connectors:
             raise no_connector(name)
         if watch and sys.stdout.isatty():
@@ -160,11 +160,11 @@ def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool)
     """Show the difference between a file and the workers' connectors, and make it so. Others stay as they are."""
     group, wanted = group_of(group_text), read(Path(file))
 
-    async def look(client: Client) -> Overview:
+    async def fetch_overview(client: Client) -> Overview:
         await create_topics(client, group, validate_only=dry_run)
         return await overview(client, group)
 
-    found = with_client(servers, look)
+    found = with_client(servers, fetch_overview)
     before = {name: each.properties for name, each in found.connectors.items()}
     changed = {name: properties for name, properties in wanted.items() if before.get(name) != properties}
     for name, properties in changed.items():

@@ -13,7 +13,7 @@ from ottla.connect.dead_letters import (
     retry,
     waiting_dead_letters,
 )
-from ottla.connect.tasks.dead_letters import dead_letters_of
+from ottla.connect.tasks.dead_letters import dead_letter_topic
 
 from ..incomplete import incomplete
 from ..options import confirm
@@ -41,7 +41,7 @@ def _report_expired(name: str, servers: str) -> None:
     if count := with_client(servers, lambda client: expired_dead_letters(client, name)):
         talk(
             f"Up to {counted(count, 'dead letter')} expired without a retry. To keep them longer, run: "
-            f"ottla topic set {dead_letters_of(name)} retention.ms=-1"
+            f"ottla topic set {dead_letter_topic(name)} retention.ms=-1"
         )
 
 

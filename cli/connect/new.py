@@ -106,7 +106,7 @@ def write_connector(name: str, *, is_sink: bool) -> None:
     """Write NAME.py, test_NAME.py and NAME.toml into this directory. Raises OttlaError if one of them exists."""
     if not name.isidentifier() or keyword.iskeyword(name) or name != name.lower():
         raise ConfigError(f"{name!r:.100} is no name for a module.", hint="Use small letters, digits and _.")
-    words = {
+    substitutions = {
         "name": name,
         "kind": name.title().replace("_", ""),
         "file": "out.txt" if is_sink else "in.txt",
@@ -121,5 +121,5 @@ def write_connector(name: str, *, is_sink: bool) -> None:
         if Path(file).exists():
             raise OttlaError(f"{file} exists already.", code="OTTLA-DATA-UNUSABLE", hint="Choose another name.")
     for file, text in texts.items():
-        Path(file).write_text(text.format(**words))
+        Path(file).write_text(text.format(**substitutions))
     talk(f"Wrote {', '.join(texts)}. Test it: pytest test_{name}.py. Look: ottla connect try {name}.toml")

@@ -10,7 +10,7 @@ from ottla.connect.configuration import find_connector, installed_connectors, re
 from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
 from ottla.connect.secrets import log_to_stderr
-from ottla.connect.settings import Described, describe_settings
+from ottla.connect.settings import SettingDescription, describe_settings
 from ottla.connect.tasks.offset_store import forget_positions, read_positions
 from ottla.connect.workers.configs import ConfigRecords, Configs, restarted
 from ottla.connect.workers.groups import group_of
@@ -59,7 +59,7 @@ def show_settings(use: str | None, output: Output) -> None:
     show_rows(rows, ("connector", "setting", "type", "default", "meaning"), output)
 
 
-def _setting_row(found: Described) -> Row:
+def _setting_row(found: SettingDescription) -> Row:
     default = "(required)" if found.default is None else found.default
     return {"setting": found.name, "type": found.type, "default": default, "meaning": found.meaning.replace("``", "")}
 
@@ -74,14 +74,14 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Let a source begin anew. Raises NotFound."""
     found = counted(len(_found(name, servers, group)), "position")
     confirm(f"Forget {found} of {name}, so that it writes everything again?", yes)
-    place = group_of(group)
-    with_client(servers, lambda client: forget_positions(client, name, place.name, place.offsets))
+    worker_group = group_of(group)
+    with_client(servers, lambda client: forget_positions(client, name, worker_group.name, worker_group.offsets))
 
     def restart(configs: Configs) -> ConfigRecords:
         return restarted(name, include_tasks=True, only_failed=False) if name in configs.connectors else {}
 
     with advised(servers):
-        in_worker = run_async(change(servers, place, restart)) >= 0
+        in_worker = run_async(change(servers, worker_group, restart)) >= 0
     later = "" if in_worker else " at its next start. If it runs now, restart it"
     talk(f"Forgot {found}. {name} begins anew{later}.")
 

@@ -52,7 +52,7 @@ def _row(found: Application) -> dict[str, Any]:
 def top(servers: str, name: str, watch: bool, output: Output) -> None:
     """Print a row for each task of an application. With ``watch``, repeat this every second. Raises NotFound."""
 
-    async def look(client: "Client") -> Application:
+    async def describe(client: "Client") -> Application:
         try:
             return await application(client, name)
         except OttlaError as error:
@@ -61,7 +61,7 @@ def top(servers: str, name: str, watch: bool, output: Output) -> None:
             raise
 
     while True:
-        found = with_client(servers, look)
+        found = with_client(servers, describe)
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         _show(found, output)
@@ -96,13 +96,13 @@ def dead(program: str, servers: str, step: str | None, *, again: bool, output: O
     """Show the dead letters that were not retried, or send them through their steps again. Returns the exit code."""
     app = load_app(program)
 
-    async def look(client: "Client") -> list[StepDeadLetter]:
+    async def describe(client: "Client") -> list[StepDeadLetter]:
         return [
             dead_letter for dead_letter in await waiting_dead_letters(client, app) if step in (None, dead_letter.step)
         ]
 
     if not again:
-        show_rows([_dead_letter_row(dead_letter) for dead_letter in with_client(servers, look)], COLUMNS, output)
+        show_rows([_dead_letter_row(dead_letter) for dead_letter in with_client(servers, describe)], COLUMNS, output)
         return EXIT_DONE
     if step is not None and f"\n{step}\n" not in str(app.graph).replace("  ", ""):
         raise NotFound(f"{app.name} has no step {step}", hint=f"See all steps: ottla streams show {program}")
@@ -113,16 +113,21 @@ def dead(program: str, servers: str, step: str | None, *, again: bool, output: O
 
 def _dead_letter_row(dead_letter: StepDeadLetter) -> dict[str, object]:
     topic, partition, offset = dead_letter.record[:3]
-    place = f"{topic}:{partition}:{offset}"
-    return {"step": dead_letter.step, "record": place, "error": dead_letter.error, "attempts": dead_letter.attempts}
+    coordinates = f"{topic}:{partition}:{offset}"
+    return {
+        "step": dead_letter.step,
+        "record": coordinates,
+        "error": dead_letter.error,
+        "attempts": dead_letter.attempts,
+    }
 
 
 def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> None:
     """Let an application begin anew. Raises UsageProblem."""
-    app, place = load_app(program), parse_place(to, "--to")
-    if isinstance(place, int):
+    app, position = load_app(program), parse_place(to, "--to")
+    if isinstance(position, int):
         raise UsageProblem("an offset is not the same in all partitions", hint="Use --to start, end or @TIME.")
-    target = place if isinstance(place, str) else to
+    target = position if isinstance(position, str) else to
     own = with_client(servers, lambda client: reset_application(client, app, target, validate_only=True))
     names = ", ".join(own) or "no topics"
     if dry_run:

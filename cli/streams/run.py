@@ -51,8 +51,8 @@ def load_app(program: str) -> App:
         error.args = (f"{file}{_line_in(error, spec.origin)}: {error.args[0]}", *error.args[1:])
         raise
     except Exception as error:
-        place = _line_in(error, spec.origin)
-        raise ProgramFailed(f"{file}{place} raised {type(error).__name__}: {error}") from error
+        location = _line_in(error, spec.origin)
+        raise ProgramFailed(f"{file}{location} raised {type(error).__name__}: {error}") from error
     finally:
         is_loading.reset(loading)
     found = {each: value for each, value in vars(module).items() if isinstance(value, App)}

@@ -44,7 +44,7 @@ PLACEHOLDERS: dict[str, Any] = {
 """The placeholders for unchanged TOAST values of the types that do not use ``PLACEHOLDER``, or a list of it."""
 ALL_PLACEHOLDERS = [PLACEHOLDER, [PLACEHOLDER], [PLACEHOLDERS["bytea"]], *PLACEHOLDERS.values()]
 
-NUMBER_WORDS = {"NAN": "NaN", "POSITIVE_INFINITY": "Infinity", "NEGATIVE_INFINITY": "-Infinity"}
+NON_FINITE_NUMBERS = {"NAN": "NaN", "POSITIVE_INFINITY": "Infinity", "NEGATIVE_INFINITY": "-Infinity"}
 INFINITE_DAYS = {"infinity": 2146033979, "-infinity": -2147472691}
 INFINITE_MILLISECONDS = {"infinity": 9223372036825200000, "-infinity": -9223372036832400000}
 INFINITE_MICROSECONDS = {"infinity": 2**63 - 1, "-infinity": -(2**63)}
@@ -394,8 +394,8 @@ def _decimal(value: Any, encoding: ColumnEncoding) -> str:
         value, scale = value["value"], _checked(value["scale"], int)
     elif type(_checked(value, int, Number, str)) is not str:
         return _float(value, encoding)
-    elif value in NUMBER_WORDS or (value in NUMBER_WORDS.values() and (scale is None or value == "NaN")):
-        return NUMBER_WORDS.get(value) or str(value)
+    elif value in NON_FINITE_NUMBERS or (value in NON_FINITE_NUMBERS.values() and (scale is None or value == "NaN")):
+        return NON_FINITE_NUMBERS.get(value) or str(value)
     elif encoding.decimals != "precise" and JSON_NUMBER.fullmatch(value):
         if encoding.decimals is not None or not BASE64.fullmatch(value):
             return str(value)

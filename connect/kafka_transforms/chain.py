@@ -16,7 +16,7 @@ from .transforms import KeyOrValue, TransformOptions
 
 ChainLink = Callable[[Any], Any]
 
-OF_PARTS: dict[str, Callable[[KeyOrValue, TransformOptions], ChainLink]] = {
+FIELD_TRANSFORMS: dict[str, Callable[[KeyOrValue, TransformOptions], ChainLink]] = {
     "Cast": transforms.cast,
     "ExtractField": transforms.extract_field,
     "Flatten": transforms.flatten,
@@ -28,7 +28,7 @@ OF_PARTS: dict[str, Callable[[KeyOrValue, TransformOptions], ChainLink]] = {
     "TimestampConverter": transforms.timestamp_converter,
 }
 """Their names end with ``$Key`` or ``$Value``."""
-OF_RECORDS: dict[str, Callable[[TransformOptions], ChainLink]] = {
+RECORD_TRANSFORMS: dict[str, Callable[[TransformOptions], ChainLink]] = {
     "DropHeaders": transforms.drop_headers,
     "Filter": transforms.filter_out,
     "InsertHeader": transforms.insert_header,
@@ -66,16 +66,16 @@ def _transform(name: str, settings: Mapping[str, str]) -> ChainLink:
     options = _options(f"transforms.{name}", settings)
     kind = options.text("type").rpartition(".")[2]
     base, _, part = kind.partition("$")
-    if kind in OF_RECORDS:
-        made = OF_RECORDS[kind](options)
-    elif base in OF_PARTS and part in ("Key", "Value"):
-        made = OF_PARTS[base](KeyOrValue(part.lower()), options)
+    if kind in RECORD_TRANSFORMS:
+        record_transform = RECORD_TRANSFORMS[kind](options)
+    elif base in FIELD_TRANSFORMS and part in ("Key", "Value"):
+        record_transform = FIELD_TRANSFORMS[base](KeyOrValue(part.lower()), options)
     else:
-        known = [*OF_RECORDS, *(f"{each}$Value" for each in OF_PARTS)]
+        known = [*RECORD_TRANSFORMS, *(f"{each}$Value" for each in FIELD_TRANSFORMS)]
         raise ConfigError(f"there is no transform {kind}.", hint=f"There are {', '.join(sorted(known))}.")
     predicate, negates = options.text("predicate", ""), options.flag("negate")
     options.check_all_used()
-    return _only(made, _predicate(predicate, settings), negates) if predicate else made
+    return _only(record_transform, _predicate(predicate, settings), negates) if predicate else record_transform
 
 
 def _predicate(name: str, settings: Mapping[str, str]) -> ChainLink:
@@ -83,9 +83,9 @@ def _predicate(name: str, settings: Mapping[str, str]) -> ChainLink:
     kind = options.text("type").rpartition(".")[2]
     if kind not in PREDICATES:
         raise ConfigError(f"there is no predicate {kind}.", hint=f"There are {', '.join(PREDICATES)}.")
-    made = PREDICATES[kind](options)
+    record_transform = PREDICATES[kind](options)
     options.check_all_used()
-    return made
+    return record_transform
 
 
 def _only(transform: ChainLink, predicate: ChainLink, negates: bool) -> ChainLink:

@@ -24,11 +24,11 @@ class TransformOptions:
     def __init__(self, name: str, given: Mapping[str, str]) -> None:
         self.name = name
         self._given = given
-        self._asked: set[str] = set()
+        self._used: set[str] = set()
 
     def text(self, name: str, default: str | None = None) -> str:
         """Return a setting. Raises ConfigError if it is missing and has no default."""
-        self._asked.add(name)
+        self._used.add(name)
         found = self._given.get(name, default)
         if found is None:
             raise ConfigError(f"{self.name} needs the setting {name}.")
@@ -47,9 +47,9 @@ class TransformOptions:
 
     def check_all_used(self) -> None:
         """Raise ConfigError for an unknown setting."""
-        for unknown in self._given.keys() - self._asked:
-            near = difflib.get_close_matches(unknown, self._asked, 1)
-            hint = f"Did you mean {near[0]}?" if near else f"It has {', '.join(sorted(self._asked))}."
+        for unknown in self._given.keys() - self._used:
+            near = difflib.get_close_matches(unknown, self._used, 1)
+            hint = f"Did you mean {near[0]}?" if near else f"It has {', '.join(sorted(self._used))}."
             raise ConfigError(f"{self.name} has no setting {unknown}.", hint=hint)
 
 

@@ -24,7 +24,7 @@ SINGLES_MAX = 100
 """If so many single records in a row cannot be written, the destination is at fault, not they."""
 FAILING_S = 30.0
 """The destination is also at fault if nothing could be written for so long. Each attempt may take its time to fail."""
-AWAY = ("ConnectionError", "TimeoutError")
+UNREACHABLE = ("ConnectionError", "TimeoutError")
 """How the names of errors end that say nothing about a record. Not all libraries derive them from OSError."""
 
 DROPPED = (errno.ECONNRESET, errno.ECONNABORTED, errno.EPIPE)
@@ -45,9 +45,9 @@ class WriteResult(NamedTuple):
     error: Exception | None
 
 
-def is_away(error: Exception) -> bool:
+def is_unreachable(error: Exception) -> bool:
     """Whether an error says that the destination does not answer."""
-    return isinstance(error, OSError) or any(kind.__name__.endswith(AWAY) for kind in type(error).__mro__)
+    return isinstance(error, OSError) or any(kind.__name__.endswith(UNREACHABLE) for kind in type(error).__mro__)
 
 
 def is_dropped(error: Exception) -> bool:
@@ -111,16 +111,16 @@ class _Bisection:
                 is_single = len(part) == 1 and not self._suspects
                 result = await (_write_one(self._write, part) if is_single else self._write(part))
             except Exception as raised:
-                goes_on = self._failed(part, raised)
+                should_continue = self._failed(part, raised)
             else:
-                goes_on = await self._succeeded(part, is_written=result is not False)
-            if not goes_on:
+                should_continue = await self._succeeded(part, is_written=result is not False)
+            if not should_continue:
                 break
             if self._done > done:
                 until_s = now_s() + FAILING_S
         if self._done == len(self._batch):
             return WriteResult(self._done, self._bad, None)
-        if self._suspects and self._error is not None and not is_away(self._error):
+        if self._suspects and self._error is not None and not is_unreachable(self._error):
             self._error.add_note(f"The sink is held at {name_of(self._suspects[0].record)}.")
         return WriteResult(self._done, self._bad, self._error)
 
@@ -150,7 +150,7 @@ class _Bisection:
             middle = len(part) // 2
             self._parts += [part[middle:], part[:middle]]
             return True
-        if is_away(error) and (not is_dropped(error) or len(self._suspects) == DROPPED_MAX):
+        if is_unreachable(error) and (not is_dropped(error) or len(self._suspects) == DROPPED_MAX):
             return False
         suspect = Bad(part[0], f"{type(error).__name__}: {error}")
         for found in (self._pending, self._suspects, self._unproven):
@@ -190,7 +190,9 @@ class _Bisection:
             try:
                 await self._write(Batch([suspect.record]))
             except Exception as error:
-                if isinstance(error, DestinationError | ConfigError) or (is_away(error) and not is_dropped(error)):
+                if isinstance(error, DestinationError | ConfigError) or (
+                    is_unreachable(error) and not is_dropped(error)
+                ):
                     self._error = error
                     return False
             else:
@@ -202,8 +204,10 @@ def index_of(record: Record, part: Batch) -> int | None:
     """Return the index of a record in a batch. A sink that reads columns makes its own object for it."""
     found = next((index for index, each in enumerate(part) if each is record), None)
     if found is None and record.offset is not None:
-        place = record.topic, record.partition, record.offset
-        return next((n for n, each in enumerate(part) if (each.topic, each.partition, each.offset) == place), None)
+        coordinates = record.topic, record.partition, record.offset
+        return next(
+            (n for n, each in enumerate(part) if (each.topic, each.partition, each.offset) == coordinates), None
+        )
     return found
 
 

@@ -13,7 +13,7 @@ from .encoding import size_of
 
 AT_ONCE, BYTES_AT_ONCE = 500, 4 << 20
 """A plain generator runs ahead of the event loop by at most so many items, or bytes."""
-HAND_OVER_S = 0.1
+HANDOFF_S = 0.1
 """The event loop gets the items of a plain generator that blocks after this time."""
 
 
@@ -67,7 +67,7 @@ async def iterate(
         try:
             while ready or not working.done():
                 if not ready:
-                    await asyncio.wait([working], timeout=HAND_OVER_S)
+                    await asyncio.wait([working], timeout=HANDOFF_S)
                 while ready:
                     yield ready.popleft()
         except BaseException:

@@ -9,8 +9,8 @@ from ottla.client.records import why_no_timestamp
 
 from ..model import Bad, Headers, Record
 from ..secrets import hide
-from .encoding import encoded, why_no_headers
-from .offset_store import SourceOutputs, admit_large_letters, dead_letters_of as dead_letters_of
+from .encoding import encoded, headers_error
+from .offset_store import SourceOutputs, dead_letter_topic as dead_letter_topic, raise_dead_letter_limit
 from .progress import origin_of
 
 PREFIX = "__connect.errors."
@@ -33,7 +33,7 @@ TEXT_MAX = 2_000
 """Longer reasons are cut."""
 
 
-def letter(name: str, bad: Bad, partitions: int | None = None) -> Record:
+def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Record:
     """Return the dead letter of a record whose topic has so many partitions. The first headers are Kafka Connect's."""
     record, value = bad.record, _bytes(bad.record.value)
     about: dict[str, Any] = {
@@ -57,12 +57,12 @@ def letter(name: str, bad: Bad, partitions: int | None = None) -> Record:
         extra += ((PENDING, bad.pending.encode()), (TYPES, f"{_type(record.key)},{_type(record.value)}".encode()))
     if bad.identity is None or bad.identity:
         extra += ((IDENTITY, encoded(bad.identity) or b"null"),)
-    if why_no_headers(record.headers):
+    if headers_error(record.headers):
         extra += ((f"{PREFIX}headers", ascii(record.headers).encode()),)
     else:
         extra = (*header_list(record.headers), *extra)
     partition = 0 if record.offset is None else None  # the letters of a sink are ordered by their records' offsets
-    return Record(dead_letters_of(name), value, _bytes(record.key), extra, partition=partition)
+    return Record(dead_letter_topic(name), value, _bytes(record.key), extra, partition=partition)
 
 
 def _type(given: Any) -> str:
@@ -72,7 +72,7 @@ def _type(given: Any) -> str:
 
 
 def _too_large(name: str, bad: Bad) -> ConfigError:
-    size, topic = len(_bytes(bad.record.value) or b""), dead_letters_of(name)
+    size, topic = len(_bytes(bad.record.value) or b""), dead_letter_topic(name)
     return ConfigError(
         hide(f"{origin_of(bad)} cannot be written ({bad}), and its {size} bytes are too many for {topic}."),
         hint=f"Raise max.message.bytes of {bad.record.topic} or {topic}, or drop the record with a transform.",
@@ -93,7 +93,7 @@ def _bytes(given: Any) -> bytes | None:
 def write_dead_letter_in_transaction(name: str, outputs: SourceOutputs, bad: Bad) -> None:
     """Write a dead letter together with the records around it. Raises ConfigError if it is too large."""
     try:
-        outputs.send(letter(name, bad))
+        outputs.send(dead_letter_record(name, bad))
     except Bad as error:
         raise _too_large(name, bad) from error
 
@@ -105,20 +105,20 @@ async def write_dead_letters(client: Client, name: str, bad: list[Bad]) -> None:
     except NotAuthorized as error:  # each restart would write the good records of the batch again
         raise ConfigError(
             hide(f"{origin_of(bad[0])} cannot be written ({bad[0]}), nor can a dead letter: {error}"),
-            hint=f"Allow it to produce to {dead_letters_of(name)}. Then start it again.",
+            hint=f"Allow it to produce to {dead_letter_topic(name)}. Then start it again.",
         ) from error
 
 
 async def _write_dead_letters(client: Client, name: str, bad: list[Bad]) -> None:
     async with client.producer() as producer:
         for each in bad:
-            made = letter(name, each, await _partition_count(client, each.record))
+            dead_letter = dead_letter_record(name, each, await _partition_count(client, each.record))
             try:
-                await _send(producer, made)
+                await _send(producer, dead_letter)
             except RecordTooLarge:
-                await admit_large_letters(client, dead_letters_of(name))
+                await raise_dead_letter_limit(client, dead_letter_topic(name))
                 try:
-                    await _send(producer, made)
+                    await _send(producer, dead_letter)
                 except RecordTooLarge as error:
                     raise _too_large(name, each) from error
 
@@ -130,7 +130,12 @@ async def _partition_count(client: Client, record: Record) -> int | None:
     return None
 
 
-async def _send(producer: Producer[bytes, bytes], made: Record) -> None:
+async def _send(producer: Producer[bytes, bytes], dead_letter: Record) -> None:
     await producer.send(
-        made.topic, made.value, made.key, made.headers, partition=made.partition, timestamp_ms=made.timestamp_ms
+        dead_letter.topic,
+        dead_letter.value,
+        dead_letter.key,
+        dead_letter.headers,
+        partition=dead_letter.partition,
+        timestamp_ms=dead_letter.timestamp_ms,
     )

@@ -53,7 +53,7 @@ def field_values(names: Sequence[str], key: bytes | None, value: bytes | None) -
     return tuple(str(int(each) if isinstance(each, float) and each.is_integer() else each) for each in found)
 
 
-def why_no_headers(headers: Headers) -> str | None:
+def headers_error(headers: Headers) -> str | None:
     """Return why the producer refuses these headers, or None."""
     try:
         for name, value in header_list(headers):
@@ -115,7 +115,7 @@ def position_of(value: bytes) -> Any:
 # --- schemas ----------------------------------------------------------------------------------------------------------
 # Writes the values of a source by the newest schemas of their topics.
 
-AGAIN_S = 1.0
+REFRESH_S = 1.0
 """If a record does not fit, a newer schema is looked for, at most so often for each topic."""
 
 Form = Callable[[Record], Awaitable[Record]]
@@ -134,9 +134,9 @@ class _Known(NamedTuple):
 class SchemaForm:
     """Remembers the newest schema of each topic. Its method ``written`` is a Form."""
 
-    def __init__(self, client: Client, again_s: float = AGAIN_S) -> None:
+    def __init__(self, client: Client, refresh_s: float = REFRESH_S) -> None:
         self._cluster = client.cluster
-        self._again_s = again_s
+        self._refresh_s = refresh_s
         self._known: dict[str, _Known] = {}
 
     async def written(self, record: Record) -> Record:
@@ -150,14 +150,14 @@ class SchemaForm:
             except Bad:
                 if asyncio.get_running_loop().time() < known.until_s:
                     raise
-        return _written(await self._ask(record.topic), record)
+        return _written(await self._fetch_writer(record.topic), record)
 
-    async def _ask(self, topic: str) -> JsonWriter:
+    async def _fetch_writer(self, topic: str) -> JsonWriter:
         try:
             writer = await newest_writer(self._cluster, topic)
         except OttlaError as error:
             raise NoSchema(error.args[0], code=error.code, retriable=error.retriable, hint=error.hint) from error
-        self._known[topic] = _Known(writer, asyncio.get_running_loop().time() + self._again_s)
+        self._known[topic] = _Known(writer, asyncio.get_running_loop().time() + self._refresh_s)
         return writer
 
 

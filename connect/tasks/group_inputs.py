@@ -29,7 +29,7 @@ log = logging.getLogger("ottla.connect")
 
 SESSION_S = 6.0
 """If a sink dies, another process goes on with its partitions after this time."""
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 """How often missing topics are looked for, and the positions of an idle sink are committed."""
 BLOCKED_S = 5.0
 """A sink reports an open transaction that has hidden records for this time."""
@@ -90,7 +90,9 @@ class SinkGroupInputs:
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         owned = self._consumer.assignment
-        await self._consumer.commit({place: end for place, end in ends.items() if place in owned})
+        await self._consumer.commit(
+            {topic_partition: end for topic_partition, end in ends.items() if topic_partition in owned}
+        )
 
 
 def _row_headers(headers: Headers, raw_key: bytes | None, key: JsonRow, value: JsonRow) -> Headers:
@@ -136,12 +138,12 @@ class CheckedInputs(SinkGroupInputs):
         bytes_max = max(READ_BYTES, sink.batch_bytes)
         return self._consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
 
-    async def _begin(self, places: Collection[TopicPartitionKey]) -> None:
-        self._begun.difference_update(places)
-        self._left = [columns for columns in self._left if (columns.topic, columns.partition) not in places]
+    async def _begin(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
+        self._begun.difference_update(topic_partitions)
+        self._left = [columns for columns in self._left if (columns.topic, columns.partition) not in topic_partitions]
         with self._progress.calling("the positions of the sink"):
-            await self._positions.begin(self._consumer, places)
-        self._begun.update(places)
+            await self._positions.begin(self._consumer, topic_partitions)
+        self._begun.update(topic_partitions)
 
     async def read(self) -> Batch:
         self._is_reading = True
@@ -162,7 +164,7 @@ class CheckedInputs(SinkGroupInputs):
                 raise TopicsChanged from error
             if isinstance(error, TopicNotFound) or error.code == "OTTLA-OFFSET-OUT-OF-RANGE":
                 log.warning("%s checks its positions again: %s", self._progress.name, error.args[0])
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(CHECK_INTERVAL_S)
                 raise TopicsChanged from error
             raise
         firsts = {(columns.topic, columns.partition): columns.offsets[0] for columns in reversed(batch.columns)}
@@ -190,7 +192,11 @@ class CheckedInputs(SinkGroupInputs):
     def _report_transactions(self) -> None:
         now_s = self._progress.now_s()
         self._blocked_s = {each: self._blocked_s.get(each, now_s) for each in stable_offsets(self._consumer).items()}
-        blocked = {place: since_s for (place, _), since_s in self._blocked_s.items() if now_s - since_s >= BLOCKED_S}
+        blocked = {
+            topic_partition: since_s
+            for (topic_partition, _), since_s in self._blocked_s.items()
+            if now_s - since_s >= BLOCKED_S
+        }
         names = ", ".join(f"{topic}-{partition}" for topic, partition in sorted(blocked))
         self._progress.wait_for("transactions", f"an open transaction in {names} to end" if blocked else "")
         if blocked:
@@ -199,7 +205,7 @@ class CheckedInputs(SinkGroupInputs):
     async def watch(self, missing: Sequence[str]) -> None:
         """Commit the positions of an idle sink. Close the consumer between two batches if a missing topic appears."""
         while not (self._has_new_topic and self._is_fetching) and not self._consumer.closed:
-            await asyncio.sleep(LOOK_S / 100 if self._has_new_topic else LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S / 100 if self._has_new_topic else CHECK_INTERVAL_S)
             self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
                 if self._is_fetching:
@@ -226,7 +232,7 @@ async def group_inputs(
         progress.wait_for("topics", f"the topic {', '.join(missing)} to be created" if missing else "")
         if present:
             break
-        await asyncio.sleep(LOOK_S / 4)
+        await asyncio.sleep(CHECK_INTERVAL_S / 4)
     ids = TopicIds(client, name, sink, offsets)
     with progress.calling(f"open transactions in {offsets} to end"):
         await ids.load()

@@ -25,7 +25,7 @@ from ottla.client import (
 from ottla.client.records import why_no_timestamp
 
 from ..model import Bad, Headers, Record, Records
-from .encoding import encoded, position_of, position_value, unit_key, why_no_headers
+from .encoding import encoded, headers_error, position_of, position_value, unit_key
 
 log = logging.getLogger("ottla.connect")
 
@@ -36,7 +36,7 @@ RECORDS_AT_ONCE, BYTES_AT_ONCE = 2_000, 4 << 20
 TRANSACTION_S = 30.0
 OVERHEAD_BYTES = 100
 """A stored record has about so many bytes more than its key and value."""
-LETTER_BYTES_MAX = 30 << 20
+DEAD_LETTER_BYTES_MAX = 30 << 20
 """The ``max.message.bytes`` of a topic of dead letters that needs it. A request has at most 32 MiB by default."""
 
 
@@ -53,9 +53,9 @@ class SourceOutputs(Protocol):
         """Store how far a unit was read."""
 
     def savepoint(self) -> Callable[[], None]:
-        """Return a function that takes back the records that are written from now on. ``room`` ends its validity."""
+        """Return a function that takes back the records that are written from now on. ``drain`` ends its validity."""
 
-    async def room(self) -> None:
+    async def drain(self) -> None:
         """Wait until there is room for more records."""
 
 
@@ -79,7 +79,7 @@ class _Columns(NamedTuple):
 
 
 class _Outputs:
-    """Writes to the cluster. Records wait here as columns until ``room``, which costs less than sending each."""
+    """Writes to the cluster. Records wait here as columns until ``drain``, which costs less than sending each."""
 
     def __init__(self, name: str, transaction: Transaction[bytes, bytes], offset_store: "ClusterOffsetStore") -> None:
         self._name = name
@@ -95,7 +95,7 @@ class _Outputs:
         if record.partition is not None and (type(record.partition) is not int or record.partition < 0):
             raise Bad(record, f"the partition is {record.partition!r:.100}")
         if record.headers and record.headers is not self._valid_headers:
-            if reason := why_no_headers(record.headers):
+            if reason := headers_error(record.headers):
                 raise Bad(record, reason)
             self._valid_headers = record.headers
         limit = self._offset_store.limits.get(record.topic)
@@ -104,7 +104,7 @@ class _Outputs:
         self._put(record.topic, value, key, record.headers, record.partition, record.timestamp_ms)
 
     def send_all(self, records: Records) -> bool:
-        if records.topic in self._offset_store.limits or why_no_headers(records.headers):
+        if records.topic in self._offset_store.limits or headers_error(records.headers):
             return False
         columns, count = self._waiting[records.topic, None], len(records)
         columns.values.extend(records.values)
@@ -119,12 +119,12 @@ class _Outputs:
             self._put(self._offset_store.offsets, value, key, partition=partition)
 
     def savepoint(self) -> Callable[[], None]:
-        lengths = {place: len(columns.values) for place, columns in self._waiting.items()}
+        lengths = {topic_partition: len(columns.values) for topic_partition, columns in self._waiting.items()}
 
         def roll_back() -> None:
-            for place, columns in self._waiting.items():
+            for topic_partition, columns in self._waiting.items():
                 for column in columns:
-                    del column[lengths.get(place, 0) :]
+                    del column[lengths.get(topic_partition, 0) :]
 
         return roll_back
 
@@ -143,7 +143,7 @@ class _Outputs:
         columns.headers.append(headers)
         columns.times.append(time.time_ns() // 1_000_000 if time_ms is None else time_ms)
 
-    async def room(self) -> None:
+    async def drain(self) -> None:
         waiting, self._waiting = self._waiting, defaultdict(self._waiting.default_factory)
         self._offset_store.topics.update(topic for topic, _ in waiting)
         for (topic, partition), columns in waiting.items():
@@ -203,8 +203,8 @@ class ClusterOffsetStore:
         async with self._client.transaction(self._id):
             pass  # ends what an earlier task has left open, and refuses its further writes
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
-            dead_letters = dead_letters_of(self._name)
-            if (limit := await admit_large_letters(self._client, dead_letters)) is not None:
+            dead_letters = dead_letter_topic(self._name)
+            if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
         self.partitions = copies = await _read_copies(self._client, self._name, self.offsets)
         return {unit_key("", unit): position for unit, position in _newest(copies)}
@@ -215,7 +215,7 @@ class ClusterOffsetStore:
             yield _Outputs(self._name, transaction, self)
 
 
-def dead_letters_of(name: str) -> str:
+def dead_letter_topic(name: str) -> str:
     """Return the topic of a connector's dead letters."""
     return f"dlq.connect-{name}"
 
@@ -229,7 +229,7 @@ async def config_if_allowed(client: Client, topic: str, purpose: str) -> dict[st
         return None
 
 
-async def admit_large_letters(client: Client, topic: str) -> int | None:
+async def raise_dead_letter_limit(client: Client, topic: str) -> int | None:
     """Raise ``max.message.bytes`` of a topic of dead letters, unless it is set on the topic.
 
     Returns the limit, or None if the user may not describe it.
@@ -240,14 +240,14 @@ async def admit_large_letters(client: Client, topic: str) -> int | None:
         await client.cluster.refresh((topic,))
         return None
     limit = int(config[setting] or 0)
-    if limit < LETTER_BYTES_MAX and setting not in (await client.admin.describe_topic(topic)).configs:
+    if limit < DEAD_LETTER_BYTES_MAX and setting not in (await client.admin.describe_topic(topic)).configs:
         try:
-            await client.admin.alter_topic_config(topic, {setting: LETTER_BYTES_MAX})
+            await client.admin.alter_topic_config(topic, {setting: DEAD_LETTER_BYTES_MAX})
         except OttlaError as error:
             if error.retriable:
                 raise
             return limit
-        limit = LETTER_BYTES_MAX
+        limit = DEAD_LETTER_BYTES_MAX
     await client.cluster.refresh((topic,))
     return limit
 

@@ -57,10 +57,12 @@ class PartitionOffsets(NamedTuple):
     note: CommitMetadata = CommitMetadata()
 
 
-def first_offset(name: str, place: TopicPartitionKey, known: PartitionOffsets, *, refills: bool = False) -> int:
+def first_offset(
+    name: str, topic_partition: TopicPartitionKey, known: PartitionOffsets, *, refills: bool = False
+) -> int:
     """Return where a sink begins. Raises ConfigError if that would hide a gap. See Sink.refills_destination."""
     start, end, committed, stored, note = known
-    partition, group = f"{place[0]}-{place[1]}", f"connect-{name}"
+    partition, group = f"{topic_partition[0]}-{topic_partition[1]}", f"connect-{name}"
     if stored is not None and stored > end:
         raise ConfigError(
             f"the destination is at offset {stored} of {partition}, which ends at {end}. The topic was created again, "
@@ -85,12 +87,12 @@ def first_offset(name: str, place: TopicPartitionKey, known: PartitionOffsets, *
     if offset > end:
         raise ConfigError(
             f"the sink is at offset {offset} of {partition}, which ends at {end}. The topic has lost records.",
-            hint=f"To write what it has now, run: ottla group seek {group} --to start -t {place[0]}",
+            hint=f"To write what it has now, run: ottla group seek {group} --to start -t {topic_partition[0]}",
         )
     if offset < start:
         raise ConfigError(
             f"the offsets {offset} to {start - 1} of {partition} were deleted before the sink had written them.",
-            hint=f"To go on without them, run: ottla group seek {group} --to {place[0]}:{place[1]}:{start}",
+            hint=f"To go on without them, run: ottla group seek {group} --to {topic_partition[0]}:{topic_partition[1]}:{start}",
         )
     if committed is not None and offset == stored != committed and note == CommitMetadata():
         log.warning(
@@ -123,11 +125,11 @@ class TopicIds:
                 await create_compacted(self._client, self._offsets, OFFSETS_PARTITIONS)
                 found = []
         except OttlaError as error:
-            self._go_on_if_denied(error)
+            self._ignore_denial(error)
             return
         self._known = {unit["topic"]: at["topic_id"] for unit, at in found if isinstance(at, dict) and "topic_id" in at}
 
-    def _go_on_if_denied(self, error: OttlaError) -> None:
+    def _ignore_denial(self, error: OttlaError) -> None:
         if "AUTHORIZATION" not in error.code:
             raise error
         self._is_needed = False
@@ -147,16 +149,18 @@ class TopicIds:
                     key = unit_key(self._name, {"topic": topic})
                     await producer.send(self._offsets, position_value({"topic_id": topic_id}), key)
             except OttlaError as error:
-                self._go_on_if_denied(error)
+                self._ignore_denial(error)
             self._known[topic] = topic_id
 
     async def _check_unused(self, topic: str) -> None:
         if self._sink.identifies_by_offset:
             hint = f"Empty the destination or give it another one. Then run: ottla connect offsets {self._name} --reset"
         else:
-            places = [(topic, each.partition) for each in (await self._client.cluster.topic(topic)).partitions]
-            stored = await call(self._sink.offsets, places)
-            if not any(stored.get(place) for place in places):
+            topic_partitions = [
+                (topic, each.partition) for each in (await self._client.cluster.topic(topic)).partitions
+            ]
+            stored = await call(self._sink.offsets, topic_partitions)
+            if not any(stored.get(topic_partition) for topic_partition in topic_partitions):
                 return
             hint = "Remove the sink's offsets from the destination, or give it another destination."
         raise ConfigError(
@@ -189,56 +193,66 @@ class SinkPositions:
         self._written: dict[TopicPartitionKey, int] = {}
         self._partitions: dict[str, int] = {}
 
-    async def begin(self, consumer: GroupConsumer[bytes, bytes], places: Collection[TopicPartitionKey]) -> None:
+    async def begin(
+        self, consumer: GroupConsumer[bytes, bytes], topic_partitions: Collection[TopicPartitionKey]
+    ) -> None:
         """Move newly assigned partitions to their first offsets. Raises ConfigError."""
         sink = self._sink
-        ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in places}
+        ids = {topic: topic_id_of(consumer, topic, partition) for topic, partition in topic_partitions}
         for topic in sorted(topic for topic in ids if sink.topic_ids.get(topic, ids[topic]) != ids[topic]):
             log.warning(
                 "%s: %s was created again. Records of the old one that it had not read are lost.", self._name, topic
             )
         sink.topic_ids = {**sink.topic_ids, **ids}
         await self._ids.check(ids)
-        stored = await call(sink.offsets, list(places))
-        commits = await fetch_commits(consumer, places)
+        stored = await call(sink.offsets, list(topic_partitions))
+        commits = await fetch_commits(consumer, topic_partitions)
         starts: Mapping[TopicPartitionKey, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
         ends: Mapping[TopicPartitionKey, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
         counts = {topic: len((await self._client.cluster.topic(topic)).partitions) for topic in ids}
-        for topic, partition in places:
+        for topic, partition in topic_partitions:
             counts[topic] = max(counts[topic], partition + 1)
-        for place in places:
-            committed, metadata = commits.get(place, (None, ""))
-            known = PartitionOffsets(starts[place], ends[place], committed, stored.get(place), _note(metadata))
+        for topic_partition in topic_partitions:
+            committed, metadata = commits.get(topic_partition, (None, ""))
+            known = PartitionOffsets(
+                starts[topic_partition], ends[topic_partition], committed, stored.get(topic_partition), _note(metadata)
+            )
             if committed is None and known.stored is None and known.start > 0:
-                known = await self._without_commit(consumer, place, known, counts[place[0]])
-            offset = first_offset(self._name, place, known, refills=sink.refills_destination)
+                known = await self._without_commit(consumer, topic_partition, known, counts[topic_partition[0]])
+            offset = first_offset(self._name, topic_partition, known, refills=sink.refills_destination)
             until = known.note.suspects_end
             if until is not None and committed is not None and (known.stored or 0) > committed:
-                await self._dead_letter_passed(place, max(committed, known.start), min(until, offset))
+                await self._dead_letter_passed_suspects(
+                    topic_partition, max(committed, known.start), min(until, offset)
+                )
             if offset != committed:
-                await consumer.seek(*place, offset)
-            self._committed.pop(place, None)
-            self._written.pop(place, None)
+                await consumer.seek(*topic_partition, offset)
+            self._committed.pop(topic_partition, None)
+            self._written.pop(topic_partition, None)
             if known.stored is not None:
-                self._written[place] = known.stored
+                self._written[topic_partition] = known.stored
         self._partitions.update(counts)
 
     async def _without_commit(
-        self, consumer: GroupConsumer[bytes, bytes], place: TopicPartitionKey, known: PartitionOffsets, count: int
+        self,
+        consumer: GroupConsumer[bytes, bytes],
+        topic_partition: TopicPartitionKey,
+        known: PartitionOffsets,
+        count: int,
     ) -> PartitionOffsets:
         """Return the positions of a trimmed partition without a commit. One that was added begins at offset 0."""
-        notes = [_note(each) for each in await fetch_topic_metadata(consumer, place[0], count)]
-        if any(note.partitions is not None and note.partitions <= place[1] for note in notes):
+        notes = [_note(each) for each in await fetch_topic_metadata(consumer, topic_partition[0], count)]
+        if any(note.partitions is not None and note.partitions <= topic_partition[1] for note in notes):
             return known._replace(committed=0)
         if notes:  # the records may have been deleted before the sink's first start
             message = "%s has no position in %s-%d, and begins at offset %d. Earlier records were deleted."
-            log.warning(message, self._name, *place, known.start)
+            log.warning(message, self._name, *topic_partition, known.start)
         return known
 
-    async def _dead_letter_passed(self, place: TopicPartitionKey, begin: int, end: int) -> None:
+    async def _dead_letter_passed_suspects(self, topic_partition: TopicPartitionKey, begin: int, end: int) -> None:
         """Make dead letters of suspects that the destination had passed when the sink was interrupted."""
         bad = []
-        async with self._client.consumer(place[0], partitions=[place[1]], start=begin) as consumer:
+        async with self._client.consumer(topic_partition[0], partitions=[topic_partition[1]], start=begin) as consumer:
             async for found in consumer.read_to_end():
                 if found.offset >= end:
                     break
@@ -260,13 +274,18 @@ class SinkPositions:
     ) -> None:
         """Commit offsets of the partitions that the member still has."""
         commits = {}
-        for place in offsets.keys() & consumer.assignment:
+        for topic_partition in offsets.keys() & consumer.assignment:
             note = CommitMetadata(
-                self._written.get(place), (suspects_ends or {}).get(place), self._partitions.get(place[0])
+                self._written.get(topic_partition),
+                (suspects_ends or {}).get(topic_partition),
+                self._partitions.get(topic_partition[0]),
             )
-            commits[place] = offsets[place], "" if note == CommitMetadata() else msgspec.json.encode(note).decode()
+            commits[topic_partition] = (
+                offsets[topic_partition],
+                "" if note == CommitMetadata() else msgspec.json.encode(note).decode(),
+            )
         await commit_with_metadata(consumer, commits)
-        self._committed.update({place: offset for place, (offset, _) in commits.items()})
+        self._committed.update({topic_partition: offset for topic_partition, (offset, _) in commits.items()})
 
     async def suspect(self, consumer: GroupConsumer[bytes, bytes], records: Sequence[Record]) -> None:
         firsts = {(each.topic, each.partition or 0): each.offset or 0 for each in reversed(records)}
@@ -275,13 +294,23 @@ class SinkPositions:
 
     async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[TopicPartitionKey, int]) -> None:
         """Commit the first offsets before the first write, so that a later gap is noticed and an old note is gone."""
-        if new := {place: offset for place, offset in firsts.items() if place not in self._committed}:
+        if new := {
+            topic_partition: offset
+            for topic_partition, offset in firsts.items()
+            if topic_partition not in self._committed
+        }:
             await self.commit(consumer, new)
 
-    async def advance(self, consumer: GroupConsumer[bytes, bytes], places: Collection[TopicPartitionKey]) -> None:
+    async def advance(
+        self, consumer: GroupConsumer[bytes, bytes], topic_partitions: Collection[TopicPartitionKey]
+    ) -> None:
         """Commit past transaction markers while all records are written, so that their deletion is no gap."""
-        finished = finished_offsets(consumer, places)
-        if new := {place: offset for place, offset in finished.items() if offset > self._committed.get(place, -1)}:
+        finished = finished_offsets(consumer, topic_partitions)
+        if new := {
+            topic_partition: offset
+            for topic_partition, offset in finished.items()
+            if offset > self._committed.get(topic_partition, -1)
+        }:
             await self.commit(consumer, new)
 
 

@@ -82,7 +82,7 @@ class SinkTask:
         self.progress = progress or TaskProgress(sink.connector_name)
         self.records = 0
         self.has_begun = False  # whether the destination has answered
-        self._is_reading = self._is_ending = False
+        self._is_reading = self._is_stopping = False
         self._is_dropped = self._is_gone = False  # the connection of the sink, and its destination
         self._replays = not stores_offsets(sink)
         self._tracked: TrackedInputs | None = None
@@ -91,7 +91,7 @@ class SinkTask:
         ] = {}  # from which partition the records of a routed one come
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # where the destination is, if that is further
-        self._dead_lettered = 0
+        self._dead_letters_written = 0
         self._suspects: list[Bad] = []  # that the inputs have stored
 
     @property
@@ -123,13 +123,13 @@ class SinkTask:
             while True:
                 with suppress(TopicsChanged):
                     async with self._join(self._sink) as inputs:
-                        await self._copy(inputs)
+                        await self._consume(inputs)
         finally:
             watching.cancel()
             self.progress.flush()
             await call(self._sink.close)
 
-    async def _copy(self, inputs: SinkInputs) -> None:
+    async def _consume(self, inputs: SinkInputs) -> None:
         self._tracked = inputs if isinstance(inputs, TrackedInputs) else None
         while True:
             self._is_reading = True
@@ -142,7 +142,7 @@ class SinkTask:
             try:
                 await asyncio.shield(writing)
             except asyncio.CancelledError:
-                self._is_ending = True
+                self._is_stopping = True
                 await asyncio.wait([writing])
                 _ = writing.cancelled() or writing.exception()  # it comes again, so nobody needs to know
                 raise
@@ -151,17 +151,17 @@ class SinkTask:
 
     async def _write_part(self, part: Batch) -> bool:
         """See apart.WriteBatch. A Bad that it raises has the record as it was read."""
-        if self._is_ending:  # the parts of a batch that has failed come again at the next start
+        if self._is_stopping:  # the parts of a batch that has failed come again at the next start
             raise ConnectionError("the sink ends")
-        made, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part)
-        if not made:
+        transformed, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part)
+        if not transformed:
             return False
         try:
-            if not self._sink.applies_truncate and (truncate := _truncate_in(made)) is not None:
+            if not self._sink.applies_truncate and (truncate := _truncate_in(transformed)) is not None:
                 raise Bad(truncate, NO_TRUNCATE)
-            await self._write_made(made)
+            await self._write_transformed(transformed)
         except Bad as bad:
-            if origins is not None and (index := index_of(bad.record, made)) is not None:
+            if origins is not None and (index := index_of(bad.record, transformed)) is not None:
                 bad.record = origins[index]
             raise
         return True
@@ -188,14 +188,17 @@ class SinkTask:
                 raise Bad(origin, f"{type(error).__name__}: {error}") from error
         if not self._sink.merges_partitions:
             self._check_routes(records)
-        made = Batch(records)
-        made.read, made.origins = part, origins
-        return made, origins
+        transformed = Batch(records)
+        transformed.read, transformed.origins = part, origins
+        return transformed, origins
 
     def _check_routes(self, records: Sequence[Record]) -> None:
         """Raise ConfigError if two partitions are routed into one, in which their offsets would collide."""
         for record in records:
-            target, source = (record.topic, record.partition or 0), (record.place.topic, record.place.partition)
+            target, source = (
+                (record.topic, record.partition or 0),
+                (record.coordinates.topic, record.coordinates.partition),
+            )
             if (other := self._routes.setdefault(target, source)) != source:
                 raise ConfigError(
                     "the transforms route {}-{} and {}-{} into {}-{}, ".format(*other, *source, *target)
@@ -210,29 +213,29 @@ class SinkTask:
         if self._transform is UNCHANGED:
             return self._sink.identity_fields(origin)
         try:
-            made, _ = self._transformed(Batch([origin]))
+            transformed, _ = self._transformed(Batch([origin]))
         except Bad:  # so it is not known which key the transforms make
             fields = self._sink.identity_fields(origin)
             return fields if origin.key is not None or fields == () else None
-        found = {self._made_identity(origin, record) for record in made} or {()}
+        found = {self._transformed_identity(origin, record) for record in transformed} or {()}
         return found.pop() if len(found) == 1 else None
 
-    def _made_identity(self, origin: Record, made: Record) -> tuple[str, ...] | None:
-        fields, is_same_key = self._sink.identity_fields(made), made.key == origin.key
-        if fields is not None and not fields and (is_same_key or made.key is None):
+    def _transformed_identity(self, origin: Record, transformed: Record) -> tuple[str, ...] | None:
+        fields, is_same_key = self._sink.identity_fields(transformed), transformed.key == origin.key
+        if fields is not None and not fields and (is_same_key or transformed.key is None):
             return ()
-        names = tuple(fields or json_fields(made.key))
-        values = field_values(names, made.key, made.value)
+        names = tuple(fields or json_fields(transformed.key))
+        values = field_values(names, transformed.key, transformed.value)
         if values is not None and values == field_values(names, origin.key, origin.value):
             return names
         return () if is_same_key and origin.key is not None else None
 
-    async def _write_made(self, made: Batch) -> None:
+    async def _write_transformed(self, transformed: Batch) -> None:
         with self.progress.calling("the destination to answer a write"):
             if self._is_dropped:
-                await self._open_again()
+                await self._reconnect()
             try:
-                self._ahead.update(await call(self._sink.write, made) or {})
+                self._ahead.update(await call(self._sink.write, transformed) or {})
             except Exception as error:
                 self._is_dropped = is_dropped(error)
                 raise
@@ -241,9 +244,15 @@ class SinkTask:
         if self._tracked is not None:
             # A sink that does not merge partitions has the offsets of a routed one under another name.
             routed = {source for target, source in self._routes.items() if target != source}
-            self._tracked.wrote({place: end for place, end in made.ends.items() if place not in routed})
+            self._tracked.wrote(
+                {
+                    topic_partition: end
+                    for topic_partition, end in transformed.ends.items()
+                    if topic_partition not in routed
+                }
+            )
 
-    async def _open_again(self) -> None:
+    async def _reconnect(self) -> None:
         """Connect again to a destination that has ended the connection. Raises ConnectionError if it has gone."""
         if self._is_gone:
             raise ConnectionError("the destination has gone")
@@ -256,31 +265,36 @@ class SinkTask:
         self._is_dropped = self._is_gone = False
 
     async def _write(self, inputs: SinkInputs, batch: Batch) -> None:
-        self._ahead, self._dead_lettered, self._suspects = {}, 0, []
+        self._ahead, self._dead_letters_written, self._suspects = {}, 0, []
         before_write = self._before_write if stores_offsets(self._sink) else None
         policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays, before_write)
         outcome = await write_bisecting(self._write_part, batch, policy)
-        await self._dead_letter_new(outcome.bad)
+        await self._write_new_dead_letters(outcome.bad)
         self.records += outcome.done - len(outcome.bad)
         if outcome.done:
             ends = (batch if outcome.done == len(batch) else batch[: outcome.done]).ends
-            await inputs.commit({place: max(end, self._ahead.get(place, 0)) for place, end in ends.items()})
+            await inputs.commit(
+                {
+                    topic_partition: max(end, self._ahead.get(topic_partition, 0))
+                    for topic_partition, end in ends.items()
+                }
+            )
         if outcome.error is not None:
             raise outcome.error
 
     async def _before_write(self, bad: Sequence[Bad], suspects: Sequence[Bad]) -> None:
         """Account for the records that the next write passes, since it moves the position in the destination."""
-        await self._dead_letter_new(bad)
+        await self._write_new_dead_letters(bad)
         if suspects and suspects != self._suspects and self._tracked is not None:
             await self._tracked.suspect([each.record for each in suspects])
             self._suspects = list(suspects)
 
-    async def _dead_letter_new(self, bad: Sequence[Bad]) -> None:
-        if new := list(bad[self._dead_lettered :]):
+    async def _write_new_dead_letters(self, bad: Sequence[Bad]) -> None:
+        if new := list(bad[self._dead_letters_written :]):
             for each in new:
                 each.identity = self._identity(each.record)
             await self._write_dead_letters(new)
-            self._dead_lettered = len(bad)
+            self._dead_letters_written = len(bad)
             for each in new:
                 self.progress.dead_letter(each)
 

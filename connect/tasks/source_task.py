@@ -18,7 +18,7 @@ from .transforms import UNCHANGED, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
 """How long a transaction lasts, and how long if the source is silent."""
-AGAIN_S = 1.0
+POLL_INTERVAL_S = 1.0
 """The pause before a unit that has ended is read again, and before units are looked for again."""
 BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
 """Sources are not resumed while so many items, or bytes, wait."""
@@ -32,7 +32,7 @@ WriteDeadLetter = Callable[[SourceOutputs, Bad], None]
 
 
 class SourceTask:
-    """Reads all units of a source. ``write_dead_letters`` writes a dead letter for a record that cannot be handled.
+    """Reads all units of a source. ``write_dead_letter`` writes a dead letter for a record that cannot be handled.
 
     ``form`` changes records after ``transform``, and may ask the cluster how.
 
@@ -43,35 +43,35 @@ class SourceTask:
         self,
         source: Source,
         offset_store: OffsetStore,
-        write_dead_letters: WriteDeadLetter,
+        write_dead_letter: WriteDeadLetter,
         transform: Transform = UNCHANGED,
-        again_s: float = AGAIN_S,
+        poll_interval_s: float = POLL_INTERVAL_S,
         quiet_commit_s: float = QUIET_COMMIT_S,
         form: Form | None = None,
         progress: TaskProgress | None = None,
     ) -> None:
         self._source = source
         self._offset_store = offset_store
-        self._write_dead_letters = write_dead_letters
+        self._write_dead_letter = write_dead_letter
         self._transform = transform
         self._form = form
-        self._again_s = again_s
+        self._poll_interval_s = poll_interval_s
         self._quiet_commit_s = quiet_commit_s
         self._positions: dict[bytes, Any] = {}  # up to which each unit was read
         self._stored: dict[bytes, Any] = {}  # up to which it was written
         self._waiting: deque[tuple[Any, Any]] = deque()  # units with what they yielded
-        self._news = asyncio.Event()
-        self._room = asyncio.Event()
+        self._wakeup = asyncio.Event()
+        self._has_capacity = asyncio.Event()
         self._readers: dict[bytes, asyncio.Task[None]] = {}
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-connect")
         self._quiet: set[bytes] = set()  # units that had nothing new when they were read last
-        self._has_looked = self._is_open = False
+        self._has_listed_units = self._is_open = False
         self._waiting_bytes = 0
         self._caught_up_s: dict[bytes, float] = {}  # when each unit had last yielded everything
-        self._asked_s: dict[bytes, float] = {}  # since when ``read`` has been asked for the next item
+        self._requested_s: dict[bytes, float] = {}  # since when ``read`` has been asked for the next item
         self._valid_s: dict[bytes, float] = {}  # of each unit's last CaughtUp
         self._overdue: dict[bytes, float] = {}  # the units whose CaughtUp has expired, with their ``_asked_s``
-        self._letters: list[Bad] = []  # of the open transaction
+        self._uncommitted_dead_letters: list[Bad] = []  # of the open transaction
         self._sent = 0  # records of the open transaction
         self._refused: Bad | None = None  # the bad record at which the task stops
         self._tolerates = source.errors_tolerance != "none"
@@ -82,7 +82,7 @@ class SourceTask:
     @property
     def has_begun(self) -> bool:
         """Whether the source has answered."""
-        return self._has_looked
+        return self._has_listed_units
 
     @property
     def skipped(self) -> int:
@@ -97,7 +97,9 @@ class SourceTask:
     @property
     def is_idle(self) -> bool:
         """Whether everything was read and stored, as far as is known."""
-        return self._has_looked and not self._waiting and not self._is_open and self._quiet >= self._readers.keys()
+        return (
+            self._has_listed_units and not self._waiting and not self._is_open and self._quiet >= self._readers.keys()
+        )
 
     async def run(self) -> None:
         """Work until cancelled. Raises what the source raises."""
@@ -108,16 +110,16 @@ class SourceTask:
             self._stored = dict(await self._offset_store.positions())
             self._positions = dict(self._stored)
             self._source.stored_positions = list(self._stored.values())
-            looking = asyncio.create_task(self._look_for_units())
+            discovery = asyncio.create_task(self._discover_units())
             try:
                 while True:
                     if self._waiting:
                         with self.progress.calling("a transaction to be stored and confirmed"):
                             await self._transact()
-                    self._check(looking)
+                    self._check(discovery)
                     await self._wait(None)
             finally:
-                await self._stop(looking)
+                await self._stop(discovery)
         finally:
             watching.cancel()
             self.progress.flush()
@@ -128,24 +130,28 @@ class SourceTask:
         """Report the units whose ``read`` is silent although they have not caught up. Returns ``is_idle``."""
         self._expire()
         since_s = self.progress.now_s() - SLOW_S
-        silent = (key for key, asked_s in self._asked_s.items() if asked_s <= since_s and key not in self._quiet)
+        silent = (
+            key for key, requested_s in self._requested_s.items() if requested_s <= since_s and key not in self._quiet
+        )
         is_silent = any(not self.progress.is_waiting(key) and key not in self._overdue for key in silent)
         self.progress.wait_for("read", SILENT if is_silent else "")
         return self.is_idle
 
     def _expire(self) -> None:
         """Count the lag of units whose CaughtUp is no longer valid from their last response."""
-        self._overdue = {key: since_s for key, since_s in self._overdue.items() if self._asked_s.get(key) == since_s}
-        for key in self._quiet & self._asked_s.keys():
-            if self.progress.now_s() - self._asked_s[key] > self._valid_s.get(key, math.inf):
+        self._overdue = {
+            key: since_s for key, since_s in self._overdue.items() if self._requested_s.get(key) == since_s
+        }
+        for key in self._quiet & self._requested_s.keys():
+            if self.progress.now_s() - self._requested_s[key] > self._valid_s.get(key, math.inf):
                 self._quiet.discard(key)
-                self._overdue[key] = self._asked_s[key]
+                self._overdue[key] = self._requested_s[key]
                 self.progress.behind_since(self._caught_up_s[key])
         self.progress.wait_for("origin", NO_RESPONSE if self._overdue else "")
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
-    async def _look_for_units(self) -> None:
+    async def _discover_units(self) -> None:
         while True:
             with self.progress.calling("the source to list its units"):
                 units = await call(self._source.units)
@@ -153,9 +159,9 @@ class SourceTask:
                 key = unit_key("", unit)
                 if key not in self._readers:
                     reader = self._readers[key] = asyncio.create_task(self._read(unit))
-                    reader.add_done_callback(lambda _: self._news.set())
-            self._has_looked = True
-            await asyncio.sleep(self._again_s)
+                    reader.add_done_callback(lambda _: self._wakeup.set())
+            self._has_listed_units = True
+            await asyncio.sleep(self._poll_interval_s)
 
     async def _read(self, unit: Any) -> None:
         """Read a unit again and again."""
@@ -164,7 +170,7 @@ class SourceTask:
         while True:
             has_records = has_waited = False
             position = self._positions.get(key)
-            self._asked_s[key] = progress.now_s()
+            self._requested_s[key] = progress.now_s()
             async with aclosing(iterate(self._source.read, self._threads, unit, position)) as items:
                 async for item in items:
                     if isinstance(item, CaughtUp):
@@ -178,15 +184,15 @@ class SourceTask:
                     else:
                         has_records |= self._add(key, unit, item)
                         if len(self._waiting) >= BUFFER_ITEMS or self._waiting_bytes >= BUFFER_BYTES:
-                            del self._asked_s[key]
-                            self._room.clear()
-                            await self._room.wait()
-                    self._asked_s[key] = progress.now_s()
-            del self._asked_s[key]
+                            del self._requested_s[key]
+                            self._has_capacity.clear()
+                            await self._has_capacity.wait()
+                    self._requested_s[key] = progress.now_s()
+            del self._requested_s[key]
             self.rereads += has_records and self._positions.get(key) == position
             if not (has_waited and progress.is_waiting(key)):
                 self._caught_up(key, is_quiet=key in self._quiet or not has_records)
-            await asyncio.sleep(self._again_s)
+            await asyncio.sleep(self._poll_interval_s)
 
     def _add(self, key: bytes, unit: Any, item: Any) -> bool:
         """Queue an item for the next transaction. Returns whether it has records."""
@@ -196,7 +202,7 @@ class SourceTask:
         self._waiting.append((unit, item))
         self._waiting_bytes += size_of(item)
         self._positions[key] = _position_after(item, self._positions.get(key))
-        self._news.set()
+        self._wakeup.set()
         return has_records
 
     def _caught_up(self, key: bytes, is_quiet: bool) -> None:
@@ -210,16 +216,16 @@ class SourceTask:
         behind = self._readers.keys() - self._quiet
         return min((self._caught_up_s.get(key, -math.inf) for key in behind), default=self.progress.now_s())
 
-    def _check(self, looking: "asyncio.Task[None]") -> None:
+    def _check(self, discovery: "asyncio.Task[None]") -> None:
         """Raise the error of a reader, once what it has yielded before is stored."""
         if self._waiting:
             return
-        for task in (looking, *self._readers.values()):
+        for task in (discovery, *self._readers.values()):
             if task.done():
                 task.result()
 
-    async def _stop(self, looking: "asyncio.Task[None]") -> None:
-        tasks = [looking, *self._readers.values()]
+    async def _stop(self, discovery: "asyncio.Task[None]") -> None:
+        tasks = [discovery, *self._readers.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -230,10 +236,10 @@ class SourceTask:
     async def _wait(self, timeout_s: float | None) -> None:
         try:
             async with asyncio.timeout(timeout_s):
-                await self._news.wait()
+                await self._wakeup.wait()
         except TimeoutError:
             return
-        self._news.clear()
+        self._wakeup.clear()
 
     # --- writing -----------------------------------------------------------------------------------------------------
 
@@ -242,13 +248,13 @@ class SourceTask:
         began_s = loop.time()
         reached: dict[bytes, tuple[Any, Any]] = {}
         self._is_open = True
-        self._sent, self._letters = 0, []
+        self._sent, self._uncommitted_dead_letters = 0, []
         async with self._offset_store.begin() as outputs:
             while True:
                 as_of_s = self._read_as_of_s()
                 await self._write(outputs, reached)
-                await outputs.room()
-                self._room.set()
+                await outputs.drain()
+                self._has_capacity.set()
                 until_s = began_s + (COMMIT_S if self._waiting else self._quiet_commit_s)
                 if loop.time() >= until_s or self._refused is not None:
                     break
@@ -259,9 +265,9 @@ class SourceTask:
                 for number, part in enumerate(position.parts if isinstance(position, SplitPosition) else ()):
                     if number >= len(before) or part is not before[number]:
                         outputs.store({"unit": unit, "part": number}, part)
-            await outputs.room()
+            await outputs.drain()
         self.records += self._sent
-        for bad in self._letters:
+        for bad in self._uncommitted_dead_letters:
             self.progress.dead_letter(bad)
         for key, (unit, position) in reached.items():
             self._stored[key] = position
@@ -317,16 +323,16 @@ class SourceTask:
             self._refuse(outputs, unit, bad, reached)
             return
         for part in parts:
-            made = None
+            serialized = None
             try:
-                made = part if self._form is None else await self._form(part)
-                outputs.send(made)
+                serialized = part if self._form is None else await self._form(part)
+                outputs.send(serialized)
                 self._sent += 1
             except NoSchema:
                 raise
             except Exception as error:
-                bad = _as_bad(made or part, error)
-                bad.pending = last_step if made is None else ""
+                bad = _as_bad(serialized or part, error)
+                bad.pending = last_step if serialized is None else ""
                 self._refuse(outputs, unit, bad, reached)
                 if self._refused is not None:
                     return
@@ -338,10 +344,10 @@ class SourceTask:
         if not self._tolerates:
             self._refused = bad
             return
-        self._write_dead_letters(outputs, bad)
+        self._write_dead_letter(outputs, bad)
         logged = Bad(Record(bad.record.topic), str(bad))  # without the value, which may be large
         logged.unit, logged.position = bad.unit, bad.position
-        self._letters.append(logged)
+        self._uncommitted_dead_letters.append(logged)
 
 
 def _as_bad(record: Record, error: Exception) -> Bad:

@@ -42,10 +42,10 @@ def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
         before = (encoded(record.key), encoded(record.value)) if is_row else None
         records = [copy(record)]  # the original is still needed, and may come again
         for function in functions:
-            records = [made for each in records for made in _listed(function(each))]
+            records = [transformed for each in records for transformed in _listed(function(each))]
         if before is not None:
-            for made in records:
-                corrector.correct(made, record, *before)
+            for transformed in records:
+                corrector.correct(transformed, record, *before)
         return records
 
     return apply if functions else UNCHANGED
@@ -59,31 +59,31 @@ class _HeaderCorrector:
         self._learned: dict[bytes | None, dict[str, str]] = {}  # the renames in earlier rows, by their ottla.table
         self._warned: set[tuple[str, str]] = set()
 
-    def correct(self, made: Record, origin: Record, key: bytes | None, value: bytes | None) -> None:
+    def correct(self, transformed: Record, origin: Record, key: bytes | None, value: bytes | None) -> None:
         """Correct the headers of a record. ``key`` and ``value`` are those before the transforms."""
-        new_value, has_key = encoded(made.value), encoded(made.key) == key
+        new_value, has_key = encoded(transformed.value), encoded(transformed.key) == key
         if has_key and new_value == value and value is not None:
             return
         given = {name: text for name in (KEY, TABLE, NULLS, BLOBS, UNSET) if (text := header(origin.headers, name))}
         new: dict[str, Any] = {}
         if new_value != value or value is None:
-            new = self._described(made, origin.topic, given, _fields(value), _fields(new_value))
+            new = self._described(transformed, origin.topic, given, _fields(value), _fields(new_value))
         if not has_key:
             new[KEY] = None
-        made.headers = tuple(
+        transformed.headers = tuple(
             (name, msgspec.json.encode(new[name]) if is_stale else text)
-            for name, text in made.headers
+            for name, text in transformed.headers
             if not (is_stale := name in new and text == given.get(name)) or new[name]
         )
 
     def _described(
-        self, made: Record, topic: str, given: dict[str, bytes], old: RawFields, new: RawFields
+        self, transformed: Record, topic: str, given: dict[str, bytes], old: RawFields, new: RawFields
     ) -> dict[str, Any]:
         """Return the new content of each header."""
         key, nulls, blobs = (parse_names(given.get(name, b"[]")) for name in (KEY, NULLS, BLOBS))
         table = parse_table(given[TABLE]) if TABLE in given else None
         types = table.columns if table else {}
-        if made.value is None:  # it does not show what becomes of other columns
+        if transformed.value is None:  # it does not show what becomes of other columns
             kept = {name: self._renames.get(name, name) for name in key}
         else:
             kept = self._unchanged(old, new, self._learned.setdefault(given.get(TABLE), {}))
@@ -97,7 +97,7 @@ class _HeaderCorrector:
             for name, kind in types.items()
             if name in kept and (name in nulls or bytes(new.get(kept[name], b"")) != b"null")
         }
-        fields = made.value.items() if isinstance(made.value, dict) else ()
+        fields = transformed.value.items() if isinstance(transformed.value, dict) else ()
         binary = [name for name, each in fields if isinstance(each, bytes)]
         return {
             KEY: [kept.get(name) or (name if name in new else self._renames.get(name, name)) for name in key],

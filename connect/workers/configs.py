@@ -100,7 +100,7 @@ class Configs:
             found += [(name, number) for number in range(0 if target is TargetState.STOPPED else count)]
         return found
 
-    def placed(self) -> dict[ConnectorTaskId, int]:
+    def assignment(self) -> dict[ConnectorTaskId, int]:
         """Return the slot of each task that has one."""
         return {(name, number): slot for name, slots in self.slots.items() for number, slot in enumerate(slots)}
 
@@ -137,9 +137,9 @@ def restarted_task(task: ConnectorTaskId) -> ConfigRecords:
     return {f"{RESTART_TASK}{task[0]}-{task[1]}": {}}
 
 
-def moved(before: Configs, placed: Mapping[ConnectorTaskId, int]) -> ConfigRecords:
+def moved(before: Configs, assignment: Mapping[ConnectorTaskId, int]) -> ConfigRecords:
     """Return the records for tasks that sit in other slots than before."""
     slots: dict[str, list[int]] = {name: [] for name in before.slots if name in before.connectors}
-    for (name, _), slot in sorted(placed.items()):
+    for (name, _), slot in sorted(assignment.items()):
         slots.setdefault(name, []).append(slot)
     return {SLOTS_KEY + name: {"slots": some} for name, some in slots.items() if before.slots.get(name) != some}

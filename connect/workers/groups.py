@@ -52,15 +52,15 @@ ConnectorTaskId = tuple[str, int]
 """A connector's name and the number of one of its tasks."""
 
 
-def place(
-    wanted: Collection[ConnectorTaskId], placed: Mapping[ConnectorTaskId, int], owners: Mapping[int, str]
+def assign_slots(
+    wanted: Collection[ConnectorTaskId], assignment: Mapping[ConnectorTaskId, int], owners: Mapping[int, str]
 ) -> dict[ConnectorTaskId, int]:
     """Return the slot of each task. ``owners`` has the worker of each slot.
 
     Tasks stay where they are. A new one goes to the worker with the fewest tasks, there into the emptiest slot. While
     no worker is known, new tasks wait.
     """
-    result = {task: placed[task] for task in wanted if task in placed}
+    result = {task: assignment[task] for task in wanted if task in assignment}
     load = Counter(result.values())
     tasks = Counter(dict.fromkeys(owners.values(), 0))
     slots: dict[str, list[int]] = {worker: [] for worker in tasks}

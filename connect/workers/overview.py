@@ -59,10 +59,10 @@ async def overview(client: Client, group: WorkerGroup) -> Overview:
 def overview_of(configs: Configs, statuses: Statuses, workers: int) -> Overview:
     """Put together how the connectors should be, and what the workers have reported."""
     tasks: dict[str, dict[int, Status]] = {name: {} for name in sorted(configs.connectors)}
-    placed, nobody = configs.placed(), Status(ConnectorStatus.UNASSIGNED, "")
+    assignment, unassigned = configs.assignment(), Status(ConnectorStatus.UNASSIGNED, "")
     for task in configs.tasks():
-        if task in placed:
-            status = statuses.present(statuses.tasks.get(task, nobody))
+        if task in assignment:
+            status = statuses.present(statuses.tasks.get(task, unassigned))
             if workers == 0 and status.state not in (ConnectorStatus.PAUSED, ConnectorStatus.STOPPED):
                 status = status._replace(state=ConnectorStatus.UNASSIGNED)  # the last worker was killed
             tasks[task[0]][task[1]] = status

@@ -35,8 +35,8 @@ async def run_worker(
     with listen(http) as port:
         number = port.getsockname()[1]
         async with connect(servers) as client:
-            place = WorkerLocation(servers, group, f"{socket.gethostname()}:{number}")
-            worker = ConnectWorker(client, place)
+            location = WorkerLocation(servers, group, f"{socket.gethostname()}:{number}")
+            worker = ConnectWorker(client, location)
             restricted = None if is_loopback(host) else [_absolute(each) for each in allowed]
             authenticator = HttpAuthenticator(client.cluster)
             async with serve(

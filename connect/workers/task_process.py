@@ -184,7 +184,7 @@ class TaskProcess:
                 report = msgspec.json.decode(line, type=Report)
                 failure = report.failure
                 if failure is None:
-                    self._take(report)
+                    self._handle_report(report)
                     if 0 < self._memory_max < self.memory_bytes():
                         failure = Failure(TOO_LARGE, TOO_LARGE, is_final=False)
                         break
@@ -197,7 +197,7 @@ class TaskProcess:
             return
         self._fail(failure or Failure(_ending(code), _ending(code), is_final=False))
 
-    def _take(self, report: Report) -> None:
+    def _handle_report(self, report: Report) -> None:
         if report.lag_s is not None:
             self._behind_since_s = time.monotonic() - report.lag_s
         elif self.report.is_idle:  # an earlier version, in another Python environment

@@ -24,14 +24,14 @@ from ..model import DestinationError
 from ..run import make_task
 from ..secrets import hide, log_to_stderr
 from ..tasks.calls import call
-from ..tasks.dead_letters import dead_letters_of
+from ..tasks.dead_letters import dead_letter_topic
 from ..tasks.offset_store import ClusterOffsetStore, forget_positions, stored_positions
 from ..tasks.sink_task import SinkTask
 from ..tasks.source_task import SourceTask
 from ..tasks.supervisor import is_invalid_topic, notes_of
 from .properties import Properties, checked
 
-LOOK_S, REPORT_S = 0.05, 1.0
+SAMPLE_S, REPORT_S = 0.05, 1.0
 TRACE_MAX = 20_000
 STOP = b"stop\n"
 """The line with which a worker ends a task. Its other lines have the level and the name of a logger."""
@@ -163,13 +163,13 @@ class _Reports:
         self._task = task
         self._offset_store = offset_store
         self._topics = topics
-        self._internal = {offset_store.offsets, dead_letters_of(name)}
+        self._internal = {offset_store.offsets, dead_letter_topic(name)}
         self._sent: Report | None = None
 
     async def run(self) -> None:
         while True:
             self.send()
-            await asyncio.sleep(LOOK_S if self._sent is None else REPORT_S)
+            await asyncio.sleep(SAMPLE_S if self._sent is None else REPORT_S)
 
     def send(self) -> None:
         """Send a report, unless nothing has changed, the task has not begun, or the worker does not read."""

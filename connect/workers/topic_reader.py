@@ -40,24 +40,24 @@ class TopicReader:
                     for partition, offset in self._ends.items():
                         await consumer.seek(self._topic, partition, offset)
                     async for record in consumer.read_to_end():
-                        self._take(record)
+                        self._replay_batch(record)
                     self.is_ready = True
-                    self._tell()
+                    self._notify()
                     async for batch in consumer.batches(1_000, 0):
                         for record in batch:
-                            self._take(record)
-                        self._tell()
+                            self._replay_batch(record)
+                        self._notify()
             except OttlaError as error:
                 log.warning("%s cannot be read: %s", self._topic, error)
                 if error.code == "OTTLA-OFFSET-OUT-OF-RANGE":  # the log was truncated: read it from its beginning
                     self._ends.clear()
             await asyncio.sleep(PAUSE_S)
 
-    def _take(self, record: Any) -> None:
+    def _replay_batch(self, record: Any) -> None:
         self._ends[record.partition] = record.offset + 1
         replay(self._replay, record)
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._moved.set()
         self._moved = asyncio.Event()
         self._changed()

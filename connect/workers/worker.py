@@ -11,7 +11,7 @@ from ottla.client.version import VERSION
 
 from ..tasks.supervisor import ConnectorStatus
 from .configs import REMOVED, Configs, TargetState, moved
-from .groups import ConnectorTaskId, WorkerGroup, create_topics, place
+from .groups import ConnectorTaskId, WorkerGroup, assign_slots, create_topics
 from .overview import connector_records, encoded
 from .properties import Properties
 from .statuses import TASK, WORKER, Status, Statuses, status_record, topic_record
@@ -38,7 +38,7 @@ class SourceRemover:
         self._changed = changed
         self._running: dict[str, TaskProcess] = {}
 
-    async def look(self, removed: Mapping[str, Properties]) -> list[str]:
+    async def reconcile(self, removed: Mapping[str, Properties]) -> list[str]:
         """Begin what is missing, end what is not wanted any more, and return the names of those that are done."""
         for name in self._running.keys() - removed.keys():
             await self._running.pop(name).stop()
@@ -71,38 +71,38 @@ class WorkerLocation(NamedTuple):
 class ConnectWorker:
     """Runs tasks until it is cancelled. What should run is in ``configs``, and what does is in ``statuses``."""
 
-    def __init__(self, client: Client, place: WorkerLocation) -> None:
+    def __init__(self, client: Client, location: WorkerLocation) -> None:
         self._client = client
-        self.place = place
+        self.location = location
         self.configs, self.statuses = Configs(), Statuses()
-        self.follows_configs = TopicReader(client, place.group.configs, self.configs.replay, self._wake)
-        self._follows_statuses = TopicReader(client, place.group.status, self.statuses.replay, self._wake)
+        self.config_reader = TopicReader(client, location.group.configs, self.configs.replay, self._wake)
+        self._status_reader = TopicReader(client, location.group.status, self.statuses.replay, self._wake)
         self._slots: set[int] = set()
         self.tasks: dict[ConnectorTaskId, TaskProcess] = {}
-        self._ending: dict[ConnectorTaskId, asyncio.Task[None]] = {}
+        self._stopping: dict[ConnectorTaskId, asyncio.Task[None]] = {}
         self._seen: dict[ConnectorTaskId, int] = {}  # up to which offset the configs were considered for each task
-        self._told: set[tuple[ConnectorTaskId, str]] = set()  # topics of running tasks that were written
-        self._news, self._to_tell = asyncio.Event(), asyncio.Event()
-        self._removals = SourceRemover(place.servers, place.group, self._wake)
+        self._reported_topics: set[tuple[ConnectorTaskId, str]] = set()  # topics of running tasks that were written
+        self._needs_reconcile, self._needs_report = asyncio.Event(), asyncio.Event()
+        self._removals = SourceRemover(location.servers, location.group, self._wake)
         self._producer: Producer[bytes, bytes] | None = None
 
     @property
     def is_ready(self) -> bool:
         """Whether it knows all connectors."""
-        return self.follows_configs.is_ready and self._follows_statuses.is_ready
+        return self.config_reader.is_ready and self._status_reader.is_ready
 
     def _wake(self) -> None:
-        self._news.set()
-        self._to_tell.set()
+        self._needs_reconcile.set()
+        self._needs_report.set()
 
     async def run(self) -> None:
         """Work until cancelled. All tasks have ended then."""
-        await create_topics(self._client, self.place.group)
+        await create_topics(self._client, self.location.group)
         async with self._client.producer(linger_ms=0) as self._producer:
-            beside = [self.follows_configs.run(), self._follows_statuses.run(), self._manage(), self._report()]
-            running = [asyncio.create_task(work) for work in beside]
+            background = [self.config_reader.run(), self._status_reader.run(), self._manage(), self._report()]
+            running = [asyncio.create_task(work) for work in background]
             try:
-                await _first_end(self._share_slots(), running)
+                await _run_until_first_exit(self._run_membership(), running)
             finally:
                 await self._leave(self._producer)
                 for task in running:
@@ -121,20 +121,20 @@ class ConnectWorker:
 
     # --- slots -------------------------------------------------------------------------------------------------------
 
-    async def _share_slots(self) -> None:
+    async def _run_membership(self) -> None:
         """Be a member of the group."""
         while not self.is_ready:  # noqa: ASYNC110 - twice at most
             await asyncio.sleep(0.02)
         while True:
             consumer = self._client.consumer(
-                self.place.group.work,
-                group=self.place.group.name,
+                self.location.group.work,
+                group=self.location.group.name,
                 protocol="classic",  # sessions of the other one last 45 s
                 session_timeout_s=SESSION_S,
                 auto_commit=False,
-                on_assigned=self._take,
-                on_revoked=self._give_up,
-                on_lost=self._give_up,
+                on_assigned=self._on_assigned,
+                on_revoked=self._on_revoked,
+                on_lost=self._on_revoked,
             )
             try:
                 async with consumer:
@@ -143,19 +143,19 @@ class ConnectWorker:
             except OttlaError as error:
                 if not error.retriable:
                     raise
-                log.warning("The group %s cannot be joined: %s", self.place.group.name, error)
+                log.warning("The group %s cannot be joined: %s", self.location.group.name, error)
             await asyncio.sleep(PAUSE_S)
 
-    def _take(self, slots: Iterable[Any]) -> None:
+    def _on_assigned(self, slots: Iterable[Any]) -> None:
         self._slots |= {slot.partition for slot in slots}
         self._wake()
 
-    async def _give_up(self, slots: Iterable[Any]) -> None:
+    async def _on_revoked(self, slots: Iterable[Any]) -> None:
         """End the tasks of these slots, before others begin them."""
         self._slots -= {slot.partition for slot in slots}
-        self._look()
-        if self._ending:
-            await asyncio.wait(self._ending.values())
+        self._reconcile()
+        if self._stopping:
+            await asyncio.wait(self._stopping.values())
         self._wake()
 
     # --- tasks -------------------------------------------------------------------------------------------------------
@@ -163,27 +163,27 @@ class ConnectWorker:
     async def _manage(self) -> None:
         """Run what should run, also while the cluster does not answer."""
         while True:
-            await self._news.wait()
-            self._news.clear()
+            await self._needs_reconcile.wait()
+            self._needs_reconcile.clear()
             if self.is_ready:
-                self._look()
+                self._reconcile()
 
-    def _mine(self) -> set[ConnectorTaskId]:
+    def _owned_tasks(self) -> set[ConnectorTaskId]:
         """Return the tasks in the slots of this worker."""
-        placed = self.configs.placed()
-        return {task for task in self.configs.tasks() if placed.get(task) in self._slots}
+        assignment = self.configs.assignment()
+        return {task for task in self.configs.tasks() if assignment.get(task) in self._slots}
 
-    def _look(self) -> None:
+    def _reconcile(self) -> None:
         """Begin and end tasks, so that those run that should."""
-        wanted = {task for task in self._mine() if self.configs.target(task[0]) is TargetState.STARTED}
+        wanted = {task for task in self._owned_tasks() if self.configs.target(task[0]) is TargetState.STARTED}
         for task, process in list(self.tasks.items()):
             if task not in wanted or self._needs_restart(task, process):
                 del self.tasks[task]
-                self._ending[task] = asyncio.create_task(self._end(task, process))
-        for task in wanted - self.tasks.keys() - self._ending.keys():
+                self._stopping[task] = asyncio.create_task(self._stop_task(task, process))
+        for task in wanted - self.tasks.keys() - self._stopping.keys():
             name, number = task
-            properties, group = self.configs.connectors[name], self.place.group
-            spec = TaskSpec(name, number, properties, self.place.servers, group.name, group.offsets, {})
+            properties, group = self.configs.connectors[name], self.location.group
+            spec = TaskSpec(name, number, properties, self.location.servers, group.name, group.offsets, {})
             self.tasks[task] = TaskProcess(spec._replace(group_topics=group[1:]), self._wake)
         self._seen = dict.fromkeys(self.tasks, self.configs.end)
 
@@ -193,62 +193,62 @@ class ConnectWorker:
             return True
         return self.configs.changed[task[0]] >= seen
 
-    async def _end(self, task: ConnectorTaskId, process: TaskProcess) -> None:
+    async def _stop_task(self, task: ConnectorTaskId, process: TaskProcess) -> None:
         await process.stop()
-        self._told = {each for each in self._told if each[0] != task}
-        del self._ending[task]
+        self._reported_topics = {each for each in self._reported_topics if each[0] != task}
+        del self._stopping[task]
         self._wake()
 
     # --- what others see ---------------------------------------------------------------------------------------------
 
     async def _report(self) -> None:
         while True:
-            await self._to_tell.wait()
-            self._to_tell.clear()
+            await self._needs_report.wait()
+            self._needs_report.clear()
             if not self.is_ready:
                 continue
             try:
                 if 0 in self._slots:
-                    await self._place_tasks()
-                await self._clean_up()
-                await self._tell()
+                    await self._assign_tasks()
+                await self._remove_sources()
+                await self._publish_statuses()
             except OttlaError as error:
                 log.warning("The state of connectors cannot be written: %s", error)
                 await asyncio.sleep(PAUSE_S)
-                self._to_tell.set()
+                self._needs_report.set()
 
-    async def _place_tasks(self) -> None:
+    async def _assign_tasks(self) -> None:
         """Give each new task a slot. Only the owner of slot 0 does this."""
-        placed = place(self.configs.tasks(), self.configs.placed(), self.statuses.owners)
-        records = moved(self.configs, placed).items()
-        await self._write(self.follows_configs, self.place.group.configs, records)
+        assignment = assign_slots(self.configs.tasks(), self.configs.assignment(), self.statuses.owners)
+        records = moved(self.configs, assignment).items()
+        await self._write(self.config_reader, self.location.group.configs, records)
 
-    async def _clean_up(self) -> None:
+    async def _remove_sources(self) -> None:
         """Let removed sources take away what they have left elsewhere. Only the owner of slot 0 does this."""
-        done = await self._removals.look(self.configs.removed if 0 in self._slots else {})
-        await self._write(self.follows_configs, self.place.group.configs, [(REMOVED + name, None) for name in done])
+        done = await self._removals.reconcile(self.configs.removed if 0 in self._slots else {})
+        await self._write(self.config_reader, self.location.group.configs, [(REMOVED + name, None) for name in done])
 
-    async def _tell(self) -> None:
+    async def _publish_statuses(self) -> None:
         """Write what differs from the topic of statuses."""
-        known, me = self.statuses, self.place.worker_id
+        known, me = self.statuses, self.location.worker_id
         records: list[tuple[str, Any]] = []
         claim, now_ms = known.claims.get(me), time.time_ns() // 1_000_000
         if claim is None or claim.slots != self._slots:
             records.append((WORKER + me, {"time_ms": now_ms, "slots": sorted(self._slots)}))
-        for task in self._mine():
+        for task in self._owned_tasks():
             status = self._status(task)
             if known.tasks.get(task) != status:
                 records.append(status_record(f"{TASK}{task[0]}-{task[1]}", status))
             process = self.tasks.get(task)
-            topics = {(task, topic) for topic in (process.report.topics if process else ())} - self._told
+            topics = {(task, topic) for topic in (process.report.topics if process else ())} - self._reported_topics
             records += [topic_record(task, topic, now_ms) for _, topic in topics]
-            self._told |= topics
+            self._reported_topics |= topics
         if 0 in self._slots:
             records += connector_records(self.configs, known, me)
         await self.write_statuses(records)
 
     def _status(self, task: ConnectorTaskId) -> Status:
-        process, me = self.tasks.get(task), self.place.worker_id
+        process, me = self.tasks.get(task), self.location.worker_id
         if self.configs.target(task[0]) is TargetState.PAUSED:
             return Status(ConnectorStatus.PAUSED, me, VERSION)
         if process is None:
@@ -257,33 +257,33 @@ class ConnectWorker:
 
     async def write_statuses(self, records: Iterable[tuple[str, Any]]) -> None:
         """Write into the topic of statuses."""
-        await self._write(self._follows_statuses, self.place.group.status, records)
+        await self._write(self._status_reader, self.location.group.status, records)
 
-    async def _write(self, follower: TopicReader, topic: str, records: Iterable[tuple[str, Any]]) -> None:
+    async def _write(self, reader: TopicReader, topic: str, records: Iterable[tuple[str, Any]]) -> None:
         """Write records, and wait until this worker has replayed them."""
         assert self._producer is not None
         sent = [self._producer.send_nowait(topic, encoded(value), key=key.encode()) for key, value in records]
         for each in sent:
             stored = await each
-            await follower.reached(stored.partition, stored.offset or 0)
+            await reader.reached(stored.partition, stored.offset or 0)
 
     async def _leave(self, producer: Producer[bytes, bytes]) -> None:
         """End all tasks, and say that this worker has ended."""
         self._slots.clear()
-        await self._give_up([])
-        await self._removals.look({})
+        await self._on_revoked([])
+        await self._removals.reconcile({})
         try:
             async with asyncio.timeout(PAUSE_S):
-                await producer.send(self.place.group.status, None, key=(WORKER + self.place.worker_id).encode())
+                await producer.send(self.location.group.status, None, key=(WORKER + self.location.worker_id).encode())
         except (OttlaError, TimeoutError) as error:
             log.debug("The end of this worker cannot be written: %s", error)
 
 
-async def _first_end(work: Coroutine[Any, Any, None], beside: list["asyncio.Task[None]"]) -> None:
+async def _run_until_first_exit(work: Coroutine[Any, Any, None], background: list["asyncio.Task[None]"]) -> None:
     """Await work, or the error of a task beside it."""
     main = asyncio.create_task(work)
     try:
-        done, _ = await asyncio.wait([main, *beside], return_when=asyncio.FIRST_COMPLETED)
+        done, _ = await asyncio.wait([main, *background], return_when=asyncio.FIRST_COMPLETED)
         done.pop().result()
     finally:
         main.cancel()

@@ -36,7 +36,7 @@ def servers():
 
 @pytest.fixture
 async def client(servers, monkeypatch):
-    monkeypatch.setattr(group_inputs, "LOOK_S", 0.05)
+    monkeypatch.setattr(group_inputs, "CHECK_INTERVAL_S", 0.05)
     async with ottla.connect(servers) as connected:
         yield connected
 
@@ -411,7 +411,7 @@ async def test_a_retry_of_a_source_writes_only_the_newest_record_of_each_key(cli
         )
     assert await retried(client, name) == (
         1,
-        {b"first": dead_letters.NEWER_LETTER, b"stale": dead_letters.NEWER_RECORD},
+        {b"first": dead_letters.NEWER_DEAD_LETTER, b"stale": dead_letters.NEWER_RECORD},
     )
     assert (await stored(client, name))[-1].value == b"second"
 

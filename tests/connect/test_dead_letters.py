@@ -45,7 +45,7 @@ async def test_a_record_that_is_too_large_is_not_cut(
     monkeypatch.setattr(testing, "MemorySourceOutputs", Outputs)
     offset_store = testing.MemoryOffsetStore()
     task = SourceTask(
-        Mixed(), offset_store, partial(write_dead_letter_in_transaction, "logs"), again_s=0, quiet_commit_s=0
+        Mixed(), offset_store, partial(write_dead_letter_in_transaction, "logs"), poll_interval_s=0, quiet_commit_s=0
     )
     with pytest.raises(
         ConfigError, match=r"from a.log after position .*3.*1000 bytes are too many for dlq.connect-logs"

@@ -139,7 +139,7 @@ async def test_a_recreated_topic_is_copied_from_its_start(kafka, caplog):
 
 @limited
 async def test_a_running_source_takes_no_record_of_a_recreated_topic_for_the_old_one(kafka, monkeypatch):
-    monkeypatch.setattr(f"{SOURCE}.LOOK_S", 1000)
+    monkeypatch.setattr(f"{SOURCE}.REFRESH_S", 1000)
     kafka.create("swapped")
     kafka.send("swapped", [b"a"])
     source = kafka.source("swapped")
@@ -161,7 +161,7 @@ async def test_records_are_not_yielded_if_their_topic_has_another_id_by_then(kaf
     async def with_other_ids(admin, names):
         return {name: topic._replace(id="other") for name, topic in (await described(admin, names)).items()}
 
-    monkeypatch.setattr(f"{SOURCE}.LOOK_S", 1000)
+    monkeypatch.setattr(f"{SOURCE}.REFRESH_S", 1000)
     kafka.create("unnoticed")
     source = kafka.source("unnoticed")
     await source.open()
@@ -228,7 +228,7 @@ async def test_a_list_of_records_is_limited_in_bytes(kafka, monkeypatch):
 async def test_a_silent_cluster_is_noticed(kafka, monkeypatch):
     source = kafka.source("none")
     await source.open()
-    monkeypatch.setattr(f"{SOURCE}.LOOK_S", 0)
+    monkeypatch.setattr(f"{SOURCE}.REFRESH_S", 0)
     async with aclosing(source.read("", None)) as items:
         assert await anext(items) == Waiting("a topic that matches the patterns")
         monkeypatch.setattr(f"{SOURCE}.RESPONSE_TIMEOUT_S", 0.3)
@@ -270,7 +270,7 @@ async def records_of(client, topic):
 async def test_inherited_settings_log_append_times_and_added_partitions_are_copied(
     kafka, ottla_cluster, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(f"{SOURCE}.LOOK_S", 0.1)
+    monkeypatch.setattr(f"{SOURCE}.REFRESH_S", 0.1)
     kafka.create("ledger", config={"message.timestamp.type": "LogAppendTime"})
     kafka.send("ledger", [b"x" * 2_000_000])
     [original] = [item async for item in sampled(kafka.source("ledger"))]

@@ -72,7 +72,9 @@ async def test_letters_of_earlier_releases_are_ordered_by_time_or_skipped(client
             await producer.send(topic, value, b"k", headers, partition=partition, timestamp_ms=time_ms)
     _, skipped = await retry(client, name)
     assert [record.value for record in await stored(client, name)] == values
-    assert {reason for _, reason in skipped} == {dead_letters.NEWER_LETTER if values else dead_letters.NO_LETTER_ORDER}
+    assert {reason for _, reason in skipped} == {
+        dead_letters.NEWER_DEAD_LETTER if values else dead_letters.NO_DEAD_LETTER_ORDER
+    }
 
 
 @limited
@@ -90,7 +92,7 @@ async def test_no_stale_position_wins_in_a_topic_that_has_grown(client, name):
     await offset_store.positions()
     async with offset_store.begin() as outputs:
         outputs.store("a", 3)
-        await outputs.room()
+        await outputs.drain()
     assert await positions(client, name) == [2, 3]
     await forget_positions(client, name, topic=name)
     assert await read_positions(client, name, name) == []

@@ -58,7 +58,7 @@ def begin(url: str, offset_store: MemoryOffsetStore, **settings: Any) -> "asynci
     def write_dead_letters(outputs: Any, bad: Exception) -> None:
         outputs.send(Record("dead", json.dumps(str(bad))))
 
-    task = SourceTask(source(url, **settings), offset_store, write_dead_letters, again_s=0.01, quiet_commit_s=0)
+    task = SourceTask(source(url, **settings), offset_store, write_dead_letters, poll_interval_s=0.01, quiet_commit_s=0)
     return asyncio.create_task(task.run())
 
 
@@ -305,7 +305,7 @@ async def test_pieces_and_changes_come_to_the_same_table_though_the_source_stops
 async def test_tables_that_nobody_reads_do_not_fill_the_servers_disk(
     url: str, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.postgres.stream.MOVE_ON_BYTES", 1 << 20)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.stream.ADVANCE_BYTES", 1 << 20)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY); CREATE TABLE busy (text text)")
     task = begin(url, MemoryOffsetStore())
     behind = "pg_wal_lsn_diff(pg_current_wal_lsn(), confirmed_flush_lsn)"

@@ -58,7 +58,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
     from ottla.connect.connectors.postgres import snapshot
 
     monkeypatch.setattr(snapshot, "ROWS", 1)
-    begin_piece = snapshot.SnapshotReader.piece
+    begin_piece = snapshot.SnapshotReader.read_chunk
     hanging: list[asyncio.Task[None]] = []
 
     async def change() -> None:
@@ -74,7 +74,7 @@ async def test_a_commit_that_others_do_not_see_yet_is_not_undone_by_the_copy(
                 await asyncio.sleep(0.01)
         return await begin_piece(reader, table, state, on_asked)
 
-    monkeypatch.setattr(snapshot.SnapshotReader, "piece", begin_after_the_change)
+    monkeypatch.setattr(snapshot.SnapshotReader, "read_chunk", begin_after_the_change)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY, name text)")
     await database.execute("INSERT INTO things VALUES (1, 'old'), (2, 'old')")
     await database.execute("ALTER ROLE tester SET synchronous_commit = local")

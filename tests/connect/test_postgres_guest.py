@@ -41,7 +41,9 @@ class Reading:
         return check_connector(self.name, self.settings).make()
 
     async def __aenter__(self):
-        self.task = SourceTask(self.make(), self.offset_store, self._write_dead_letters, again_s=0.01, quiet_commit_s=0)
+        self.task = SourceTask(
+            self.make(), self.offset_store, self._write_dead_letters, poll_interval_s=0.01, quiet_commit_s=0
+        )
         self.running = asyncio.create_task(self.task.run())
         return self
 
@@ -258,7 +260,7 @@ async def test_values_for_a_schema_have_their_unchanged_columns(url, database):
 @limited
 async def test_the_server_can_shut_down_without_ending_the_source_first(monkeypatch):
     monkeypatch.setattr("ottla.connect.connectors.postgres.stream.CHECK_S", 1000.0)  # so no query fails meanwhile
-    monkeypatch.setattr("ottla.connect.connectors.postgres.stream.MOVE_ON_S", 1000.0)
+    monkeypatch.setattr("ottla.connect.connectors.postgres.stream.ADVANCE_S", 1000.0)
     with server() as postgres:
         async with session(postgres.url) as database:
             await database.execute(THINGS)

@@ -488,7 +488,7 @@ async def test_the_lag_of_a_silent_origin_counts_from_its_last_response(valid_s,
 async def test_the_parts_of_a_record_have_places_of_their_own():
     class Placing(Listing):
         async def write(self, batch):
-            self.events += [str(record.place) for record in batch]
+            self.events += [str(record.coordinates) for record in batch]
 
     split = chain([lambda record: [Record("u", part) for part in record.value.split(b",")]])
     assert await events_of(Placing(), batch(b"a", b"b,c"), split) == ["t-0-0", "t-0-1", "t-0-1.1", 2]

@@ -33,7 +33,9 @@ def refuse(record: Record) -> list[Record]:
 @limited
 async def test_a_stream_of_which_nothing_is_left_still_moves_on(transform: Any) -> None:
     offset_store, dead = MemoryOffsetStore(), []
-    task = SourceTask(Numbers(), offset_store, lambda _, bad: dead.append(bad), transform, again_s=0, quiet_commit_s=0)
+    task = SourceTask(
+        Numbers(), offset_store, lambda _, bad: dead.append(bad), transform, poll_interval_s=0, quiet_commit_s=0
+    )
     running = asyncio.create_task(task.run())
     while (await offset_store.positions()) != {unit_key("", ""): 100} and not running.done():
         await asyncio.sleep(0)

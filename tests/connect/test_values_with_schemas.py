@@ -74,7 +74,7 @@ async def test_a_newer_schema_is_looked_for_when_a_record_does_not_fit(servers: 
     wide = Record("growing", {"number": 1, "note": "tea"})
     async with ottla.connect(servers) as client:
         await register(client, "growing", NUMBER)
-        patient, eager = SchemaForm(client, again_s=1_000), SchemaForm(client, again_s=0)
+        patient, eager = SchemaForm(client, refresh_s=1_000), SchemaForm(client, refresh_s=0)
         for form in (patient, eager):
             assert (await form.written(Record("growing", {"number": 1}))).value[5:] == b"\2"
             assert (await form.written(Record("growing", None, "k"))).value is None

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ottla.client.errors import RequestFailed, TopicNotFound
-from ottla.connect.tasks.dead_letters import dead_letters_of
+from ottla.connect.tasks.dead_letters import dead_letter_topic
 from ottla.connect.tasks.offset_store import read_positions
 from ottla.connect.workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
 from ottla.connect.workers.groups import group_of
@@ -257,7 +257,7 @@ def _lag(now: ClusterSample, each: ConnectorOverview) -> int | None:
 
 
 async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> int:
-    topic = dead_letters_of(name)
+    topic = dead_letter_topic(name)
     return await waiting_dead_letters(context, now, topic, f"{topic}-retried")
 
 

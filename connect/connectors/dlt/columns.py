@@ -23,12 +23,12 @@ FRACTION = re.compile(r"[.,](\d*[1-9])")
 
 
 class DltCell(NamedTuple):
-    """A value that is no list or object, and where dlt puts it. It is ``parent[place]``."""
+    """A value that is no list or object, and where dlt puts it. It is ``parent[subscript]``."""
 
     table: str
     column: str
     parent: Any
-    place: str | int
+    subscript: str | int
 
 
 class Inexact(Exception):
@@ -61,7 +61,7 @@ class DltColumns:
         for row in rows:
             for cell in self._cells((table,), row):
                 if cell.table == table and (table, cell.column) not in self._known:
-                    values[cell.column] += [] if cell.parent[cell.place] is None else [cell.parent[cell.place]]
+                    values[cell.column] += [] if cell.parent[cell.subscript] is None else [cell.parent[cell.subscript]]
         for name, some in values.items():
             if some:
                 first = _inferred(some[0])
@@ -79,7 +79,7 @@ class DltColumns:
         table = self.table(stream)
         key_columns = {(table, self._name(name)) for name in keys}
         for cell in self._cells((table,), row, seen=set()):
-            if (value := cell.parent[cell.place]) is not None:
+            if (value := cell.parent[cell.subscript]) is not None:
                 self._check(cell, value, is_key=cell[:2] in key_columns)
 
     def _check(self, cell: DltCell, value: Any, *, is_key: bool) -> None:
@@ -96,7 +96,7 @@ class DltColumns:
             if not self._holds(each, value):
                 raise Inexact(f"the column {cell.table}.{name} ({each['data_type']}) would change the value")
         if column["data_type"] == "text" and isinstance(value, bool):
-            cell.parent[cell.place] = str(value).lower()
+            cell.parent[cell.subscript] = str(value).lower()
 
     def _column(self, table: str, name: str, value: Any) -> DltColumn:
         if (table, name) not in self._known:
@@ -159,14 +159,14 @@ class DltColumns:
             return number in (Decimal(repr(float(number))), Decimal(float(number)))
         _, digits, exponent = number.as_tuple()
         zeros = len(digits) - len("".join(map(str, digits)).rstrip("0"))
-        places = -int(exponent) - zeros if number else 0
+        decimal_places = -int(exponent) - zeros if number else 0
         if kind == "bigint":
             bound = 2 ** ((column.get("precision") or 64) - 1)
-            return places <= 0 and -bound <= number < bound
+            return decimal_places <= 0 and -bound <= number < bound
         default = self._capabilities.wei_precision if kind == "wei" else self._capabilities.decimal_precision
         precision, scale = default or (38, 9)
         precision, scale = column.get("precision") or precision, column.get("scale", scale)
-        return places <= scale and (not number or number.adjusted() < precision - scale)
+        return decimal_places <= scale and (not number or number.adjusted() < precision - scale)
 
 
 def _is_number(value: Any) -> bool:

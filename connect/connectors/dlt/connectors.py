@@ -100,16 +100,16 @@ class DltSink(Sink):
         if report:
             records = [record for some in by_topic(batch).values() for record in (None, *some)]  # as the lines
             self._refused = {
-                (it.place, it.value): reason for line, reason in report["refused"] if (it := records[line])
+                (it.coordinates, it.value): reason for line, reason in report["refused"] if (it := records[line])
             }
             self._raise_refused(batch)
         note_tombstones(self, batch)
 
     def _raise_refused(self, batch: Batch) -> None:
         for record in batch if self._refused else ():
-            if reason := self._refused.get((record.place, record.value)):
+            if reason := self._refused.get((record.coordinates, record.value)):
                 if len(batch) == 1:  # its last attempt
-                    del self._refused[record.place, record.value]
+                    del self._refused[record.coordinates, record.value]
                 raise Bad(record, reason)
 
     def identity_fields(self, record: Record) -> Sequence[str]:

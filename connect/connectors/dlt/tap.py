@@ -27,19 +27,19 @@ def main() -> None:
     given = parser.parse_args()
     config = json.loads(given.config.read_text())
     sys.path[:] = config["path"]
-    made = find_object(config["resource"])
+    loaded = find_object(config["resource"])
     state: Any = json.typed_loads(json.loads(given.state.read_text())["dlt"]) if given.state else {}
     with Container().injectable_context(StateInjectableContext(state=state)) as context:
-        source = made() if callable(made) and not isinstance(made, DltResource) else made
+        source = loaded() if callable(loaded) and not isinstance(loaded, DltResource) else loaded
         resources = {source.name: source} if isinstance(source, DltResource) else source.selected_resources
         for name, resource in resources.items():
             for number, item in enumerate(row for found in resource for row in _rows(found)):
                 if not number:  # hints may be functions of an item
                     columns = resource.compute_table_schema(item).get("columns", {})
                     keys = [column for column, about in columns.items() if about.get("primary_key")]
-                    _say({"type": "SCHEMA", "stream": name, "schema": {}, "key_properties": keys})
-                _say_record(name, item)
-    _say({"type": "STATE", "value": {"dlt": json.typed_dumps(context.state)}})
+                    _emit({"type": "SCHEMA", "stream": name, "schema": {}, "key_properties": keys})
+                _emit_record(name, item)
+    _emit({"type": "STATE", "value": {"dlt": json.typed_dumps(context.state)}})
 
 
 def _rows(item: Any) -> Iterable[Any]:
@@ -65,16 +65,16 @@ def _is_finite(value: Any) -> bool:
         return True
 
 
-def _say_record(stream: str, item: Any) -> None:
+def _emit_record(stream: str, item: Any) -> None:
     """Write an item, or else a message that becomes a dead letter."""
     message = {"type": "RECORD", "stream": stream}
     try:
-        _say({**message, "record": item})
+        _emit({**message, "record": item})
     except (TypeError, ValueError, RecursionError) as error:
-        _say({**message, "item": ascii(item), "ottla.error": f"the item cannot be written as JSON: {error!a}"[:500]})
+        _emit({**message, "item": ascii(item), "ottla.error": f"the item cannot be written as JSON: {error!a}"[:500]})
 
 
-def _say(message: dict[str, Any]) -> None:
+def _emit(message: dict[str, Any]) -> None:
     """Write a message. dlt's encoder would write null for NaN, and refuses integers beyond 64 bits."""
     try:
         line = json.dumps(message)

@@ -138,9 +138,9 @@ def _origins(path: str) -> set[str]:
     return {os.path.join(directory, each) for each in names if each} - {path}
 
 
-def _has(path: str, mark: FileOffset) -> bool:
+def _has(path: str, file_offset: FileOffset) -> bool:
     with suppress(OSError, Unreadable), open(path, "rb", buffering=0) as file, content_of(file) as content:
-        return mark.fits(content)
+        return file_offset.fits(content)
     return False
 
 
@@ -196,7 +196,7 @@ class FileFinder:
         with self._lock:
             return [each for last in self._positions.values() for each in (last, *last.get("former", ()))]
 
-    def look(self) -> list[str]:
+    def scan(self) -> list[str]:
         """Return the units: the files that match the patterns, and the rotations of files that were read."""
         matched = {}
         for pattern in self._patterns:
@@ -246,7 +246,7 @@ class FileFinder:
         return False
 
     def path(self, unit: str) -> Path | None:
-        """Return the name that a file had at the last ``look``."""
+        """Return the name that a file had at the last ``scan``."""
         path = self._paths.get(unit)
         return None if path is None else Path(path)
 
@@ -272,8 +272,8 @@ class FileFinder:
         if any(self._paths.get(other) in origins and not positions.get(other, {}).get("byte") for other in reading):
             raise PendingFile
         for each in sorted(candidates, key=lambda each: -each["byte"]):
-            mark = FileOffset.of(each)
-            if mark.byte and mark.fits(file, mark.byte) and not self._is_elsewhere(each, path):
+            file_offset = FileOffset.of(each)
+            if file_offset.byte and file_offset.fits(file, file_offset.byte) and not self._is_elsewhere(each, path):
                 if each["file"] in reading and positions[each["file"]] is each:
                     raise PendingFile
                 return each

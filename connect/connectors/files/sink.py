@@ -81,35 +81,41 @@ class FileSink(Sink):
         return f"{quote(topic, safe='')}-{partition}.{self.suffix}"
 
     def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:  # type: ignore[override]
-        places = list(partitions)
+        topic_partitions = list(partitions)
         with self._locked():
-            found = self._stored(places)
-        self._ends |= {place: found.get(place, 0) for place in places}
+            found = self._stored(topic_partitions)
+        self._ends |= {topic_partition: found.get(topic_partition, 0) for topic_partition in topic_partitions}
         return found
 
     def _stored(self, partitions: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
-        names = {place: self._name(*place) for place in partitions}
+        names = {topic_partition: self._name(*topic_partition) for topic_partition in partitions}
         found = {}
-        for place, name in names.items():
-            if name in self._complete and self._complete[name][2:] in ([], [self.topic_ids.get(place[0])]):
-                found[place] = self._complete[name][1]
+        for topic_partition, name in names.items():
+            if name in self._complete and self._complete[name][2:] in ([], [self.topic_ids.get(topic_partition[0])]):
+                found[topic_partition] = self._complete[name][1]
         return found
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
         with self._locked():
             stored = self._stored(batch.ends)  # the previous owner of a partition may have written after ``offsets``
-            ahead = {place: end for place, end in stored.items() if end > self._ends.get(place, end)}
+            ahead = {
+                topic_partition: end
+                for topic_partition, end in stored.items()
+                if end > self._ends.get(topic_partition, end)
+            }
             lines: dict[str, list[bytes]] = {}
             for record in batch:
-                if not ahead or record.place.offset >= ahead.get(record.place[:2], 0):
+                if not ahead or record.coordinates.offset >= ahead.get(record.coordinates[:2], 0):
                     lines.setdefault(self._name(record.topic, record.partition or 0), []).append(line_of(record))
-            ends = {place: max(end, ahead.get(place, 0)) for place, end in batch.ends.items()}
-            if self._reconcile(lines.keys() | {self._name(*place) for place in ends}):
+            ends = {
+                topic_partition: max(end, ahead.get(topic_partition, 0)) for topic_partition, end in batch.ends.items()
+            }
+            if self._reconcile(lines.keys() | {self._name(*topic_partition) for topic_partition in ends}):
                 self._note()  # so that a crash cuts these back, too
             for name, some in lines.items():
                 self._complete[name][0] = self._append(self._directory / name, b"".join(some))
-            for place, end in ends.items():
-                self._complete[self._name(*place)][1:] = end, self.topic_ids.get(place[0])
+            for topic_partition, end in ends.items():
+                self._complete[self._name(*topic_partition)][1:] = end, self.topic_ids.get(topic_partition[0])
             self._note()
             self._ends |= batch.ends
 

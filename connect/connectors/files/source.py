@@ -110,7 +110,7 @@ class FileSource(Source):
     def units(self) -> list[str]:  # type: ignore[override]
         if self._count is None:
             self._finder.restore(self.stored_positions)
-        found = self._finder.look()
+        found = self._finder.scan()
         if not found and self._count is None:
             log.warning("No file matches %s yet.", ", ".join(self.files))
         self._count = len(found)
@@ -225,7 +225,7 @@ class FileSource(Source):
         position = self._resume(unit, path, stat, file, own, is_packed)
         if position is None:
             return
-        size, mark = size_of(file), FileOffset.of(position)
+        size, file_offset = size_of(file), FileOffset.of(position)
         wait_s = self._wait_s(has_grown=size != position["size"] and path == position["path"])
 
         @cache
@@ -240,12 +240,12 @@ class FileSource(Source):
         state = {name: position[name] for name in STATE if name in position}
         name, encoding = os.path.basename(path), encoding_of(file, self.encoding)
         reader = FileParser(file, name, encoding, is_complete, self.topic, self.key, headers, state)
-        if mark.byte and position != own:  # store the position under this unit, and in today's form
-            mark = mark.moved(file, mark.byte)
-            yield Position({**position, **mark._asdict(), "time": time.time_ns()})
+        if file_offset.byte and position != own:  # store the position under this unit, and in today's form
+            file_offset = file_offset.moved(file, file_offset.byte)
+            yield Position({**position, **file_offset._asdict(), "time": time.time_ns()})
         is_quiet = is_packed or self._age_s(stat) > self._wait_s(has_grown=False)
-        for records, end in self._pieces(reader, position, is_quiet=is_quiet):
-            before, mark = mark, mark.moved(file, end)
+        for records, end in self._parse_records(reader, position, is_quiet=is_quiet):
+            before, file_offset = file_offset, file_offset.moved(file, end)
             if not before.fits(file, 0) or size_of(file) < end:  # it was truncated during the read
                 return
             if reader.guess and self._notes is not None:
@@ -253,9 +253,11 @@ class FileSource(Source):
             reader.guess = ""
             if records:
                 yield records
-            yield Position({**position, **mark._asdict(), **reader.state, "time": time.time_ns()})
+            yield Position({**position, **file_offset._asdict(), **reader.state, "time": time.time_ns()})
 
-    def _pieces(self, reader: FileParser, position: StoredPosition, *, is_quiet: bool) -> Iterator[ParsedRecords]:
+    def _parse_records(
+        self, reader: FileParser, position: StoredPosition, *, is_quiet: bool
+    ) -> Iterator[ParsedRecords]:
         begin, newline = position["byte"], reader.encoding.newline
         suffix = os.path.splitext(unrotated(position["path"]))[1].lower()
         kind = SUFFIXES.get(suffix, "lines") if self.format == "auto" else self.format

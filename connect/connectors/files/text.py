@@ -61,9 +61,9 @@ class TooLong(Unreadable):
 def encoding_of(file: BinaryIO, setting: str = "") -> FileEncoding:
     """Return the encoding of a file: that of its byte-order mark, else the setting, else UTF-8. Raises Unreadable."""
     head = os.pread(file.fileno(), 4, 0)
-    for mark, name in MARKS:
-        if head.startswith(mark):
-            return FileEncoding(name, len(mark))
+    for bom, name in MARKS:
+        if head.startswith(bom):
+            return FileEncoding(name, len(bom))
     name = codecs.lookup(setting or "utf-8").name.removesuffix("-sig")
     if name in ("utf-16", "utf-32"):
         if len(head) < 4 or (head[0] == 0) == (head[1 if name == "utf-16" else 3] == 0):

@@ -36,7 +36,7 @@ def leniently_decoded(body: bytes, *, allow_nan: bool) -> Any:
         raise ValueError(str(error)) from None
 
 
-def why_invalid(value: Any) -> str | None:
+def strict_json_error(value: Any) -> str | None:
     """Return what only ``leniently_decoded`` accepts in a value, or None."""
     pending = [value]
     while pending:
@@ -89,8 +89,8 @@ def _lookup(document: Any, parts: list[str]) -> Any:
             if name in document and (found := _lookup(document[name], parts[count:])) is not _MISSING:
                 return found
     elif isinstance(document, list) and parts[0].removeprefix("-").isdecimal():
-        place = int(parts[0])
-        return _lookup(document[place], parts[1:]) if -len(document) <= place < len(document) else None
+        index = int(parts[0])
+        return _lookup(document[index], parts[1:]) if -len(document) <= index < len(document) else None
     return _MISSING
 
 

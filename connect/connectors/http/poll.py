@@ -19,7 +19,7 @@ from ...connector import Source
 from ...model import Bad, CaughtUp, Items, Position, Record, Waiting
 from ...secrets import Secret, hide
 from ...tasks.progress import SLOW_S
-from .fields import SURROGATE, decoded, find, is_missing, json_of, leniently_decoded, text_at, why_invalid
+from .fields import SURROGATE, decoded, find, is_missing, json_of, leniently_decoded, strict_json_error, text_at
 from .session import (
     PAUSES,
     Pause,
@@ -198,7 +198,7 @@ class HttpPollSource(Source):
         """Return the items of a response. Raises RuntimeError if they seem to be at another place."""
         found = find(document, self.items)
         if found is None and is_missing(document, self.items):
-            if (other := _place_of_a_list(document)) is not None:
+            if (other := _first_list_path(document)) is not None:
                 raise RuntimeError(f"items is {self.items!r}, which the response lacks. It has a list at {other!r}.")
             self._warn(f"the response lacks {self.items!r}, the setting items, and counts as empty")
         return found if isinstance(found, list) else [] if found is None else [found]
@@ -240,7 +240,7 @@ def _checked(record: Record, *, is_valid: bool) -> Record | Bad:
     """Return the record of an item, or its dead letter."""
     if record.value is None:
         return Bad(record, "the item is null, and would be a tombstone")
-    if is_valid or (reason := why_invalid(record.value)) is None:
+    if is_valid or (reason := strict_json_error(record.value)) is None:
         return record
     record.value = json_of(record.value)
     record.key = None if record.key is None else record.key.encode("utf-8", "backslashreplace")
@@ -297,11 +297,11 @@ def _document(body: bytes, charset: str | None) -> tuple[Any, bool]:
         raise ValueError(f"its charset {charset!r:.40} is unknown") from None
 
 
-def _place_of_a_list(document: Any) -> str | None:
+def _first_list_path(document: Any) -> str | None:
     """Return the path of the first list that is not empty."""
     if isinstance(document, list):
         return "" if document else None
     for name, value in document.items() if isinstance(document, dict) else ():
-        if (rest := _place_of_a_list(value)) is not None:
+        if (rest := _first_list_path(value)) is not None:
             return f"{name}.{rest}" if rest else str(name)
     return None

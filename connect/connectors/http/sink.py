@@ -159,4 +159,4 @@ class HttpSink(Sink):
 
 
 def _identity(record: Record) -> str:
-    return str(record.place)
+    return str(record.coordinates)

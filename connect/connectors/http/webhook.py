@@ -98,7 +98,7 @@ class HttpSource(Source):
         self._stored_headers = {*HEADERS, *(name.lower() for name in self.headers)} - {"content-encoding"}
         self._has_warned = False
         application = web.Application(client_max_size=BYTES_MAX)
-        application.router.add_post(self.path, self._take)
+        application.router.add_post(self.path, self._handle_request)
         # aiohttp would decompress a truncated body without an error.
         self._runner = web.AppRunner(application, access_log=None, shutdown_timeout=1, auto_decompress=False)
         await self._runner.setup()
@@ -115,7 +115,7 @@ class HttpSource(Source):
             request.stored.cancel()
         await self._runner.cleanup()
 
-    async def _take(self, request: web.Request) -> web.Response:
+    async def _handle_request(self, request: web.Request) -> web.Response:
         token = self.token.reveal()
         scheme, _, given = request.headers.get("Authorization", "").partition(" ")
         if token and not (scheme.lower() == "bearer" and hmac.compare_digest(_raw(given.lstrip(" ")), _raw(token))):
@@ -217,9 +217,9 @@ def _decompressed(body: bytes, coding: str) -> bytes:
 
     try:
         if coding in ("br", "zstd"):
-            room = bytearray(BYTES_MAX + 1)
-            size = (cramjam.brotli if coding == "br" else cramjam.zstd).decompress_into(body, room)
-            content = bytes(room[:size])
+            buffer = bytearray(BYTES_MAX + 1)
+            size = (cramjam.brotli if coding == "br" else cramjam.zstd).decompress_into(body, buffer)
+            content = bytes(buffer[:size])
         else:
             content = _inflated(body, coding)
     except (zlib.error, cramjam.DecompressionError) as error:

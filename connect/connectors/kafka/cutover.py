@@ -63,22 +63,24 @@ async def translated(
     """
     admin = await source.admin()  # its answers come only while it lives
     try:
-        asked = admin.list_consumer_group_offsets(
+        futures = admin.list_consumer_group_offsets(
             [ConsumerGroupTopicPartitions(group)], request_timeout=RESPONSE_TIMEOUT_S
         )
-        response = await asyncio.wrap_future(next(iter(asked.values())))
+        response = await asyncio.wrap_future(next(iter(futures.values())))
         committed = {
             (each.topic, each.partition): each.offset for each in response.topic_partitions if each.offset >= 0
         }
         for _ in range(TRIES):
-            translation = _Translation(source, client, group, await _places(client, name, offsets_topic), compares)
+            translation = _Translation(
+                source, client, group, await _copy_positions(client, name, offsets_topic), compares
+            )
             try:
                 found = await translation.offsets(admin, committed)
             except ConfigError:
-                if await _is_still_at(client, name, offsets_topic, translation.places, committed):
+                if await _is_still_at(client, name, offsets_topic, translation.copy_positions, committed):
                     raise
             else:
-                if await _is_still_at(client, name, offsets_topic, translation.places, committed):
+                if await _is_still_at(client, name, offsets_topic, translation.copy_positions, committed):
                     if notes is not None:
                         notes += translation.notes
                     return found
@@ -87,7 +89,7 @@ async def translated(
     raise ConfigError(f"{name} copies new records all the time.", hint=WAIT)
 
 
-async def _places(client: Client, name: str, offsets_topic: str) -> PartitionPositions:
+async def _copy_positions(client: Client, name: str, offsets_topic: str) -> PartitionPositions:
     try:
         positions = await read_positions(client, name, offsets_topic)
     except TopicNotFound:
@@ -101,31 +103,31 @@ async def _places(client: Client, name: str, offsets_topic: str) -> PartitionPos
 
 
 async def _is_still_at(
-    client: Client, name: str, offsets_topic: str, places: PartitionPositions, committed: CommittedOffsets
+    client: Client, name: str, offsets_topic: str, copy_positions: PartitionPositions, committed: CommittedOffsets
 ) -> bool:
-    now = await _places(client, name, offsets_topic)
-    return all(now.get(topic) == places.get(topic) for topic, _ in committed)
+    now = await _copy_positions(client, name, offsets_topic)
+    return all(now.get(topic) == copy_positions.get(topic) for topic, _ in committed)
 
 
 class _Translation:
-    """Translates the offsets of one group, while the copy is at ``places``."""
+    """Translates the offsets of one group, while the copy is at ``copy_positions``."""
 
     def __init__(
-        self, source: KafkaSource, client: Client, group: str, places: PartitionPositions, compares: bool
+        self, source: KafkaSource, client: Client, group: str, copy_positions: PartitionPositions, compares: bool
     ) -> None:
         self._source, self._client, self._group, self._compares = source, client, group, compares
-        self.places = places
+        self.copy_positions = copy_positions
         self.notes: list[str] = []
 
     async def offsets(self, admin: AdminClient, committed: CommittedOffsets) -> CommittedOffsets:
         """Return the offsets here for those that the group has committed there."""
-        names = {topic for topic, _ in committed if topic in self.places or self._source.matches(topic)}
+        names = {topic for topic, _ in committed if topic in self.copy_positions or self._source.matches(topic)}
         topics, compacted = await described(admin, names), set()
         for name, topic in topics.items():
-            if is_recreated(self.places.get(name, {}), topic):
+            if is_recreated(self.copy_positions.get(name, {}), topic):
                 raise ConfigError(f"{name} was recreated in Kafka, and the copy is of the old one.", hint=WAIT)
-            config, here = await config_of(admin, name), self._source.name_here(name)
-            known = self.places.get(name, {}).get(COPY_ID)
+            config, here = await config_of(admin, name), self._source.target_topic(name)
+            known = self.copy_positions.get(name, {}).get(COPY_ID)
             if known is not None and known != await copy_id(self._client, here):
                 message = f"the copy {here} was deleted, or `topic` has changed."
                 raise ConfigError(message, hint="Run the source, which copies it again.")
@@ -144,17 +146,19 @@ class _Translation:
                 raise OttlaError(f"the leader of {name}-{number} in Kafka does not respond.")
             start, stable, end = (each[partition] for each in bounds)
             log = _Log(start, stable, end, name in compacted)
-            found[self._source.name_here(name), number] = await self._offset(partition, committed[partition], log)
+            found[self._source.target_topic(name), number] = await self._offset(partition, committed[partition], log)
         return found
 
     async def _offset(self, partition: KafkaPartition, committed: int, log: _Log) -> int:
         (topic, number), group = partition, self._group
-        at, place = f"{topic}-{number}", self.places.get(topic, {}).get(str(number))
-        reached, offset = max(place or 0, log.start), min(max(committed, log.start), log.end)
+        at, copy_offset = f"{topic}-{number}", self.copy_positions.get(topic, {}).get(str(number))
+        reached, offset = max(copy_offset or 0, log.start), min(max(committed, log.start), log.end)
         if committed < log.start:
             self.notes.append(f"{group} has not read the offsets {committed} to {log.start - 1} of {at}, now deleted.")
-        if place is not None and place < log.start:
-            self.notes.append(f"Kafka has deleted the offsets {place} to {log.start - 1} of {at} before the copy.")
+        if copy_offset is not None and copy_offset < log.start:
+            self.notes.append(
+                f"Kafka has deleted the offsets {copy_offset} to {log.start - 1} of {at} before the copy."
+            )
         if offset > log.stable:
             raise ConfigError(f"{group} has read an open transaction of {at}.", hint=WAIT)
         if reached > log.end:
@@ -167,7 +171,7 @@ class _Translation:
         limit = 1 if log.is_compacted else None
         left, first = await asyncio.to_thread(_records_between, self._source, partition, offset, reached, limit)
         left = reached - first.offset() if left and log.is_compacted else left
-        found, record = await _before_end(self._client, self._source.name_here(topic), number, left)
+        found, record = await _before_end(self._client, self._source.target_topic(topic), number, left)
         if not self._compares:
             return found
         if not left:
@@ -185,7 +189,7 @@ class _Translation:
 
     async def _ends_alike(self, partition: KafkaPartition, start: int, reached: int) -> bool:
         """Return whether the last record here is the last one that was copied, as far as both still have one."""
-        here = self._source.name_here(partition[0])
+        here = self._source.target_topic(partition[0])
         _, record = await _before_end(self._client, here, partition[1], 1)
         if record is None:
             return True
@@ -208,7 +212,7 @@ class _Translation:
             unread[hash(message.key())] = hash((message.value() is None, message.value()))
 
         await asyncio.to_thread(_records_between, self._source, partition, offset, reached, None, note)
-        here, number = self._source.name_here(partition[0]), partition[1]
+        here, number = self._source.target_topic(partition[0]), partition[1]
         async with self._client.consumer(here, partitions=[number], start=found) as consumer:
             async for record in consumer.read_to_end():
                 if unread.get(hash(record.key)) == hash((record.value is None, record.value)):

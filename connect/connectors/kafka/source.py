@@ -25,7 +25,7 @@ BUFFER_BYTES = 16 << 20
 REACH_S = 10.0
 PING_S, RESPONSE_S = 2.0, 5.0
 """An idle source asks the cluster so often, which counts as silent if it does not respond in time."""
-LOOK_S = 30.0
+REFRESH_S = 30.0
 """New topics and partitions, and leaders that do not respond, are found after this time."""
 PartitionPositions = dict[str, dict[str, Any]]
 """By topic, the offset of the next record of each partition, and the topic's id under ``ID``.
@@ -132,12 +132,12 @@ class KafkaSource(Source):
 
     def matches(self, topic: str) -> bool:
         """Return whether a topic of the Kafka cluster is to be copied."""
-        return self._is_selected(topic) and self.name_here(topic) not in self.connect_topics
+        return self._is_selected(topic) and self.target_topic(topic) not in self.connect_topics
 
     def _is_selected(self, topic: str) -> bool:
         return not topic.startswith("__") and any(fnmatchcase(topic, pattern) for pattern in self.patterns)
 
-    def name_here(self, topic: str) -> str:
+    def target_topic(self, topic: str) -> str:
         """Return the name of a topic's copy."""
         return self.topic.replace("{topic}", topic)
 
@@ -147,7 +147,7 @@ class KafkaSource(Source):
         left_out = frozenset(name for name in topics if self._is_selected(name) and not self.matches(name))
         for name in sorted(left_out - self._left_out):
             message = '%s is not copied, because Connect uses %s here. To copy it, set topic = "old.{topic}"'
-            log.warning(message, name, self.name_here(name))
+            log.warning(message, name, self.target_topic(name))
         self._left_out = left_out
         return {name: len(about.partitions) for name, about in topics.items() if self.matches(name)}
 
@@ -177,12 +177,12 @@ class _Reading:
     async def items(self) -> AsyncGenerator[Items, None]:
         """Yield records and positions until the assignment is stale."""
         loop = asyncio.get_running_loop()
-        look_s, ping_s, yielded, state = 0.0, 0.0, self._positions, None
+        refresh_s, ping_s, yielded, state = 0.0, 0.0, self._positions, None
         while True:
-            if loop.time() >= look_s:
-                if not await self._look():
+            if loop.time() >= refresh_s:
+                if not await self._refresh_assignment():
                     break
-                look_s = loop.time() + LOOK_S
+                refresh_s = loop.time() + REFRESH_S
             if isinstance(state, CaughtUp) and loop.time() >= ping_s:
                 await described(self._admin, list(self._assigned)[:1])
                 state = None
@@ -206,7 +206,7 @@ class _Reading:
     async def _records(self, messages: list[Any]) -> list[Record] | None:
         """Return the records among messages, and advance the positions. Returns None if the assignment is stale."""
         records, ends, at_end = [], {}, {}
-        names = {topic: self._source.name_here(topic) for topic in self._assigned} if messages else {}
+        names = {topic: self._source.target_topic(topic) for topic in self._assigned} if messages else {}
         for message in messages:
             partition = topic, number = message.topic(), message.partition()
             if (error := message.error()) is None:
@@ -236,7 +236,7 @@ class _Reading:
             log.warning("%s was deleted in Kafka; records after %s are not copied", name, self._positions[name])
         return all(name in topics and not is_recreated(self._positions[name], topics[name]) for name in names)
 
-    async def _look(self) -> bool:
+    async def _refresh_assignment(self) -> bool:
         """Assign new partitions, and ask all leaders for their offsets. Returns False if the assignment is stale."""
         names = await asyncio.to_thread(self._source.partitions)
         topics = await described(self._admin, names.keys() | self._assigned.keys())
@@ -244,7 +244,7 @@ class _Reading:
             return False
         for name in self._assigned if self._client is not None else ():
             assert self._client is not None
-            if await copy_id(self._client, self._source.name_here(name)) != self._positions[name][COPY_ID]:
+            if await copy_id(self._client, self._source.target_topic(name)) != self._positions[name][COPY_ID]:
                 return False
         every = {(name, number) for name, topic in topics.items() for number in range(topic.partitions)}
         online = {(name, number) for name, number in every if number not in topics[name].offline}
@@ -271,12 +271,12 @@ class _Reading:
             position = {key: value for key, value in position.items() if key == COPY_ID} | {ID: topic.id}
         if self._client is not None and position and await self._has_lost_copy(self._client, name, position):
             message = "%s is copied again from its start into %s: its copy was deleted, or `topic` has changed"
-            log.warning(message, name, self._source.name_here(name))
+            log.warning(message, name, self._source.target_topic(name))
             position = {}
         offsets = {number: self._first_offset(name, number, position, logs[number]) for number in logs}
         if self._client is not None:
-            await create_topic(self._client, self._source.name_here(name), topic.partitions, self._admin, name)
-            position = position | {COPY_ID: await copy_id(self._client, self._source.name_here(name))}
+            await create_topic(self._client, self._source.target_topic(name), topic.partitions, self._admin, name)
+            position = position | {COPY_ID: await copy_id(self._client, self._source.target_topic(name))}
         self._consumer.incremental_assign([TopicPartition(name, *each) for each in offsets.items()])
         position = position | {str(number): offset for number, offset in offsets.items()} | {ID: topic.id}
         self._positions = self._positions | {name: position}
@@ -285,7 +285,7 @@ class _Reading:
 
     async def _has_lost_copy(self, client: Client, name: str, position: dict[str, Any]) -> bool:
         """Return whether a topic's copy was deleted. Raises ConfigError if another one has records already."""
-        here = self._source.name_here(name)
+        here = self._source.target_topic(name)
         found = await copy_id(client, here)
         if found is None:
             return True

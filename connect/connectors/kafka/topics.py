@@ -64,10 +64,10 @@ async def offsets_of(
 ) -> dict[KafkaPartition, int]:
     """Return the ``start``, ``stable`` or ``end`` offset of the partitions whose leaders respond."""
     spec = exports.OffsetSpec.earliest() if which == "start" else exports.OffsetSpec.latest()
-    if not (asked := {TopicPartition(*each): spec for each in partitions}):
+    if not (request := {TopicPartition(*each): spec for each in partitions}):
         return {}
     isolation = IsolationLevel.READ_COMMITTED if which == "stable" else IsolationLevel.READ_UNCOMMITTED
-    responses = await _all(kafka.list_offsets(asked, isolation_level=isolation, request_timeout=timeout_s))
+    responses = await _all(kafka.list_offsets(request, isolation_level=isolation, request_timeout=timeout_s))
     return {
         (each.topic, each.partition): response.offset
         for each, response in responses.items()
@@ -86,10 +86,10 @@ async def _all(futures: dict[Any, Any]) -> dict[Any, Any]:
 
 async def config_of(kafka: admin.AdminClient, topic: str) -> dict[str, str]:
     """Return a topic's own settings, and the effective values of ``INHERITED`` and of the timestamp type."""
-    asked = kafka.describe_configs(
+    request = kafka.describe_configs(
         [exports.ConfigResource(exports.ConfigResource.Type.TOPIC, topic)], request_timeout=RESPONSE_TIMEOUT_S
     )
-    found = await asyncio.wrap_future(next(iter(asked.values())))
+    found = await asyncio.wrap_future(next(iter(request.values())))
     own = exports.ConfigSource.DYNAMIC_TOPIC_CONFIG.value
     return {
         each.name: each.value
@@ -129,7 +129,7 @@ async def create_topic(client: Client, name: str, partitions: int, kafka: admin.
             await _adopt(client, name, partitions, config)
             return
         except OttlaError as error:
-            unknown = next((word for word in re.findall(r"\w+(?:\.\w+)+", str(error)) if word in config), None)
+            unknown = next((setting for setting in re.findall(r"\w+(?:\.\w+)+", str(error)) if setting in config), None)
             if unknown is None:
                 raise
             log.warning("%s is created without %s=%s: %s", name, unknown, config.pop(unknown), error)

@@ -61,13 +61,13 @@ class MqttSource(Source):
         self._loop = asyncio.get_running_loop()
         self._waiting: asyncio.Queue[MqttEvent] = asyncio.Queue()
         self._is_connected = self._is_closed = False
-        self._room = threading.Condition()
+        self._has_capacity = threading.Condition()
         self._waiting_bytes = 0
         self._unconfirmed: deque[tuple[int, MQTTMessage]] = deque()
 
     async def _connect(self, client: str, subscribed: list[str] | None, *, clean: bool = False) -> None:
         """Connect. The broker keeps messages for a client with a name. ``subscribed`` is None for a new session."""
-        self._subscribed, self._asked = subscribed, list[str]()
+        self._subscribed, self._requested_filters = subscribed, list[str]()
         self._is_persistent = bool(client) and not clean
         address = urlsplit(self.url.reveal())
         self._mqtt = Client(
@@ -84,16 +84,18 @@ class MqttSource(Source):
             self._mqtt.username_pw_set(unquote(address.username), unquote(address.password or ""))
         self._mqtt.on_connect, self._mqtt.on_subscribe = self._connected, self._acknowledged
         self._wanted = [] if clean else self.filters
-        self._mqtt.on_disconnect = lambda *about: self._came(ConnectionError(f"the MQTT broker has gone: {about[-2]}"))
+        self._mqtt.on_disconnect = lambda *about: self._enqueue(
+            ConnectionError(f"the MQTT broker has gone: {about[-2]}")
+        )
         self._mqtt.on_message = lambda _client, _data, message: self._received(message)
         await asyncio.to_thread(self._mqtt.connect, address.hostname or "", address.port or PORTS[address.scheme])
         self._mqtt.loop_start()
 
     async def close(self) -> None:
         if hasattr(self, "_mqtt"):
-            with self._room:
+            with self._has_capacity:
                 self._is_closed = True
-                self._room.notify()
+                self._has_capacity.notify()
             self._mqtt.on_disconnect = None
             self._mqtt.disconnect()
             await asyncio.to_thread(self._mqtt.loop_stop)
@@ -117,8 +119,8 @@ class MqttSource(Source):
         try:
             await self._connect(client, None, clean=True)
             async with asyncio.timeout(CONNECT_S):
-                if isinstance(news := await self._waiting.get(), Exception):
-                    raise news
+                if isinstance(event := await self._waiting.get(), Exception):
+                    raise event
         finally:
             await self.close()
         return True
@@ -127,7 +129,7 @@ class MqttSource(Source):
         """Change the subscriptions, in the client's thread. Subscribing again would repeat retained messages."""
         if reason.is_failure:
             kind = ConfigError if str(reason) in REFUSED else ConnectionError
-            self._came(kind(f"the MQTT broker refuses the connection: {reason}."))
+            self._enqueue(kind(f"the MQTT broker refuses the connection: {reason}."))
             return
         if self._subscribed is not None and not flags.session_present:
             log.warning(
@@ -136,33 +138,33 @@ class MqttSource(Source):
         present = (self._subscribed or []) if flags.session_present else []
         if removed := [name for name in present if name not in self.filters]:
             client.unsubscribe(removed)
-        self._asked = [name for name in self._wanted if name not in present]
-        if self._asked:
-            client.subscribe([(name, 1) for name in self._asked])
+        self._requested_filters = [name for name in self._wanted if name not in present]
+        if self._requested_filters:
+            client.subscribe([(name, 1) for name in self._requested_filters])
         else:
-            self._came(None)
+            self._enqueue(None)
 
     def _acknowledged(self, _client: Client, _data: Any, _number: int, reasons: Any, _properties: Any) -> None:
         """Check the broker's response to the subscriptions, in the client's thread."""
-        for name, reason in zip(self._asked, reasons, strict=False):
+        for name, reason in zip(self._requested_filters, reasons, strict=False):
             if reason.is_failure:
-                self._came(ConfigError(f"the MQTT broker refuses the filter {name}: {reason}."))
+                self._enqueue(ConfigError(f"the MQTT broker refuses the filter {name}: {reason}."))
                 return
             if reason.value == 0:
                 log.warning("%s gets %s with QoS 0, so messages may be lost.", self.connector_name, name)
-        self._came(None)
+        self._enqueue(None)
 
     def _received(self, message: MQTTMessage) -> None:
         """Wait for room, in the client's thread. A broker does not limit the messages of QoS 0 that it sends."""
-        with self._room:
-            self._room.wait_for(lambda: self._waiting_bytes < BUFFER_BYTES or self._is_closed)
+        with self._has_capacity:
+            self._has_capacity.wait_for(lambda: self._waiting_bytes < BUFFER_BYTES or self._is_closed)
             self._waiting_bytes += len(message.payload) + MESSAGE_BYTES
-        self._came(message)
+        self._enqueue(message)
 
-    def _came(self, news: "MqttEvent") -> None:
+    def _enqueue(self, event: "MqttEvent") -> None:
         """Pass something from the client's thread to the source."""
         if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._waiting.put_nowait, news)
+            self._loop.call_soon_threadsafe(self._waiting.put_nowait, event)
 
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | Bad | Position | CaughtUp]:
         """See Source.read. A position has the client id, its filters, and the number of the last message."""
@@ -189,28 +191,28 @@ class MqttSource(Source):
         while True:
             if self._waiting.empty() and self._is_connected:
                 yield CaughtUp()
-            news = await self._waiting.get()
-            if isinstance(news, Exception):
-                raise news
-            if news is None:
+            event = await self._waiting.get()
+            if isinstance(event, Exception):
+                raise event
+            if event is None:
                 self._is_connected, session = True, {"client": client, "filters": self.filters}
                 yield Position({"number": number, **session})
                 continue
-            with self._room:
-                self._waiting_bytes -= len(news.payload) + MESSAGE_BYTES
-                self._room.notify()
+            with self._has_capacity:
+                self._waiting_bytes -= len(event.payload) + MESSAGE_BYTES
+                self._has_capacity.notify()
             number += 1
-            self._unconfirmed.append((number, news))
+            self._unconfirmed.append((number, event))
             position = {"number": number, **session}
             try:
-                topic = news.topic
+                topic = event.topic
             except UnicodeDecodeError as error:  # MQTT forbids it, but a broker that passes it on would repeat it
-                whole = Record(self.topic, bytes(news.payload), error.object, RETAINED * news.retain)
+                whole = Record(self.topic, bytes(event.payload), error.object, RETAINED * event.retain)
                 yield Bad(whole, "the topic of the message is not UTF-8")
                 yield Position(position)
                 continue
             if not is_checked or topic in filters or any(topic_matches_sub(it, topic) for it in filters):
-                yield Record(self.topic, bytes(news.payload), topic, RETAINED * news.retain, position=position)
+                yield Record(self.topic, bytes(event.payload), topic, RETAINED * event.retain, position=position)
                 continue
             self.skipped_records += 1
             if self.skipped_records.bit_count() == 1:  # the first, the second, the fourth and so on

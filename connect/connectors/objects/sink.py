@@ -170,25 +170,25 @@ class ObjectSink(Sink):
         written: dict[TopicPartitionKey, int] = {}
         prepared = [(columns, self._lines(batch, columns)) for columns in batch.columns]  # Bad comes before any write
         for (topic, partition, offsets, times_ms, *_), lines in prepared:
-            place, origin = (topic, partition), f"{quote(topic, safe='')}/{partition}"
-            if batch.read is not None and place not in self._ends and offsets[0]:
-                self._ends[place] = await self._end_before(place, origin, offsets[0], times_ms[0])
-            while (begin := bisect_left(offsets, self._ends.get(place, 0))) < len(offsets):
+            topic_partition, origin = (topic, partition), f"{quote(topic, safe='')}/{partition}"
+            if batch.read is not None and topic_partition not in self._ends and offsets[0]:
+                self._ends[topic_partition] = await self._end_before(topic_partition, origin, offsets[0], times_ms[0])
+            while (begin := bisect_left(offsets, self._ends.get(topic_partition, 0))) < len(offsets):
                 end = self._end_of_day(offsets, times_ms, begin)
                 name = self._name(topic, partition, offsets[begin], times_ms[begin])
                 data = b"\n".join(lines[begin:end]) + b"\n"
-                self._ends[place] = await self._put(name, data, origin, offsets[end - 1] + 1)
-            written[place] = self._ends[place]
+                self._ends[topic_partition] = await self._put(name, data, origin, offsets[end - 1] + 1)
+            written[topic_partition] = self._ends[topic_partition]
         # Transforms may spread a partition over several names, and the end of one says nothing about the others.
         return written if batch.read is None else batch.ends
 
-    async def _end_before(self, place: TopicPartitionKey, origin: str, offset: int, time_ms: int) -> int:
+    async def _end_before(self, topic_partition: TopicPartitionKey, origin: str, offset: int, time_ms: int) -> int:
         """Return the end of the last object that begins before ``offset``, or 0.
 
         Behind transforms, the committed offset can be within an object that was written before a crash.
         """
-        name = self._name(*place, offset, time_ms)
-        lowest, highest = (self._name(*place, each, time_ms) for each in (0, 10**19 - 1))
+        name = self._name(*topic_partition, offset, time_ms)
+        lowest, highest = (self._name(*topic_partition, each, time_ms) for each in (0, 10**19 - 1))
         same = [low if low == high else None for low, high in zip(lowest, highest, strict=True)]
         pattern = re.compile("".join(re.escape(each) if each else "[0-9]" for each in same))
         folder, last = lowest[: same.index(None)].rpartition("/")[0], ""
@@ -210,12 +210,12 @@ class ObjectSink(Sink):
 
     def _lines(self, batch: Batch, columns: Columns) -> list[bytes]:
         """Return the lines of one partition. Raises Bad for a record that has no line, or whose object has no name."""
-        place, times_ms = (columns.topic, columns.partition), columns[3]
-        records = (record for record in batch if (record.topic, record.partition or 0) == place)
+        topic_partition, times_ms = (columns.topic, columns.partition), columns[3]
+        records = (record for record in batch if (record.topic, record.partition or 0) == topic_partition)
         if "{date}" in self.name and not (min(times_ms) in TIMES_MS and max(times_ms) in TIMES_MS):
             record = next(record for record in records if (record.timestamp_ms or 0) not in TIMES_MS)
             raise Bad(record, f"the timestamp {record.timestamp_ms} has no date")
-        name = self._name(*place, 0, 0)
+        name = self._name(*topic_partition, 0, 0)
         if columns.topic in ("", ".", "..") or len(name.encode()) > self._name_bytes_max:
             raise Bad(next(records), f"the topic {columns.topic!r:.100} makes no valid name of an object")
         if self.format == "values":

@@ -186,10 +186,10 @@ def _lines(values: Sequence[Any], columns: Sequence[Column], is_typed: bool) -> 
     are_jsonb = [column.type == "jsonb" for column in columns]
     try:
         rows = list(map(msgspec.structs.astuple, map(_decoder(tuple(column.name for column in columns)), values)))
-        for place, column in enumerate(() if is_typed else columns):
-            if (pattern := _rounded(column.type)) and pattern.search(b",".join([row[place] for row in rows])):
+        for index, column in enumerate(() if is_typed else columns):
+            if (pattern := _rounded(column.type)) and pattern.search(b",".join([row[index] for row in rows])):
                 kind = parse_type(column.type)
-                if kind is None or any(is_rounded(text_of(row[place]), kind) for row in rows):
+                if kind is None or any(is_rounded(text_of(row[index]), kind) for row in rows):
                     raise NotCopyable
         lines = _joined(rows)
         if any(are_jsonb) or any(each in lines for each in UNLIKE_CSV):

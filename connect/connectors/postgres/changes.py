@@ -104,24 +104,24 @@ class TableWriter:
 
     def many(self, rows: EncodedRows) -> list[Item]:
         """Return rows that are written in the row format already."""
-        made: list[Item] = []
+        produced: list[Item] = []
         begin, topic = 0, self.schema.topic
         for end in (*sorted(rows.nulls), len(rows.keys)):
             run = Records(topic, rows.keys[begin:end], rows.values[begin:end], headers=self._headers)
-            made += run if len(run) < TOGETHER_MIN else [run]
+            produced += run if len(run) < TOGETHER_MIN else [run]
             if end in rows.nulls:
                 headers = nulls_header(rows.nulls[end]) + self._headers
-                made.append(Record(topic, rows.values[end].decode(), rows.keys[end].decode(), headers))
+                produced.append(Record(topic, rows.values[end].decode(), rows.keys[end].decode(), headers))
             begin = end + 1
-        return made
+        return produced
 
-    def copied(self, piece: SnapshotChunk, lsn: int) -> list[Item]:
+    def copied(self, chunk: SnapshotChunk, lsn: int) -> list[Item]:
         """Return the rows of a piece that no change has replaced."""
-        rows = piece.rows
+        rows = chunk.rows
         if self._format is self.rows:
             return self.many(rows)
         texts = (dict(zip(self.schema.columns, msgspec.json.decode(row), strict=True)) for row in rows.values)
-        return [each for row in texts for each in self.records(RowChange("r", None, row, lsn, None, piece.time_us))]
+        return [each for row in texts for each in self.records(RowChange("r", None, row, lsn, None, chunk.time_us))]
 
 
 @dataclass(slots=True)
@@ -136,11 +136,11 @@ class Incomplete:
 
 
 class Binding(NamedTuple):
-    """How the rows of a relation become records of a table. ``places`` has the index of each column that is sent."""
+    """How the rows of a relation become records of a table. ``indexes`` has the index of each column that is sent."""
 
     writer: TableWriter
-    places: dict[str, int]
-    key_places: tuple[int, ...]
+    indexes: dict[str, int]
+    key_indexes: tuple[int, ...]
 
 
 class ChangeDecoder:
@@ -161,8 +161,8 @@ class ChangeDecoder:
         self.committed = start.lsn  # the position after the last transaction
         self.states = start.tables
         self.tables: Mapping[str, SourceTable] = {}
-        self.piece: SnapshotChunk | None = None  # learns which of its rows are changed
-        self.made: list[Item | Incomplete] = []
+        self.chunk: SnapshotChunk | None = None  # learns which of its rows are changed
+        self.produced: list[Item | Incomplete] = []
         self.transactions: list[int] = []  # that were received, and that queries may not see yet
         self.has_diverged = False  # whether the log has shown something that ``tables`` may lack
         self._output, self._selection, self._types = output, selection, types
@@ -205,7 +205,7 @@ class ChangeDecoder:
         while messages:
             data = messages.popleft()
             binding = fast.get(data[1:5]) if data[0] in (INSERT, UPDATE) else None
-            if binding is not None and (row := plain_row(data, binding.key_places)) is not None:
+            if binding is not None and (row := plain_row(data, binding.key_indexes)) is not None:
                 if binding is not self._run_of:
                     self._end_run()
                     self._run_of = binding
@@ -217,7 +217,7 @@ class ChangeDecoder:
                 self._begun = message
                 self.transactions.append(message.transaction)
             elif isinstance(message, CommitMessage):
-                if self.piece is not None:
+                if self.chunk is not None:
                     self._end_run()
                 self.committed, self._begun = message.end, None
                 self._count = self._changes_done = self._records_done = 0
@@ -255,8 +255,8 @@ class ChangeDecoder:
     def set_state(self, name: str, state: TableState) -> None:
         """Replace the state of a table. A piece that was read for the old one is void."""
         self.states = {**self.states, name: state}
-        if self.piece is not None and str(self.piece.table) == name:
-            self.piece = None
+        if self.chunk is not None and str(self.chunk.table) == name:
+            self.chunk = None
         self.unbind()
 
     def unbind(self) -> None:
@@ -266,7 +266,7 @@ class ChangeDecoder:
 
     def announce(self, writer: TableWriter, lsn: int, transaction: int | None, time_us: int) -> None:
         """Make the record that begins the generation of a writer."""
-        self.made += writer.records(RowChange("t", None, None, lsn, transaction, time_us))
+        self.produced += writer.records(RowChange("t", None, None, lsn, transaction, time_us))
 
     def copy_again(self, name: str, reason: str) -> None:
         """Let all rows of a table be copied again."""
@@ -280,7 +280,7 @@ class ChangeDecoder:
         if oid not in self._bindings:
             found = [self._binding(name, self._relations[oid]) for name in self.names_of(oid)]
             bindings = self._bindings[oid] = [binding for binding in found if binding is not None]
-            is_whole = len(bindings) == 1 and len(bindings[0].places) == len(bindings[0].writer.schema.columns)
+            is_whole = len(bindings) == 1 and len(bindings[0].indexes) == len(bindings[0].writer.schema.columns)
             if is_whole and self._output.envelope is None:
                 self._fast[oid.to_bytes(4, "big")] = bindings[0]
         return self._bindings[oid]
@@ -290,10 +290,10 @@ class ChangeDecoder:
         assert self._begun is not None
         state, table = self.states[name], self.tables.get(name)
         table = table if table is not None and table.entry.oid == state.oid else None
-        columns, places = self._columns(name, relation, table)
+        columns, indexes = self._columns(name, relation, table)
         key = _key_of(relation, state, table)
         is_new = key != state.key
-        if not key or not set(key) <= places.keys():
+        if not key or not set(key) <= indexes.keys():
             log.warning("%s skips changes of %s that have no primary key.", self._output.source, name)
             self.set_state(name, replace(state, member=0))  # which ``reconcile`` takes for a gap
             self.has_diverged = True
@@ -311,7 +311,7 @@ class ChangeDecoder:
         writer = TableWriter(self._output, name, self.states[name], columns, order)
         if is_new:
             self.announce(writer, self._begun.lsn, self._begun.transaction, self._begun.time_us)
-        return Binding(writer, places, tuple(places[column] for column in key))
+        return Binding(writer, indexes, tuple(indexes[column] for column in key))
 
     def _columns(
         self, name: str, relation: Relation, table: SourceTable | None
@@ -323,21 +323,21 @@ class ChangeDecoder:
         is_strict = bool(hidden) or state.has_exclusions  # an unknown name may be an earlier one of an excluded column
         wanted = {} if table is None else {column.name: column for column in table.columns}
         generated = set() if table is None else {column.name for column in table.entry.columns if column.generated}
-        columns, places = dict[str, TypeInfo](), dict[str, int]()
-        for place, column in enumerate(relation.columns):
+        columns, indexes = dict[str, TypeInfo](), dict[str, int]()
+        for index, column in enumerate(relation.columns):
             is_excluded = self._selection.excludes(schema, name[len(schema) + 1 :], column.name)
             is_excluded |= column.name in hidden or (
                 is_strict and not (column.name in wanted or state.sends(column.name))
             )
             if not is_excluded and (column.name in wanted or column.name not in generated):
-                columns[column.name], places[column.name] = self._types[column.kind, column.modifier], place
+                columns[column.name], indexes[column.name] = self._types[column.kind, column.modifier], index
         if columns.keys() <= wanted.keys():  # a partition may have its columns in another order
             columns = {
                 each: columns.get(each) or self._types[column.type, column.modifier]
                 for each, column in wanted.items()
                 if each in columns or column.generated
             }
-        return columns, {each: places[each] for each in columns if each in places}
+        return columns, {each: indexes[each] for each in columns if each in indexes}
 
     # --- rows --------------------------------------------------------------------------------------------------------
 
@@ -361,8 +361,8 @@ class ChangeDecoder:
             return len(message.relations)
         old, new, relation = message.old, message.new, self._relations[message.relation]
         keys = {column for name in self.names_of(relation.number) for column in self.states[name].key}
-        places = [place for place, column in enumerate(relation.columns) if column.name in keys]
-        return 1 if old is None or new is None or all(old[place] == new[place] for place in places) else 2
+        indexes = [index for index, column in enumerate(relation.columns) if column.name in keys]
+        return 1 if old is None or new is None or all(old[index] == new[index] for index in indexes) else 2
 
     def _truncate(self, relations: Sequence[int]) -> None:
         assert self._begun is not None
@@ -380,7 +380,7 @@ class ChangeDecoder:
     def _row(self, binding: Binding, message: RowMessage, before: Checkpoint | None) -> None:
         assert self._begun is not None
         writer, begun = binding.writer, self._begun
-        old, new = _named(message.old, binding.places), _named(message.new, binding.places)
+        old, new = _named(message.old, binding.indexes), _named(message.new, binding.indexes)
         if old is not None and not message.is_whole:
             old = {name: old[name] for name in writer.state.key}
         operation: Literal["c", "u", "d"] = "d" if new is None else "u" if message.is_update else "c"
@@ -396,13 +396,13 @@ class ChangeDecoder:
         )
         has_row = is_copied and keys[0] == keys[-1] and row not in self._obsolete and ANY_ROW not in self._obsolete
         if missing and has_row and not self._output.reads_unchanged:
-            missing = tuple(name for name in missing if name not in binding.places)
+            missing = tuple(name for name in missing if name not in binding.indexes)
         if missing:
-            self.made.append(Incomplete(writer, change, missing, before))
+            self.produced.append(Incomplete(writer, change, missing, before))
             if not has_row and not self._output.reads_unchanged:
                 self._obsolete[row if len(self._obsolete) < OBSOLETE_MAX else ANY_ROW] = None
         else:
-            self.made += writer.records(change)
+            self.produced += writer.records(change)
 
     def complete(self, entry: Incomplete, found: TextRow | None) -> None:
         """Make the records of a change with the values that were read, or None if the row is gone."""
@@ -414,7 +414,7 @@ class ChangeDecoder:
 
     def expire_obsolete(self, end: int) -> None:
         """Forget the obsolete rows whose removal was received. ``end`` is the end of the server's log now."""
-        if not any(isinstance(each, Incomplete) for each in self.made):
+        if not any(isinstance(each, Incomplete) for each in self.produced):
             ends = {key: until or end for key, until in self._obsolete.items()}
             self._obsolete = {key: until for key, until in ends.items() if until > self.committed}
 
@@ -422,14 +422,14 @@ class ChangeDecoder:
         """Make records of the rows that wait."""
         if self._run and self._run_of is not None:
             writer = self._run_of.writer
-            rows, self._run = writer.rows.written(self._run, list(self._run_of.places.values())), []
+            rows, self._run = writer.rows.written(self._run, list(self._run_of.indexes.values())), []
             self._note(writer.name, rows.keys)
-            self.made += writer.many(rows)
+            self.produced += writer.many(rows)
 
     def _note(self, name: str, keys: Iterable[bytes]) -> None:
-        if self.piece is not None and str(self.piece.table) == name:
+        if self.chunk is not None and str(self.chunk.table) == name:
             assert self._begun is not None
-            self.piece.changed(keys, self._begun.transaction)
+            self.chunk.changed(keys, self._begun.transaction)
 
 
 def _key_of(relation: Relation, state: TableState, table: SourceTable | None) -> tuple[str, ...]:
@@ -442,5 +442,5 @@ def _key_of(relation: Relation, state: TableState, table: SourceTable | None) ->
     return next((key for key in known if key and set(key) <= names), ())
 
 
-def _named(row: TupleData | None, places: Mapping[str, int]) -> TextRow | None:
-    return None if row is None else {name: row[place] for name, place in places.items() if row[place] is not UNCHANGED}
+def _named(row: TupleData | None, indexes: Mapping[str, int]) -> TextRow | None:
+    return None if row is None else {name: row[index] for name, index in indexes.items() if row[index] is not UNCHANGED}

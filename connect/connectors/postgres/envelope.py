@@ -25,7 +25,7 @@ INTERVAL = re.compile(r"P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)
 QUOTED = r'"((?:[^"\\]++|\\.)*+)"'
 HSTORE_PAIR = re.compile(f"{QUOTED}=>(?:{QUOTED}|NULL)", re.DOTALL)
 ESCAPE = re.compile(r"\\(.)", re.DOTALL)
-NUMBER_WORDS = {text: word for word, text in debezium.NUMBER_WORDS.items()}
+NON_FINITE_NUMBERS = {text: literal for literal, text in debezium.NON_FINITE_NUMBERS.items()}
 
 
 class Envelope:
@@ -148,9 +148,9 @@ def _float(text: str) -> Any:
 def _decimal(decimals: Decimals, scale: int | None, text: str) -> Any:
     """Encode a numeric. ``scale`` is that of the column, or None if each value has its own."""
     if decimals == "double":
-        return _float(text) if text in NUMBER_WORDS else _float(repr(float(text)).replace("inf", "Infinity"))
-    if decimals == "string" or text in NUMBER_WORDS:
-        return NUMBER_WORDS.get(text, text)
+        return _float(text) if text in NON_FINITE_NUMBERS else _float(repr(float(text)).replace("inf", "Infinity"))
+    if decimals == "string" or text in NON_FINITE_NUMBERS:
+        return NON_FINITE_NUMBERS.get(text, text)
     whole, _, fraction = text.partition(".")
     unscaled = int(Decimal(whole + fraction))  # int() of a text is limited to 4,300 digits
     if scale is not None:

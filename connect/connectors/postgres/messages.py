@@ -115,7 +115,7 @@ def plain_row(data: bytes, key: Sequence[int]) -> PlainRow | None:
         return None
     old, position = _plain_values(data, 6, None)
     new = None if old is None else _plain_values(data, position + 1, old)[0]
-    if old is None or new is None or any(old[place] != new[place] for place in key):
+    if old is None or new is None or any(old[index] != new[index] for index in key):
         return None
     return new
 
@@ -125,7 +125,7 @@ def _plain_values(data: bytes, position: int, old: PlainRow | None) -> tuple[Pla
     row: PlainRow = []
     count = data[position] << 8 | data[position + 1]
     position += 2
-    for place in range(count):
+    for index in range(count):
         kind = data[position]
         position += 1
         if kind == ord("t"):
@@ -135,7 +135,7 @@ def _plain_values(data: bytes, position: int, old: PlainRow | None) -> tuple[Pla
         elif kind == ord("n"):
             row.append(None)
         elif old is not None:
-            row.append(old[place])
+            row.append(old[index])
         else:
             return None, position
     return row, position

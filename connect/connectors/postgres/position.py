@@ -261,9 +261,9 @@ def reconcile(
         new = new.copied_again()
     rewritten = [(was, new.partitions[oid]) for oid, was in old.partitions.items() if oid in new.partitions]
     rewritten = [(was, now) for was, now in rewritten if was.file not in (0, now.file)]
-    if reason := _why_rows_are_gone(old, new, table, rewritten, publication):
+    if reason := _row_loss_reason(old, new, table, rewritten, publication):
         return TableDecision(new.next_generation(now_us).copied_again() if follows_migrations else new, reason)
-    if reason := _why_values_differ(old, new, table, bool(rewritten)):
+    if reason := _value_change_reason(old, new, table, bool(rewritten)):
         return TableDecision(new.copied_again() if follows_migrations else new, reason)
     attached = [
         each.table
@@ -286,7 +286,7 @@ def renamed_exclusion(old: TableState, table: SourceTable, *, is_renamed: bool) 
     return None
 
 
-def _why_rows_are_gone(
+def _row_loss_reason(
     old: TableState,
     new: TableState,
     table: SourceTable,
@@ -314,7 +314,7 @@ def _why_rows_are_gone(
     return ""
 
 
-def _why_values_differ(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
+def _value_change_reason(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
     before, after = _pairs(old.columns), _pairs(new.columns)
     filled = {name for each in table.partitions for name in each.table.filled}
     has_lost_one = (UNSENT, UNSENT) in after[len(before) :]  # it was added and dropped, and its name is unknown

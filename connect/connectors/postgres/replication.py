@@ -108,7 +108,7 @@ class Replication:
         else:
             self._silent_s = 0.0
         if received.wants_reply or time.monotonic() - self._status_s > min(STATUS_S, self._timeout_s / 4):
-            self.send_status(asks=not received.wants_reply)
+            self.send_status(request_reply=not received.wants_reply)
         return received
 
     def confirm(self, position: int) -> None:
@@ -116,14 +116,14 @@ class Replication:
         if self._flushed is not None and position > self._flushed:
             self._flushed = position
             with suppress(psycopg.OperationalError):  # ``receive`` raises it, too
-                self.send_status(asks=False)
+                self.send_status(request_reply=False)
 
-    def send_status(self, *, asks: bool) -> None:
-        """Report the confirmed position. With ``asks``, the server replies with a keepalive."""
+    def send_status(self, *, request_reply: bool) -> None:
+        """Report the confirmed position. With ``request_reply``, the server replies with a keepalive."""
         if self._flushed is not None:
             self._status_s = time.monotonic()
             now_us = time.time_ns() // 1000 - EPOCH_US
-            self._connection.put_copy_data(_STATUS.pack(b"r", *[self._flushed] * 3, now_us, asks))
+            self._connection.put_copy_data(_STATUS.pack(b"r", *[self._flushed] * 3, now_us, request_reply))
             self._connection.flush()
 
     async def _wait(self, wait_s: float) -> None:

@@ -52,10 +52,10 @@ class RowFormat:
         """Return the key of a row's record."""
         return key_of([row[name] for name in self.key_names])
 
-    def written(self, rows: Sequence[PlainRow], places: Sequence[int]) -> EncodedRows:
-        """Return the records of whole rows. ``places`` has the index in a row of each column."""
+    def written(self, rows: Sequence[PlainRow], indexes: Sequence[int]) -> EncodedRows:
+        """Return the records of whole rows. ``indexes`` has the index in a row of each column."""
         every = list(zip(*rows, strict=True))
-        columns = {name: every[place] for name, place in zip(self._kinds, places, strict=True)}
+        columns = {name: every[index] for name, index in zip(self._kinds, indexes, strict=True)}
         forms, shown, nulls = list[bytes](), list[Sequence[bytes]](), dict[int, list[str]]()
         for name, values in columns.items():
             form, texts = _column(values, self._kinds[name])
@@ -64,8 +64,8 @@ class RowFormat:
             if self._kinds[name] in JSON:
                 for index in (index for index, value in enumerate(values) if value and value.strip() == b"null"):
                     nulls.setdefault(index, []).append(name)
-        made = list(map((b"{%b}" % b",".join(forms)).__mod__, zip(*shown, strict=True)))
-        return EncodedRows(keys_of([columns[name] for name in self.key_names]), made, nulls)
+        encoded_values = list(map((b"{%b}" % b",".join(forms)).__mod__, zip(*shown, strict=True)))
+        return EncodedRows(keys_of([columns[name] for name in self.key_names]), encoded_values, nulls)
 
 
 def keys_of(columns: Sequence[Sequence[bytes | None]]) -> list[bytes]:

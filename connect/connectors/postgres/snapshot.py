@@ -123,7 +123,7 @@ class SnapshotChunk:
             return self._rows
         keys, values, nulls = self._rows
         kept = [index for index, key in enumerate(keys) if key not in self._changed]
-        left = {place: nulls[index] for place, index in enumerate(kept) if index in nulls}
+        left = {new_index: nulls[index] for new_index, index in enumerate(kept) if index in nulls}
         return EncodedRows([keys[index] for index in kept], [values[index] for index in kept], left)
 
 
@@ -148,16 +148,18 @@ class SnapshotReader:
         self._counts: dict[tuple[str, bool], int] = {}  # rows for the next query, by table and whether it is a piece
         self._writers: dict[tuple[int, int], tuple[set[str], int]] = {}  # open when the copy of a table began
 
-    async def piece(self, table: SourceTable, state: TableState, on_asked: Callable[[], object]) -> SnapshotChunk:
-        """Read the next piece. ``on_asked`` is called when the server is asked for its rows. Raises Blocked."""
+    async def read_chunk(
+        self, table: SourceTable, state: TableState, on_query_sent: Callable[[], object]
+    ) -> SnapshotChunk:
+        """Read the next piece. ``on_query_sent`` is called when the server is asked for its rows. Raises Blocked."""
         await self._check_writers(table, state)
         async with self._locked(table, is_unchanged=True):
             status = await read_status(self._session)
             conditions = await self._conditions(table, state.copies[0])
             count = self._counts.get((str(table), True), min(ROWS, FIRST_ROWS))
-            on_asked()
+            on_query_sent()
             rows, last = await self._rows(table, conditions, state.after, count)
-        size = self._adapt(table, rows.values, is_piece=True)
+        size = self._adapt(table, rows.values, is_chunk=True)
         has_more = len(rows.keys) == count or size >= BYTES
         return SnapshotChunk(table, status, await watermark(self._session), rows, last if has_more else None)
 
@@ -202,7 +204,7 @@ class SnapshotReader:
                 )
             except psycopg.DataError as error:  # the key has another type now
                 raise TableChanged(f"the migration of {table}") from error
-        self._adapt(table, [doc or "" for (doc,) in found], is_piece=False)
+        self._adapt(table, [doc or "" for (doc,) in found], is_chunk=False)
         return [doc and dict(zip(names, msgspec.json.decode(doc), strict=True)) for (doc,) in found]
 
     @asynccontextmanager
@@ -309,10 +311,10 @@ class SnapshotReader:
         rows = EncodedRows(keys_of([found[rank] for rank in ranks]), found[len(key)], nulls)
         return rows, tuple(column[-1].decode() for column in found[: len(key)])
 
-    def _adapt(self, table: SourceTable, values: Sequence[bytes | str], *, is_piece: bool) -> int:
+    def _adapt(self, table: SourceTable, values: Sequence[bytes | str], *, is_chunk: bool) -> int:
         """Choose how many rows the next query asks for, so that the server reads few in vain. Return their bytes."""
         size = sum(map(len, values))
-        self._counts[str(table), is_piece] = max(1, min(ROWS, BYTES * len(values) // size if size else FIRST_ROWS))
+        self._counts[str(table), is_chunk] = max(1, min(ROWS, BYTES * len(values) // size if size else FIRST_ROWS))
         return size
 
     def _document(self, table: SourceTable) -> tuple[sql.Composable, sql.Composable]:

@@ -150,11 +150,11 @@ class PostgresSource(Source):
         """See Source.sample. It needs no replication slot, and leaves an existing one alone."""
         assert self._session is not None
         context = await self._context(await self._new_origin(self._session))
-        survey = await context.survey()
-        self._check(context, survey, None)
-        for table in survey.tables.values():
-            piece = await context.reader().sample(table, SAMPLE_ROWS)
-            yield context.writer(table, state_of(table)).copied(piece, 0)
+        catalog_snapshot = await context.read_catalog()
+        self._check(context, catalog_snapshot, None)
+        for table in catalog_snapshot.tables.values():
+            chunk = await context.reader().sample(table, SAMPLE_ROWS)
+            yield context.writer(table, state_of(table)).copied(chunk, 0)
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
         """Check the tables, the rights, the slot and the publication, and only then change anything."""
@@ -164,27 +164,31 @@ class PostgresSource(Source):
         stored = origin.publication
         origin = replace(origin, slot=self._given_slot or origin.slot, publication=self.publication or stored)
         context = await self._context(origin)
-        survey = await context.survey()
-        start = None if position is None else checkpoint_of(position, survey.tables)
+        catalog_snapshot = await context.read_catalog()
+        start = None if position is None else checkpoint_of(position, catalog_snapshot.tables)
         adopts = position is not None and "slot" not in position and origin.publication == stored
-        if adopts and survey.publication.comment is None:
-            survey = await context.survey(survey.publication._replace(is_ours=True, has_generated=self._is_18))
-        self._check(context, survey, start)
+        if adopts and catalog_snapshot.publication.comment is None:
+            catalog_snapshot = await context.read_catalog(
+                catalog_snapshot.publication._replace(is_ours=True, has_generated=self._is_18)
+            )
+        self._check(context, catalog_snapshot, start)
         replication = await self._replicate()
         identity = await replication.identify()
         if start is None:
-            slot = await self._check_new(origin, survey, identity.system)
+            slot = await self._check_new(origin, catalog_snapshot, identity.system)
         else:
             slot = await server.free_slot(context.session, origin.slot)
             await server.check_position(replication, identity, origin, slot, start.lsn)
         codec = PositionCodec(replace(origin, system=identity.system, timeline=identity.timeline))
         if start is None:
-            is_reset = slot is not None or (survey.publication.exists and survey.publication.is_ours)
-            async for waiting in self._create(context, survey, origin):
+            is_reset = slot is not None or (
+                catalog_snapshot.publication.exists and catalog_snapshot.publication.is_ours
+            )
+            async for waiting in self._create(context, catalog_snapshot, origin):
                 yield waiting
             start, records = await _first_checkpoint(context, origin, is_reset=is_reset)
             yield up_to(records, codec.encode(start))
-        elif adopts and survey.publication.is_ours and survey.publication.exists:
+        elif adopts and catalog_snapshot.publication.is_ours and catalog_snapshot.publication.exists:
             await server.mark_publication(context.session, origin.publication, self._comment, creates=False)
         if origin.publication != stored:
             start = start._replace(changes=0)  # another publication sends other changes
@@ -290,38 +294,40 @@ class PostgresSource(Source):
 
     # --- checks ------------------------------------------------------------------------------------------------------
 
-    def _check(self, context: SourceContext, survey: CatalogSnapshot, start: Checkpoint | None) -> None:
+    def _check(self, context: SourceContext, catalog_snapshot: CatalogSnapshot, start: Checkpoint | None) -> None:
         """Refuse the tables that the user has just named. Problems that came later are reported. Raises ConfigError."""
         name, selection = self.connector_name, context.selection
-        named = {pattern.text for pattern in selection.patterns} | survey.missing
-        for subject, problem in survey.problems.items():
+        named = {pattern.text for pattern in selection.patterns} | catalog_snapshot.missing
+        for subject, problem in catalog_snapshot.problems.items():
             if start is None or (subject in named and subject not in start.tables):
                 raise ConfigError(problem.reason, hint=problem.hint)
-        for pattern in selection.unused_exclusions(survey.tables):
+        for pattern in selection.unused_exclusions(catalog_snapshot.tables):
             if start is None and pattern.names is not None:
                 raise ConfigError(f"exclude_columns has {pattern.text}, which is no column of the tables.")
             log.warning("%s: %s in exclude_columns matches no column.", name, pattern.text)
-        entries = [table.entry for table in survey.tables.values()]
+        entries = [table.entry for table in catalog_snapshot.tables.values()]
         wildcards = (pattern for pattern in selection.patterns if pattern.names is None)
         for pattern in (*wildcards, *map(NamePattern.parse, self.snapshots)):
             if not any(pattern.matches(entry.schema, entry.name) for entry in entries):
                 log.warning("%s: %s matches no table that the source reads.", name, pattern.text)
-        if survey.publication.omitted:
-            omitted = ", ".join(survey.publication.omitted)
+        if catalog_snapshot.publication.omitted:
+            omitted = ", ".join(catalog_snapshot.publication.omitted)
             log.warning("%s: the publication %s leaves out %s, so copies differ.", name, context.publication, omitted)
-        for table in survey.tables.values():
+        for table in catalog_snapshot.tables.values():
             if table.entry.parents and not table.entry.is_partition:
                 log.info("%s: the rows of %s, which inherits from another table, have their own topic.", name, table)
             if generated := [each.name for each in table.entry.columns if each.generated and each not in table.columns]:
                 log.info("%s leaves out the generated columns of %s: %s.", name, table, ", ".join(generated))
 
-    async def _check_new(self, origin: SlotIdentity, survey: CatalogSnapshot, system: str) -> server.Slot | None:
+    async def _check_new(
+        self, origin: SlotIdentity, catalog_snapshot: CatalogSnapshot, system: str
+    ) -> server.Slot | None:
         """Check that a source without a position can have its slot and its publication. Return the slot if it exists.
 
         Raises ConfigError, or OttlaError if another source has just taken the default names.
         """
         assert self._session is not None
-        session, found = self._session, survey.publication
+        session, found = self._session, catalog_snapshot.publication
         refusal = ConfigError if self._given_slot or self.publication else OttlaError
         slot = await server.read_slot(session, origin.slot)
         if slot is not None and not slot.is_local:
@@ -371,17 +377,17 @@ class PostgresSource(Source):
     # --- the first start ---------------------------------------------------------------------------------------------
 
     async def _create(
-        self, context: SourceContext, survey: CatalogSnapshot, origin: SlotIdentity
+        self, context: SourceContext, catalog_snapshot: CatalogSnapshot, origin: SlotIdentity
     ) -> AsyncIterator[Waiting]:
         """Create the publication and then the slot, which needs the publication at all its positions."""
         assert self._replication is not None
         session, name, has_waited = context.session, origin.publication, False
-        if not survey.publication.exists:
+        if not catalog_snapshot.publication.exists:
             async with session.transaction(f"the publication {name}", "READ WRITE"):
                 await server.mark_publication(session, name, self._comment, creates=True)
-        while survey.publication.is_ours:
+        while catalog_snapshot.publication.is_ours:
             try:
-                await server.publish(session, name, survey.usable, ())
+                await server.publish(session, name, catalog_snapshot.usable, ())
                 break
             except Blocked as reason:
                 has_waited = True
@@ -410,10 +416,10 @@ async def _first_checkpoint(
     slot = await server.read_slot(context.session, origin.slot)
     if slot is None:
         raise OttlaError(f"the new slot {origin.slot} was dropped.")
-    survey, now_us = await context.survey(), (await read_status(context.session)).time_us
-    states = {name: verdict.state for name, verdict in context.reconciled(survey, {}, now_us).items()}
+    catalog_snapshot, now_us = await context.read_catalog(), (await read_status(context.session)).time_us
+    states = {name: verdict.state for name, verdict in context.reconciled(catalog_snapshot, {}, now_us).items()}
     records: list[Item] = []
-    for name, table in survey.usable.items() if is_reset else ():
+    for name, table in catalog_snapshot.usable.items() if is_reset else ():
         with suppress(Blocked):
             if (await context.reader().sample(table, 1)).rows.keys:
                 continue

@@ -53,7 +53,7 @@ CHECK_S = 1.0
 """The pause between two readings of the catalog. It is longer if they would take more than 2 % of the time."""
 RETRY_S, REPORT_S, VISIBLE_S = 0.05, 1.0, 0.5
 """What is blocked is tried again after the first time, and reported after the second. Commits are awaited so long."""
-MOVE_ON_BYTES, MOVE_ON_S = 16 << 20, 10.0
+ADVANCE_BYTES, ADVANCE_S = 16 << 20, 10.0
 """If only other tables change, the position moves on after so much, so that the server may delete its log."""
 PAGE = 8192
 FORGOTTEN_MAX = 100
@@ -87,7 +87,7 @@ class SourceContext(NamedTuple):
     policy: SnapshotPolicy
     topic_ids: Callable[[Collection[str]], Awaitable[Mapping[str, str]]]
 
-    async def survey(self, publication: Publication | None = None) -> CatalogSnapshot:
+    async def read_catalog(self, publication: Publication | None = None) -> CatalogSnapshot:
         """Read the catalog."""
         publication = publication or await read_publication(self.session, self.publication, self.comment)
         catalog = await read_tables(self.session, any_of(self.selection.patterns), self.publication)
@@ -118,22 +118,27 @@ class SourceContext(NamedTuple):
         """Return the writer for a table as the catalog has it."""
         return TableWriter.of(self.output, table, state, self.types.known)
 
-    def _topic(self, table: SourceTable, survey: CatalogSnapshot) -> TableTopic:
+    def _topic(self, table: SourceTable, catalog_snapshot: CatalogSnapshot) -> TableTopic:
         name = self.output.topic_of(table.entry.schema, table.entry.name)
-        return TableTopic(name, self.output.format, survey.topic_ids.get(name))
+        return TableTopic(name, self.output.format, catalog_snapshot.topic_ids.get(name))
 
     def reconciled(
-        self, survey: CatalogSnapshot, states: Mapping[str, TableState], now_us: int
+        self, catalog_snapshot: CatalogSnapshot, states: Mapping[str, TableState], now_us: int
     ) -> dict[str, TableDecision]:
         """Return the tables whose states differ from the catalog."""
         found = {
             name: reconcile(
-                states.get(name), table, self._topic(table, survey), survey.publication, self.policy, now_us
+                states.get(name),
+                table,
+                self._topic(table, catalog_snapshot),
+                catalog_snapshot.publication,
+                self.policy,
+                now_us,
             )
-            for name, table in survey.usable.items()
+            for name, table in catalog_snapshot.usable.items()
         }
         for name, state in states.items():
-            if name not in survey.tables and name not in survey.missing:
+            if name not in catalog_snapshot.tables and name not in catalog_snapshot.missing:
                 found[name] = TableDecision(TableState(schema=state.schema, generation=state.generation))
         return {name: verdict for name, verdict in found.items() if verdict.state != states.get(name)}
 
@@ -141,7 +146,7 @@ class SourceContext(NamedTuple):
 class Migration(NamedTuple):
     """A catalog that differs from the states of the tables, and waits until the changes have reached ``until``."""
 
-    survey: CatalogSnapshot
+    catalog_snapshot: CatalogSnapshot
     until: int
     time_us: int
 
@@ -155,7 +160,7 @@ class ChangeStream:
         self._context, self._replication, self._changes, self._codec = context, replication, changes, codec
         self._session, self._name = context.session, context.output.source
         self._reader = context.reader()
-        self._survey: CatalogSnapshot | None = None
+        self._catalog_snapshot: CatalogSnapshot | None = None
         self._snapshot: TransactionSnapshot | None = (
             None  # with which the catalog was read; None if it must be read again
         )
@@ -180,7 +185,7 @@ class ChangeStream:
                 messages = deque(received.messages)
                 while messages:
                     if (relation := changes.receive(messages, received.starts, self._next_event())) is not None:
-                        async for item in self._patiently(partial(self._bind, relation)):
+                        async for item in self._retry_while_blocked(partial(self._bind, relation)):
                             yield item
                         continue
                     async for item in self._step(has_progress=True):
@@ -189,7 +194,7 @@ class ChangeStream:
                     changes.committed = max(changes.committed, received.reached)
                 if time.monotonic() >= self._check_s:
                     await self._check()
-                async for item in self._step(has_progress=self._moves_on(received.wants_reply)):
+                async for item in self._step(has_progress=self._should_advance(received.wants_reply)):
                     yield item
                 for item in self._progress(has_backlog=bool(received.messages) and not received.reached):
                     yield item
@@ -214,49 +219,49 @@ class ChangeStream:
         changes = self._changes
         async for item in self._completed():
             yield item
-        piece = changes.piece
-        if changes.is_between and piece is not None and self._has_reached(piece.until):
-            name, has_progress = str(piece.table), True
+        chunk = changes.chunk
+        if changes.is_between and chunk is not None and self._has_reached(chunk.until):
+            name, has_progress = str(chunk.table), True
             state = changes.states[name]
-            changes.made += self._context.writer(piece.table, state).copied(piece, changes.committed)
-            changes.set_state(name, replace(state, after=piece.last, copies=state.copies[piece.last is None :]))
+            changes.produced += self._context.writer(chunk.table, state).copied(chunk, changes.committed)
+            changes.set_state(name, replace(state, after=chunk.last, copies=state.copies[chunk.last is None :]))
             if not changes.states[name].copies:
                 log.info("%s has copied %s.", self._name, name)
         if changes.is_between and self._migration is not None and self._has_reached(self._migration.until):
             self._migrate(self._migration)
             has_progress = True
-        made = self._take(len(changes.made), changes.checkpoint) if changes.made or has_progress else None
+        produced = self._take(len(changes.produced), changes.checkpoint) if changes.produced or has_progress else None
         if self._can_copy() and time.monotonic() >= self._copy_s:
-            asked = asyncio.Event()  # the server works on the next rows while these are written
-            self._reading = asyncio.create_task(self._read_piece(asked))
-            await asked.wait()
-        if made is not None and not changes.is_skipping:
-            yield made
+            query_sent = asyncio.Event()  # the server works on the next rows while these are written
+            self._reading = asyncio.create_task(self._read_chunk(query_sent))
+            await query_sent.wait()
+        if produced is not None and not changes.is_skipping:
+            yield produced
         if self._reading is not None:
             await self._reading
             self._reading = None
 
     def _take(self, count: int, checkpoint: Checkpoint) -> Items:
         """Return the first records as one item, which is stored as a whole together with its position."""
-        entries, self._changes.made = self._changes.made[:count], self._changes.made[count:]
-        made: list[Item] = []
+        entries, self._changes.produced = self._changes.produced[:count], self._changes.produced[count:]
+        produced: list[Item] = []
         for entry in entries:
-            made += (entry.records or ()) if isinstance(entry, Incomplete) else (entry,)
+            produced += (entry.records or ()) if isinstance(entry, Incomplete) else (entry,)
         self._stored = checkpoint.lsn, time.monotonic()
-        return up_to(made, self._codec.encode(checkpoint))
+        return up_to(produced, self._codec.encode(checkpoint))
 
     def _next_event(self) -> int | None:
-        waiting = self._changes.piece or self._migration
+        waiting = self._changes.chunk or self._migration
         return None if waiting is None else waiting.until
 
     def _has_reached(self, lsn: int) -> bool:
         # The server also flushes whole pages, and then the end of its log may lie within a record.
         return self._changes.committed >= (lsn if lsn % PAGE else lsn - PAGE)
 
-    def _moves_on(self, is_asked: bool) -> bool:
+    def _should_advance(self, is_reply_requested: bool) -> bool:
         lsn, stored_s = self._stored
         ahead = self._changes.committed - lsn
-        return ahead > 0 and (is_asked or ahead > MOVE_ON_BYTES or time.monotonic() - stored_s > MOVE_ON_S)
+        return ahead > 0 and (is_reply_requested or ahead > ADVANCE_BYTES or time.monotonic() - stored_s > ADVANCE_S)
 
     # --- what the source waits for -----------------------------------------------------------------------------------
 
@@ -269,7 +274,7 @@ class ChangeStream:
     def _progress(self, *, has_backlog: bool) -> list[Items]:
         """Return what the source waits for if that has changed, or that it has read everything."""
         reasons = [reason for reason, since_s in self._blocked.values() if time.monotonic() - since_s >= REPORT_S]
-        problems = {} if self._survey is None else self._survey.problems
+        problems = {} if self._catalog_snapshot is None else self._catalog_snapshot.problems
         reasons += (f"the repair of {name}: {each.reason} {each.hint}".rstrip(". ") for name, each in problems.items())
         reason = next(iter(reasons), "")
         if reason != self._reported:
@@ -281,7 +286,7 @@ class ChangeStream:
         valid_s = max(0.0, self._check_s - time.monotonic()) + RESPONSE_S
         return [] if is_busy or is_copying or not self._has_reached(self._end) else [CaughtUp(valid_s)]
 
-    async def _patiently(self, attempt: Callable[[], Awaitable[None]]) -> AsyncIterator[Items]:
+    async def _retry_while_blocked(self, attempt: Callable[[], Awaitable[None]]) -> AsyncIterator[Items]:
         """Try until it is not blocked. No later change may pass it."""
         while True:
             try:
@@ -290,7 +295,7 @@ class ChangeStream:
                 return
             except Blocked as reason:
                 self._block("changes", reason)
-            self._replication.send_status(asks=False)
+            self._replication.send_status(request_reply=False)
             for item in self._progress(has_backlog=True):
                 yield item
             await asyncio.sleep(RETRY_S)
@@ -315,70 +320,75 @@ class ChangeStream:
         changes.transactions = [each for each in changes.transactions if not status.snapshot.sees(each)]
         self._end = status.lsn
         changes.expire_obsolete(status.lsn)
-        known = {} if self._survey is None else self._survey.topic_ids
+        known = {} if self._catalog_snapshot is None else self._catalog_snapshot.topic_ids
         names = {self._context.output.topic_of(it.entry.schema, it.entry.name) for it in changes.tables.values()}
         is_new = status.snapshot != self._snapshot or changes.has_diverged
         if is_new or await self._context.topic_ids(names) != known:
             self._snapshot, changes.has_diverged = status.snapshot, False
-            survey = await self._context.survey()
+            catalog_snapshot = await self._context.read_catalog()
             took_s = time.monotonic() - began_s
-            survey = await self._published(survey)
-            self._learn(survey)
-            is_settled = self._settled == (survey, changes.states)
-            verdicts = {} if is_settled else self._context.reconciled(survey, changes.states, status.time_us)
+            catalog_snapshot = await self._published(catalog_snapshot)
+            self._update_definitions(catalog_snapshot)
+            is_settled = self._settled == (catalog_snapshot, changes.states)
+            verdicts = {} if is_settled else self._context.reconciled(catalog_snapshot, changes.states, status.time_us)
             changes.migrating = {name for name, verdict in verdicts.items() if verdict.state.copies}
             if not verdicts:
-                self._settled = survey, changes.states
+                self._settled = catalog_snapshot, changes.states
                 self._migration = None
-            elif self._migration is None or self._migration.survey != survey:
-                self._migration = Migration(survey, await watermark(self._session), status.time_us)
+            elif self._migration is None or self._migration.catalog_snapshot != catalog_snapshot:
+                self._migration = Migration(catalog_snapshot, await watermark(self._session), status.time_us)
         else:
             took_s = time.monotonic() - began_s
         self._check_s = time.monotonic() + min(max(CHECK_S, 50 * took_s * min(CHECK_S, 1.0)), 30 * CHECK_S)
         if not self._has_reached(self._next_event() or self._end):
-            self._replication.send_status(asks=True)
+            self._replication.send_status(request_reply=True)
 
-    async def _published(self, survey: CatalogSnapshot) -> CatalogSnapshot:
+    async def _published(self, catalog_snapshot: CatalogSnapshot) -> CatalogSnapshot:
         """Let the source's own publication follow the catalog, and return the catalog after that."""
-        if not survey.publication.exists:
-            raise ConfigError(f"the publication {survey.publication.name} was dropped.", hint=RESET)
-        if not survey.publication.is_ours:
-            return survey
-        problems, states = survey.problems, self._changes.states
+        if not catalog_snapshot.publication.exists:
+            raise ConfigError(f"the publication {catalog_snapshot.publication.name} was dropped.", hint=RESET)
+        if not catalog_snapshot.publication.is_ours:
+            return catalog_snapshot
+        problems, states = catalog_snapshot.problems, self._changes.states
         kept = [states[name].oid for name, each in problems.items() if name in states and not each.breaks_writes]
         try:
-            has_changed = await publish(self._session, survey.publication.name, survey.usable, kept)
+            has_changed = await publish(self._session, catalog_snapshot.publication.name, catalog_snapshot.usable, kept)
             self._block("publication", None)
         except Blocked as reason:
             self._block("publication", reason)
             has_changed = True
         if has_changed:
             self._snapshot = None
-            survey = await self._context.survey()
+            catalog_snapshot = await self._context.read_catalog()
         # A table that is not published yet is not copied yet.
-        waiting = {name for name, table in survey.usable.items() if table.entry.member is None}
-        tables = {name: table for name, table in survey.tables.items() if name not in waiting}
-        return survey._replace(tables=tables, missing=survey.missing | waiting)
+        waiting = {name for name, table in catalog_snapshot.usable.items() if table.entry.member is None}
+        tables = {name: table for name, table in catalog_snapshot.tables.items() if name not in waiting}
+        return catalog_snapshot._replace(tables=tables, missing=catalog_snapshot.missing | waiting)
 
-    def _learn(self, survey: CatalogSnapshot) -> None:
+    def _update_definitions(self, catalog_snapshot: CatalogSnapshot) -> None:
         """Note the newest definitions. Raises ConfigError."""
-        changes, known = self._changes, {} if self._survey is None else self._survey.problems
-        by_oid = {table.entry.oid: table for table in survey.tables.values()}
+        changes, known = self._changes, {} if self._catalog_snapshot is None else self._catalog_snapshot.problems
+        by_oid = {table.entry.oid: table for table in catalog_snapshot.tables.values()}
         for name, state in changes.states.items():
             table = by_oid.get(state.oid)
             if table is not None and (column := renamed_exclusion(state, table, is_renamed=str(table) != name)):
                 reason = f"a column of {name} in exclude_columns was renamed to {table}.{column}."
                 raise ConfigError(reason, hint="Exclude the new name.")
-        if self._survey is not None and survey.publication.omitted != self._survey.publication.omitted:
-            omitted = ", ".join(survey.publication.omitted) or "nothing"
-            log.warning("%s: the publication %s now leaves out %s.", self._name, survey.publication.name, omitted)
-        for name, problem in survey.problems.items():
+        if (
+            self._catalog_snapshot is not None
+            and catalog_snapshot.publication.omitted != self._catalog_snapshot.publication.omitted
+        ):
+            omitted = ", ".join(catalog_snapshot.publication.omitted) or "nothing"
+            log.warning(
+                "%s: the publication %s now leaves out %s.", self._name, catalog_snapshot.publication.name, omitted
+            )
+        for name, problem in catalog_snapshot.problems.items():
             if known.get(name) != problem:
                 log.error("%s cannot keep %s up to date: %s %s", self._name, name, problem.reason, problem.hint)
-        if survey.tables != changes.tables:
-            changes.tables = survey.tables
+        if catalog_snapshot.tables != changes.tables:
+            changes.tables = catalog_snapshot.tables
             changes.unbind()
-        self._survey = survey
+        self._catalog_snapshot = catalog_snapshot
 
     def _migrate(self, migration: Migration) -> None:
         changes, self._migration = self._changes, None
@@ -387,7 +397,7 @@ class ChangeStream:
             return
         changes.migrating = set()
         for name, (state, reason) in self._context.reconciled(
-            migration.survey, changes.states, migration.time_us
+            migration.catalog_snapshot, changes.states, migration.time_us
         ).items():
             old = changes.states.get(name)
             changes.set_state(name, state)
@@ -395,7 +405,7 @@ class ChangeStream:
                 log.warning("%s no longer reads %s: it is gone, or the settings do not name it.", self._name, name)
             elif old is not None and state.generation != old.generation:
                 log.warning("%s replaces all rows of %s: %s.", self._name, name, reason)
-                writer = self._context.writer(migration.survey.tables[name], state)
+                writer = self._context.writer(migration.catalog_snapshot.tables[name], state)
                 changes.announce(writer, changes.committed, None, migration.time_us)
             elif reason and self._context.policy.follows_migrations:
                 log.warning("%s copies rows of %s again: %s.", self._name, name, reason)
@@ -423,27 +433,34 @@ class ChangeStream:
     # --- rows --------------------------------------------------------------------------------------------------------
 
     def _to_copy(self) -> Iterator[SourceTable]:
-        survey = self._survey
+        catalog_snapshot = self._catalog_snapshot
         for name, state in self._changes.states.items():
-            if state.copies and survey is not None and name in survey.tables and name not in survey.problems:
-                yield survey.tables[name]
+            if (
+                state.copies
+                and catalog_snapshot is not None
+                and name in catalog_snapshot.tables
+                and name not in catalog_snapshot.problems
+            ):
+                yield catalog_snapshot.tables[name]
 
     def _can_copy(self) -> bool:
         changes = self._changes
-        if changes.piece is not None or self._migration is not None or changes.has_diverged:
+        if changes.chunk is not None or self._migration is not None or changes.has_diverged:
             return False
         return next(self._to_copy(), None) is not None
 
-    async def _read_piece(self, asked: asyncio.Event) -> None:
+    async def _read_chunk(self, query_sent: asyncio.Event) -> None:
         """Read a piece of the first table that is not blocked."""
         began_s, first = time.monotonic(), None
         try:
             await self._until_visible()
             for table in self._to_copy():
                 try:
-                    self._changes.piece = await self._reader.piece(table, self._changes.states[str(table)], asked.set)
+                    self._changes.chunk = await self._reader.read_chunk(
+                        table, self._changes.states[str(table)], query_sent.set
+                    )
                     self._block("copy", None)
-                    self._replication.send_status(asks=True)
+                    self._replication.send_status(request_reply=True)
                     return
                 except Blocked as reason:
                     first = first or reason
@@ -452,18 +469,18 @@ class ChangeStream:
         except Blocked as reason:
             first = reason
         finally:
-            asked.set()
+            query_sent.set()
         self._block("copy", first)
         self._copy_s = time.monotonic() + max(RETRY_S, 2 * (time.monotonic() - began_s))
 
     async def _completed(self) -> AsyncIterator[Items]:
         """Read the columns that changes lack. If those are large, yield the first records meanwhile."""
         changes = self._changes
-        while waiting := [each for each in changes.made if isinstance(each, Incomplete) and each.records is None]:
-            count = next(index for index, each in enumerate(changes.made) if each is waiting[0])
+        while waiting := [each for each in changes.produced if isinstance(each, Incomplete) and each.records is None]:
+            count = next(index for index, each in enumerate(changes.produced) if each is waiting[0])
             if count and waiting[0].before is not None:
                 yield self._take(count, waiting[0].before)
-            async for item in self._patiently(partial(self._complete, waiting)):
+            async for item in self._retry_while_blocked(partial(self._complete, waiting)):
                 yield item
 
     async def _complete(self, waiting: list[Incomplete]) -> None:

@@ -98,11 +98,11 @@ class RedisSource(Source):
                 return
             count = self._counted(unit, info if isinstance(info, dict) else {}, last, count, entries)
             last = entries[-1][0].decode()
-            made = [self._record(unit, fields) for _, fields in entries]
+            records = [self._record(unit, fields) for _, fields in entries]
             checksums = {last: _checksum(entries[-1][1])}
-            record = made[-1].record if isinstance(made[-1], Bad) else made[-1]
+            record = records[-1].record if isinstance(records[-1], Bad) else records[-1]
             record.position = {"id": last, "count": count, "checksums": checksums}
-            yield made
+            yield records
             if len(entries) < ENTRIES_AT_ONCE:
                 yield CaughtUp(RESPONSE_S)
 
@@ -206,11 +206,11 @@ class RedisSink(Sink):
 
     async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
         found = {}
-        for place in partitions:
-            name = self._name(*place)
+        for topic_partition in partitions:
+            name = self._name(*topic_partition)
             if await self._redis.exists(name):
-                found[place] = await self._last(name)
-                if found[place] > OFFSET_MAX:
+                found[topic_partition] = await self._last(name)
+                if found[topic_partition] > OFFSET_MAX:
                     raise ConfigError(FOREIGN.format(name), hint="Set stream.")
         return found
 
@@ -244,7 +244,7 @@ class RedisSink(Sink):
 
 
 def _number(record: Record) -> str:
-    return f"{record.place.offset + 1}-{record.place.part}"
+    return f"{record.coordinates.offset + 1}-{record.coordinates.part}"
 
 
 def _fields(record: Record) -> list[tuple[str, Any]]:

@@ -74,7 +74,7 @@ class SearchSink(Sink):
     async def write(self, batch: Batch) -> None:
         records = list(batch)
         if batch.read is not None:  # the parts of a record have one version, so only the last of a document is sent
-            records = list({(each.topic, _identity(each), each.place[:3]): each for each in batch}.values())
+            records = list({(each.topic, _identity(each), each.coordinates[:3]): each for each in batch}.values())
         conflicts = await self._bulk([(record, (record.offset or 0) + 1) for record in records])
         if conflicts:  # only the last record of a document matters
             last = {(each.topic, _identity(each)): each for each in records}
@@ -134,7 +134,7 @@ class SearchSink(Sink):
         if self._client is None or not conflicts:
             return []
         keys = {(each.topic, each.partition or 0, each.offset or 0): each.key for each in read}
-        wanted = sorted({(*record.place[:2], version - 1) for record, version in conflicts} - keys.keys())
+        wanted = sorted({(*record.coordinates[:2], version - 1) for record, version in conflicts} - keys.keys())
         while wanted:
             topic, partition, first = wanted[0]
             near = {each for each in wanted if each[:2] == (topic, partition) and each[2] < first + NEAR}
@@ -143,7 +143,8 @@ class SearchSink(Sink):
         return [
             (record, version + 1)
             for record, version in conflicts
-            if keys[record.place[:3]] is None or keys.get((*record.place[:2], version - 1)) != keys[record.place[:3]]
+            if keys[record.coordinates[:3]] is None
+            or keys.get((*record.coordinates[:2], version - 1)) != keys[record.coordinates[:3]]
         ]
 
     def _lines(self, record: Record, version: int) -> Iterator[bytes]:
@@ -190,7 +191,7 @@ async def _keys_between(
 
 def _identity(record: Record) -> str:
     if record.key is None:
-        return str(record.place)
+        return str(record.coordinates)
     return str(record.key, "utf-8", "backslashreplace")
 
 

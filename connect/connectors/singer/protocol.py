@@ -41,12 +41,12 @@ JSON = msgspec.json.Encoder(decimal_format="number")
 
 
 class Running:
-    """A program. ``said`` has the last lines of its log, and ``paths`` the files of its options."""
+    """A program. ``log_tail`` has the last lines of its log, and ``paths`` the files of its options."""
 
     def __init__(self, process: Process, paths: Mapping[str, Path]) -> None:
         self.paths = paths
         self.process = process
-        self.said: list[str] = []
+        self.log_tail: list[str] = []
         self.reading = asyncio.create_task(self._read_log())
 
     async def _read_log(self) -> None:
@@ -54,7 +54,7 @@ class Running:
         async for line in self.process.stderr:
             text = line.decode("utf-8", "replace").rstrip()
             log.debug("singer: %s", text)
-            self.said = [*self.said[1 - LAST_LINES :], text]
+            self.log_tail = [*self.log_tail[1 - LAST_LINES :], text]
 
     async def feed(self, data: bytes) -> None:
         """Write the program's whole input, and leave its output."""
@@ -73,7 +73,7 @@ class Running:
         code = await self.process.wait()
         await self.reading
         if code:
-            raise RuntimeError(f"the program ended with {code}: {' / '.join(self.said) or 'it says nothing'}")
+            raise RuntimeError(f"the program ended with {code}: {' / '.join(self.log_tail) or 'it says nothing'}")
 
 
 @asynccontextmanager

@@ -44,4 +44,4 @@ def columns_of(database: sqlite3.Connection, table: str) -> dict[str, int]:
 
 def primary_key(columns: dict[str, int]) -> list[str]:
     """Return the names of the primary key's columns, in its order."""
-    return sorted((name for name, place in columns.items() if place), key=columns.__getitem__)
+    return sorted((name for name, key_position in columns.items() if key_position), key=columns.__getitem__)

@@ -220,11 +220,11 @@ class SqliteTables:
                 column,
                 "" if kind.upper() == "ANY" else kind,
                 bool(is_not_null),
-                default is not None or (has_rowid_key and bool(place)),
+                default is not None or (has_rowid_key and bool(key_position)),
                 hidden > 1,
-                is_identity=has_rowid_key and bool(place),
+                is_identity=has_rowid_key and bool(key_position),
             )
-            for column, kind, is_not_null, default, place, hidden in about
+            for column, kind, is_not_null, default, key_position, hidden in about
         }
         arbiters = [frozenset(key)] if key else []
         table = DestinationTable(

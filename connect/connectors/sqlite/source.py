@@ -286,7 +286,7 @@ class SqliteSource(Source):
         self._key_types: dict[tuple[str, str], set[type]] = {}
         with closing(open_database(self.file, writes=False)) as database:
             for table in self.tables:
-                self._place(database, table)
+                self._cursor_expression(database, table)
 
     def units(self) -> list[str]:  # type: ignore[override]
         return self.tables
@@ -302,7 +302,7 @@ class SqliteSource(Source):
                 with database:
                     keys = primary_key(columns_of(database, unit))
                     headers = self._headers(database, unit, keys)
-                    new = NewRows(database, unit, self._place(database, unit), self._warn)
+                    new = NewRows(database, unit, self._cursor_expression(database, unit), self._warn)
                     definition = _definition(database, unit) | {"column": self.column}
                     begin = position
                     if reason := _outdated(database, unit, position, definition):
@@ -335,15 +335,15 @@ class SqliteSource(Source):
                 what = "NULL" if None in values else "values of several types"
                 self._warn(f"the key column {table}.{name} has {what}, so a sink or compaction may merge its rows")
 
-    def _place(self, database: sqlite3.Connection, table: str) -> str:
+    def _cursor_expression(self, database: sqlite3.Connection, table: str) -> str:
         """Return the expression that orders the rows of a table. Raises ConfigError."""
         columns = columns_of(database, table)
         if self.column and self.column not in columns:
             raise ConfigError(f"{table} has no column {self.column}.", hint=f"It has {', '.join(columns)}.")
-        place = quoted(self.column) if self.column else rowid_name(database, table)
-        if place is None:
+        cursor_sql = quoted(self.column) if self.column else rowid_name(database, table)
+        if cursor_sql is None:
             raise ConfigError(f"the rows of {table} have no numbers.", hint="Set column to one that grows.")
-        return place
+        return cursor_sql
 
     def _headers(self, database: sqlite3.Connection, table: str, keys: list[str]) -> Headers:
         select = "SELECT name, iif(upper(type) = 'ANY', '', type) FROM pragma_table_xinfo(?) WHERE hidden <> 1"

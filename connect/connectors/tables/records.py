@@ -86,7 +86,7 @@ class RecordError(Exception):
 
     def __init__(self, records: Columns, index: int, reason: str) -> None:
         super().__init__(reason)
-        self.place = records.topic, records.partition, records.offsets[index]
+        self.coordinates = records.topic, records.partition, records.offsets[index]
 
 
 def runs_of(records: Columns) -> Iterator[RecordRun]:
@@ -224,13 +224,13 @@ def key_order(names: Sequence[str], samples: Iterable[tuple[list[str], RawRow]],
     """
     candidates = [set(names) for _ in names]
     for parts, row in samples:
-        for place, part in enumerate(parts):
+        for index, part in enumerate(parts):
             forms = {part, *(text_of(key_value(part, kind)) for kind in ("boolean", TIMESTAMP, TIMESTAMPTZ))}
             equal = {name for name in names if name in row and text_of(row[name]) in forms}
             if equal:
-                candidates[place] &= equal
+                candidates[index] &= equal
             elif not _is_number(part):
-                candidates[place] -= numbers
+                candidates[index] -= numbers
         for _ in names:
             known = {name for each in candidates if len(each) == 1 for name in each}
             candidates = [each if len(each) == 1 else each - known for each in candidates]

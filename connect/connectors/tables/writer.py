@@ -186,11 +186,15 @@ class DatabaseWriter:
                 for run in runs_of(records):
                     tables.setdefault(self._name(run), []).append(run)
             routes: Routes = {}
-            for made, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
-                routes.setdefault((made.topic, made.partition or 0, made.offset or 0), set()).add(read.topic)
+            for transformed, read in zip(batch, batch.origins, strict=True) if batch.origins else ():
+                routes.setdefault((transformed.topic, transformed.partition or 0, transformed.offset or 0), set()).add(
+                    read.topic
+                )
             await self._commit(tables, batch.ends, routes)
         except RecordError as error:
-            record = next(each for each in batch if (each.topic, each.partition or 0, each.offset or 0) == error.place)
+            record = next(
+                each for each in batch if (each.topic, each.partition or 0, each.offset or 0) == error.coordinates
+            )
             raise Bad(record, str(error)) from error
         for (topic, partition), end in batch.ends.items():
             self.positions.seen[self.sink.topic_ids.get(topic, ""), topic, partition] = end
@@ -287,8 +291,8 @@ class _TableWrite:
         """Return the topics from which records were read. Positions have these names, also behind a router."""
         if not self._routes:
             return {run.records.topic for run in runs}
-        places = ((records.topic, records.partition, offset) for _, records in runs for offset in records.offsets)
-        return {topic for place in places for topic in self._routes[place]}
+        coordinates = ((records.topic, records.partition, offset) for _, records in runs for offset in records.offsets)
+        return {topic for each in coordinates for topic in self._routes[each]}
 
     async def run(self, runs: list[RecordRun]) -> None:
         """Write records, and the pending changes."""

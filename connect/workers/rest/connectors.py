@@ -18,7 +18,7 @@ from ..separately import separately
 from ..statuses import TOPIC, Status
 from ..worker import ConnectWorker
 from .access import check_allowed
-from .problems import RestError, body_of, handle, unknown
+from .problems import RestError, body_of, json_response, unknown
 
 LATE_S = 10.0
 """After a change, a worker waits at most so long until it has read the change itself."""
@@ -64,8 +64,8 @@ class ConnectorHandlers:
         return name
 
     def _tasks_of(self, name: str) -> list[ConnectorTaskId]:
-        placed = self._worker.configs.placed()
-        return [task for task in self._worker.configs.tasks() if task[0] == name and task in placed]
+        assignment = self._worker.configs.assignment()
+        return [task for task in self._worker.configs.tasks() if task[0] == name and task in assignment]
 
     def _info(self, name: str) -> dict[str, Any]:
         properties = self._worker.configs.connectors[name]
@@ -74,12 +74,12 @@ class ConnectorHandlers:
 
     def _status(self, name: str) -> dict[str, Any]:
         configs, statuses = self._worker.configs, self._worker.statuses
-        nobody = Status(ConnectorStatus.UNASSIGNED, self._worker.place.worker_id, VERSION)
-        found, target = _shown(statuses.present(statuses.connectors.get(name, nobody))), configs.target(name)
+        unassigned = Status(ConnectorStatus.UNASSIGNED, self._worker.location.worker_id, VERSION)
+        found, target = _shown(statuses.present(statuses.connectors.get(name, unassigned))), configs.target(name)
         if target is not TargetState.STARTED:  # its statuses may still be on their way
             found["state"] = STATES[target]
         tasks = [
-            {"id": task[1], **_shown(statuses.present(statuses.tasks.get(task, nobody)))}
+            {"id": task[1], **_shown(statuses.present(statuses.tasks.get(task, unassigned)))}
             for task in self._tasks_of(name)
         ]
         return {"name": name, "connector": found, "tasks": tasks, "type": _type(configs.connectors[name])}
@@ -89,25 +89,27 @@ class ConnectorHandlers:
         names = sorted(self._worker.configs.connectors)
         shown = {"info": self._info, "status": self._status}
         parts = [part for part in request.query.getall("expand", []) if part in shown]
-        return handle({name: {part: shown[part](name) for part in parts} for name in names} if parts else names)
+        return json_response({name: {part: shown[part](name) for part in parts} for name in names} if parts else names)
 
     async def info(self, request: web.Request) -> web.Response:
         """Show a connector."""
-        return handle(self._info(self.find(request)))
+        return json_response(self._info(self.find(request)))
 
     async def config(self, request: web.Request) -> web.Response:
         """Show the settings of a connector."""
-        return handle(self._worker.configs.connectors[self.find(request)])
+        return json_response(self._worker.configs.connectors[self.find(request)])
 
     async def status(self, request: web.Request) -> web.Response:
         """Show the state of a connector and its tasks."""
-        return handle(self._status(self.find(request)))
+        return json_response(self._status(self.find(request)))
 
     async def tasks(self, request: web.Request) -> web.Response:
         """List the tasks of a connector."""
         name = self.find(request)
         config = self._worker.configs.connectors[name]
-        return handle([{"id": {"connector": name, "task": task[1]}, "config": config} for task in self._tasks_of(name)])
+        return json_response(
+            [{"id": {"connector": name, "task": task[1]}, "config": config} for task in self._tasks_of(name)]
+        )
 
     def _find_task(self, request: web.Request) -> ConnectorTaskId:
         name, number = self.find(request), request.match_info["task"]
@@ -119,22 +121,22 @@ class ConnectorHandlers:
     async def task_status(self, request: web.Request) -> web.Response:
         """Show the state of a task."""
         name, number = self._find_task(request)
-        return handle(next(task for task in self._status(name)["tasks"] if task["id"] == number))
+        return json_response(next(task for task in self._status(name)["tasks"] if task["id"] == number))
 
     async def topics(self, request: web.Request) -> web.Response:
         """List the topics that a connector has used."""
         name = request.match_info["name"]
-        return handle({name: {"topics": sorted(self._worker.statuses.topics.get(name, ()))}})
+        return json_response({name: {"topics": sorted(self._worker.statuses.topics.get(name, ()))}})
 
     # --- changing ----------------------------------------------------------------------------------------------------
 
     async def _change(self, decide: DecideConfigChange) -> None:
         """Change connectors, and wait until this worker knows it."""
-        place = self._worker.place
-        offset = await change(place.servers, place.group, decide)
+        location = self._worker.location
+        offset = await change(location.servers, location.group, decide)
         try:
             async with asyncio.timeout(LATE_S):
-                await self._worker.follows_configs.reached(0, offset)
+                await self._worker.config_reader.reached(0, offset)
         except TimeoutError:  # it is stored nevertheless
             return
 
@@ -168,9 +170,9 @@ class ConnectorHandlers:
 
         await self._change(decide)
         if not is_new:
-            return handle({**self._info(name), "config": properties})
+            return json_response({**self._info(name), "config": properties})
         shown = {"name": name, "config": properties, "tasks": [], "type": _type(properties)}
-        return handle(shown, 201, {"location": f"{request.scheme}://{request.host}/connectors/{name}"})
+        return json_response(shown, 201, {"location": f"{request.scheme}://{request.host}/connectors/{name}"})
 
     async def create(self, request: web.Request) -> web.Response:
         """Create a connector."""
@@ -230,7 +232,7 @@ class ConnectorHandlers:
         for part in (status["connector"], *status["tasks"]):
             if part["state"] == ConnectorStatus.FAILED or not only:
                 part["state"] = ConnectorStatus.RESTARTING
-        return handle(status, 202)
+        return json_response(status, 202)
 
     async def restart_task(self, request: web.Request) -> web.Response:
         """Restart one task."""

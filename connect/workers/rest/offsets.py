@@ -18,7 +18,7 @@ from ..properties import OF_KAFKA, full_class, is_sink, use_of
 from ..separately import separately
 from ..worker import ConnectWorker
 from .connectors import ConnectorHandlers
-from .problems import RestError, body_of, handle
+from .problems import RestError, body_of, json_response
 
 TRIES, PAUSE_S = 50, 0.1
 """How long a stopped sink may need to leave its group."""
@@ -44,7 +44,7 @@ class OffsetHandlers:
     async def show(self, request: web.Request) -> web.Response:
         """Show how far a connector has read."""
         name = self._find(request)
-        async with connect(self._worker.place.servers) as client:
+        async with connect(self._worker.location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
                 committed = await _committed(client, name)
                 found = [
@@ -54,9 +54,9 @@ class OffsetHandlers:
             else:
                 found = [
                     {"partition": unit, "offset": msgspec.json.decode(position_value(position))}
-                    for unit, position in await _positions(client, name, self._worker.place.group.offsets)
+                    for unit, position in await _positions(client, name, self._worker.location.group.offsets)
                 ]
-        return handle({"offsets": found})
+        return json_response({"offsets": found})
 
     async def alter(self, request: web.Request) -> web.Response:
         """Let a stopped connector go on elsewhere."""
@@ -67,24 +67,24 @@ class OffsetHandlers:
             raise RestError(400, "Partitions / offsets need to be provided for an alter offsets request")
         if not isinstance(changes, list) or not all(isinstance(each, dict) and "partition" in each for each in changes):
             raise RestError(400, 'The offsets are not a list of {"partition": ..., "offset": ...}')
-        place = self._worker.place
-        async with connect(place.servers) as client:
+        location = self._worker.location
+        async with connect(location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
-                await _commit(client, name, dict(map(_sink_place, changes)))
+                await _commit(client, name, dict(map(_sink_offset, changes)))
             else:
                 positions = {unit_key(name, each["partition"]): each.get("offset") for each in changes}
-                await change_positions(client, name, positions, place.group.name, place.group.offsets)
-        return handle({"message": "The offsets for this connector have been altered successfully"})
+                await change_positions(client, name, positions, location.group.name, location.group.offsets)
+        return json_response({"message": "The offsets for this connector have been altered successfully"})
 
     async def reset(self, request: web.Request) -> web.Response:
         """Let a stopped connector begin anew."""
-        name, place = await self._stopped(request), self._worker.place
-        async with connect(place.servers) as client:
+        name, location = await self._stopped(request), self._worker.location
+        async with connect(location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
                 await _commit(client, name, dict.fromkeys(await _committed(client, name)))
             else:
-                await change_positions(client, name, None, place.group.name, place.group.offsets)
-        return handle({"message": "The offsets for this connector have been reset successfully"})
+                await change_positions(client, name, None, location.group.name, location.group.offsets)
+        return json_response({"message": "The offsets for this connector have been reset successfully"})
 
     async def _stopped(self, request: web.Request) -> str:
         """Return the name of a connector whose offsets may be changed. Raises RestError."""
@@ -120,7 +120,7 @@ async def _committed(client: Client, name: str) -> dict[tuple[str, int], int]:
 
 async def _commit(client: Client, name: str, offsets: Mapping[tuple[str, int], int | None]) -> None:
     """Change the offsets of a sink's group. None forgets one."""
-    kept = {place: offset for place, offset in offsets.items() if offset is not None}
+    kept = {topic_partition: offset for topic_partition, offset in offsets.items() if offset is not None}
     for attempt in range(TRIES):
         try:
             if kept:
@@ -134,11 +134,11 @@ async def _commit(client: Client, name: str, offsets: Mapping[tuple[str, int], i
         await asyncio.sleep(PAUSE_S)
 
 
-def _sink_place(change: Mapping[str, Any]) -> tuple[tuple[str, int], int | None]:
+def _sink_offset(change: Mapping[str, Any]) -> tuple[tuple[str, int], int | None]:
     partition, offset = change["partition"], change.get("offset")
     try:
-        place = str(partition["kafka_topic"]), int(partition["kafka_partition"])
-        return place, None if offset is None else int(offset["kafka_offset"])
+        topic_partition = str(partition["kafka_topic"]), int(partition["kafka_partition"])
+        return topic_partition, None if offset is None else int(offset["kafka_offset"])
     except (KeyError, TypeError, ValueError):
         raise RestError(
             400, "A sink's partition has kafka_topic and kafka_partition, and its offset kafka_offset"

@@ -13,7 +13,7 @@ from ...secrets import Secret
 from ...settings import check_setting, describe_settings, normal_name, settings_of
 from ..properties import CLASS, CONVERTERS, OF_KAFKA, checked, full_class
 from ..separately import separately
-from .problems import RestError, body_of, handle
+from .problems import RestError, body_of, json_response
 
 TYPES = {int: "INT", float: "DOUBLE", bool: "BOOLEAN", list: "LIST", Secret: "PASSWORD"}
 """Kafka Connect's names for the types of settings. All others are STRING."""
@@ -38,11 +38,11 @@ def routes() -> list[web.RouteDef]:
 
 
 async def _all(request: web.Request) -> web.Response:
-    return handle(await separately(list_plugins))
+    return json_response(await separately(list_plugins))
 
 
 async def _config(request: web.Request) -> web.Response:
-    return handle(await _of(request.match_info["plugin"]))
+    return json_response(await _of(request.match_info["plugin"]))
 
 
 async def _of(plugin: str) -> list[dict[str, Any]]:
@@ -55,7 +55,7 @@ async def _of(plugin: str) -> list[dict[str, Any]]:
 async def _validate(request: web.Request) -> web.Response:
     body, plugin = await body_of(request), full_class(request.match_info["plugin"])
     await _of(plugin)
-    return handle(await separately(validate, plugin, {name: str(value) for name, value in body.items()}))
+    return json_response(await separately(validate, plugin, {name: str(value) for name, value in body.items()}))
 
 
 def list_plugins() -> list[dict[str, str]]:

@@ -28,7 +28,7 @@ def unknown(name: str) -> RestError:
     return RestError(404, f"Connector {name} not found")
 
 
-def handle(content: Any, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:
+def json_response(content: Any, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:
     """Return a JSON response."""
     return web.Response(
         body=msgspec.json.encode(content), status=status, headers=headers, content_type="application/json"
@@ -68,4 +68,4 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
 
 def _problem(status: int, error: OttlaError) -> web.Response:
     content = {"error_code": status, "message": str(error.args[0]), "code": error.code, "hint": error.hint}
-    return handle(content, status, {"www-authenticate": 'Basic realm="ottla"'} if status == 401 else None)
+    return json_response(content, status, {"www-authenticate": 'Basic realm="ottla"'} if status == 401 else None)

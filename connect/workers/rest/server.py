@@ -24,7 +24,7 @@ from .access import guard
 from .connectors import ConnectorHandlers
 from .offsets import OffsetHandlers
 from .plugins import routes as plugin_routes
-from .problems import RestError, body_of, handle, problems
+from .problems import RestError, body_of, json_response, problems
 
 # --- figures ----------------------------------------------------------------------------------------------------------
 # A worker's figures for Prometheus.
@@ -88,13 +88,13 @@ class LoggerHandlers:
     async def _all(self, request: web.Request) -> web.Response:
         known = logging.root.manager.loggerDict
         names = [name for name, each in known.items() if isinstance(each, logging.Logger) and each.level]
-        return handle({name: self._shown(name) for name in sorted({"root", *names})})
+        return json_response({name: self._shown(name) for name in sorted({"root", *names})})
 
     async def _one(self, request: web.Request) -> web.Response:
         name = request.match_info["logger"]
         if name != "root" and name not in logging.root.manager.loggerDict:
             raise RestError(404, f"Logger {name} not found.")
-        return handle(self._shown(name))
+        return json_response(self._shown(name))
 
     async def _set(self, request: web.Request) -> web.Response:
         body, name = await body_of(request), request.match_info["logger"]
@@ -105,7 +105,7 @@ class LoggerHandlers:
             raise RestError(404, f"invalid log level '{level}'.", hint=f"Give one of {', '.join(LEVELS)}.")
         self._changed_ms[name] = time.time_ns() // 1_000_000
         self._worker.set_level(name, LEVELS[level])
-        return handle([name])
+        return json_response([name])
 
 
 # --- server -----------------------------------------------------------------------------------------------------------
@@ -157,11 +157,11 @@ async def serve(
 
     async def health(request: web.Request) -> web.Response:
         if worker.is_ready:
-            return handle({"status": "healthy", "message": "The worker is ready."})
-        return handle({"status": "starting", "message": "The worker still reads its topics."}, 503)
+            return json_response({"status": "healthy", "message": "The worker is ready."})
+        return json_response({"status": "starting", "message": "The worker still reads its topics."}, 503)
 
     async def root(request: web.Request) -> web.Response:
-        return handle({"version": VERSION, "commit": "", "kafka_cluster_id": await worker.cluster_id()})
+        return json_response({"version": VERSION, "commit": "", "kafka_cluster_id": await worker.cluster_id()})
 
     site = web.Application(middlewares=[problems, guard(secret, authenticator)])
     site.add_routes([web.get("/", root), web.get("/health", health), web.get("/metrics", metrics)])
@@ -169,6 +169,6 @@ async def serve(
         site.add_routes(part.routes())
     site.add_routes(plugin_routes())
     runner = web.AppRunner(site, access_log=None, shutdown_timeout=LAST_REQUESTS_S)
-    async with serving(runner, tls) as served:
-        served.adopt(port)
+    async with serving(runner, tls) as listeners:
+        listeners.adopt(port)
         yield

@@ -124,7 +124,7 @@ async def postgres_source(url, settings):
     source = configured(PostgresSource, {"url": url, "decimals": settings.decimals, **given})
     source.connector_name, source.errors_tolerance = "shop", "none"
     offset_store = MemoryOffsetStore()
-    running = asyncio.create_task(SourceTask(source, offset_store, None, again_s=0.01, quiet_commit_s=0).run())
+    running = asyncio.create_task(SourceTask(source, offset_store, None, poll_interval_s=0.01, quiet_commit_s=0).run())
 
     async def next_record():
         while not offset_store.records:

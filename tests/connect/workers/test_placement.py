@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given, strategies as st
 
 from ottla.client.group.assignors import ASSIGNORS, TopicPartition
-from ottla.connect.workers.groups import SLOTS, ConnectorTaskId, place
+from ottla.connect.workers.groups import SLOTS, ConnectorTaskId, assign_slots
 from ottla.protocol.subscriptions import MemberSubscription
 
 
@@ -25,7 +25,7 @@ def load(placed: dict[ConnectorTaskId, int], owners: dict[int, str]) -> Counter[
 def test_placed_tasks_stay_and_new_ones_go_where_the_fewest_are(
     owners: dict[int, str], old: dict[ConnectorTaskId, int], wanted: set[ConnectorTaskId]
 ) -> None:
-    found = place(wanted, old, owners)
+    found = assign_slots(wanted, old, owners)
     assert found.keys() == wanted
     assert {task: found[task] for task in wanted & old.keys()} == {task: old[task] for task in wanted & old.keys()}
     new = wanted - old.keys()
@@ -39,18 +39,18 @@ def test_placed_tasks_stay_and_new_ones_go_where_the_fewest_are(
 
 def test_two_hundred_connectors_are_one_pass() -> None:
     owners = {slot: "ab"[slot % 2] for slot in range(SLOTS)}
-    placed = place(tasks(200), {}, owners)
+    placed = assign_slots(tasks(200), {}, owners)
     assert load(placed, owners) == {"a": 100, "b": 100}
     assert max(Counter(placed.values()).values()) == 4  # 200 tasks in 60 slots
-    assert place(tasks(200), placed, owners) == placed
+    assert assign_slots(tasks(200), placed, owners) == placed
 
 
 def test_new_tasks_wait_for_a_worker() -> None:
-    assert place(tasks(2), {("c0", 0): 7}, {}) == {("c0", 0): 7}
+    assert assign_slots(tasks(2), {("c0", 0): 7}, {}) == {("c0", 0): 7}
 
 
 def test_a_second_worker_gets_half_of_the_tasks() -> None:
-    placed = place(tasks(4), {}, dict.fromkeys(range(SLOTS), "a"))
+    placed = assign_slots(tasks(4), {}, dict.fromkeys(range(SLOTS), "a"))
     every = frozenset(TopicPartition("work", slot) for slot in range(SLOTS))
     members = {"a": MemberSubscription(("work",), owned=every, generation=1), "b": MemberSubscription(("work",))}
     given_to = ASSIGNORS["sticky"].assign(members, {"work": SLOTS})
