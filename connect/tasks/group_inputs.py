@@ -12,7 +12,7 @@ import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, TopicNotFound
 from ottla.client.cluster.tasks import CallbackFailed
-from ottla.client.group.positions import has_backlog, has_unfinished, stable_offsets
+from ottla.client.group_consumer import has_backlog, has_unfinished, stable_offsets
 from ottla.client.records import TopicPartitionKey
 from ottla.client.schemas.readable import JsonRow, Readable, ReadableCodec
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, GroupConsumer, OttlaError, TopicNotFound
-from ottla.client.group.positions import (
+from ottla.client.group_consumer import (
     commit_with_metadata,
     fetch_commits,
     fetch_topic_metadata,

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from ottla.client import BufferFull, Client, ConsumerRecord, GroupConsumer, Producer, Transaction
-from ottla.client.group.positions import is_at_end
+from ottla.client.group_consumer import is_at_end
 from ottla.client.records import TopicPartitionKey
 
 from ..dsl.topic_codecs import TopicCodec, learn

@@ -13,7 +13,7 @@ from ottla.cli.manage import partitions, queues
 from ottla.cli.progress import Bar
 from ottla.cli.records import consume
 from ottla.client import OttlaError, admin, connect
-from ottla.client.administration import group_views
+from ottla.client.administration import group_admin
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
@@ -68,7 +68,7 @@ def test_what_a_leaderless_partition_has_is_named_as_missing(
 ) -> None:
     if missing:
         monkeypatch.setattr(admin, "OFFSETS_TIMEOUT_S", 0.2)
-        monkeypatch.setattr(group_views, "ENDS_TIMEOUT_S", 0.2)
+        monkeypatch.setattr(group_admin, "ENDS_TIMEOUT_S", 0.2)
     code = run([*words.split(), "--servers", ",".join(servers.servers[:2])])
     last = capsys.readouterr().err.strip().rpartition("\n")[2]
     assert code == bool(missing), last

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import ottla.client as ottla
-from ottla.client.group.positions import is_at_end
+from ottla.client.group_consumer import is_at_end
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
 from ottla.streams.runtime import worker
