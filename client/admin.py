@@ -451,12 +451,12 @@ class Admin(GroupAdmin, SecurityAdmin):
         try:
             connection = await self._cluster.connection(endpoint.broker_id, "main")
             async with asyncio.timeout(2 * NODE_TIMEOUT_S):
-                asked = await connection.send(MetadataRequest(()))  # at once, since an idle connection may be closed
+                pending = await connection.send(MetadataRequest(()))  # at once, since an idle connection may be closed
                 try:
                     described = connection.request(DescribeNodeRequest(), timeout_s=NODE_TIMEOUT_S)
-                    reply, around = await asyncio.gather(described, asked)
+                    reply, around = await asyncio.gather(described, pending)
                 finally:
-                    asked.cancel()
+                    pending.cancel()
         except OttlaError as error:
             return NodeDescription(endpoint, None, str(error))
         except TimeoutError:

@@ -63,6 +63,7 @@ def connect(
     cert: str | Path | None = None,
     key: str | Path | None = None,
     clock: Clock | None = None,
+    random_source: RandomSource | None = None,
     chance: RandomSource | None = None,
 ) -> "Client":
     """Create a client for a cluster. ``servers`` has some of its nodes, as ``"host:port,host:port"`` or a list.
@@ -77,8 +78,12 @@ def connect(
     one file may have both. The variables are OTTLA_CA, OTTLA_CERT and OTTLA_CERT_KEY. Without all this, the client uses
     what `ottla login` has kept.
 
+    Tests may replace the time with ``clock``, and the random numbers with ``random_source`` (formerly ``chance``).
+
     The client opens no connection before it is used or entered. Raises ConfigError.
     """
+    if random_source is not None and chance is not None:
+        raise ConfigError("chance is the former name of random_source.", hint="Give only random_source.")
     addresses = parse_servers(servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
 
@@ -86,7 +91,7 @@ def connect(
         login = None if credentials is None else Login(credentials, scheme_of(tls))
         return Cluster(addresses, clock=clock, rng=rng, login=login, tls=tls)
 
-    client = Client(cluster(clock, chance))
+    client = Client(cluster(clock, chance if random_source is None else random_source))
     client._shared_fetchers = SharedFetchers(client.cluster, cluster)
     return client
 
@@ -139,9 +144,9 @@ class Client:
         encoding = RecordEncoding(
             self._codec(key, "key"), self._codec(value, "value"), chosen_functions("interceptors", interceptors)
         )
-        made: Producer[K, V] = Producer(self.cluster, ProducerOptions(**options), encoding)
-        self._producers.add(made)
-        return made
+        created: Producer[K, V] = Producer(self.cluster, ProducerOptions(**options), encoding)
+        self._producers.add(created)
+        return created
 
     def transaction(
         self,
@@ -170,7 +175,7 @@ class Client:
         )
         check_transactional_id(transactional_id)
         known = self._transactional_ids.get(transactional_id)
-        made: Transaction[K, V] = Transaction(
+        created: Transaction[K, V] = Transaction(
             self.cluster,
             known,
             ProducerOptions(**options),
@@ -180,7 +185,7 @@ class Client:
             consumer,
             self._commit_latencies_s.append,
         )
-        return made
+        return created
 
     @overload
     def consumer(
@@ -282,9 +287,11 @@ class Client:
                 in_group[name] = awaited(name, in_group[name])
         topics = () if pattern is not None else chosen_topics(topic)
         subscribed = Subscribed(self.cluster, topics, pattern)
-        made = self._in_group(subscribed, group, start, ConsumerOptions(**options), GroupOptions(**in_group), decoding)
-        self._keep(made)
-        return made
+        created = self._in_group(
+            subscribed, group, start, ConsumerOptions(**options), GroupOptions(**in_group), decoding
+        )
+        self._keep(created)
+        return created
 
     def queue(
         self,
@@ -306,9 +313,9 @@ class Client:
         """
         check_name("group", group, GROUP_MAX)
         decoding = Decoding(self._codec(key, "key"), self._codec(value, "value"))
-        made: Queue[K, V] = Queue(self.cluster, self._shared_fetchers, chosen_topics(topic), group, start, decoding)
-        self._queues.add(made)
-        return made
+        created: Queue[K, V] = Queue(self.cluster, self._shared_fetchers, chosen_topics(topic), group, start, decoding)
+        self._queues.add(created)
+        return created
 
     def _codec(self, what: Any, flag: str) -> AnyCodec | None:
         return what.bound(self.cluster, flag) if isinstance(what, NeedsCluster) else codec_for(what, flag)

@@ -36,8 +36,6 @@ from .records import ConsumerRecord, K, V
 # Positions, seeks, pauses and offset lookups of a consumer without a group.
 
 
-
-
 # --- consumer ---------------------------------------------------------------------------------------------------------
 
 __all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "check_start", "corrupt"]
@@ -83,7 +81,9 @@ class Consumer(Generic[K, V]):
         self._alone = ReaderGuard()
         self._filling: list[ConsumerRecord[K, V]] = []
         self._given_back = 0  # records that the reader returned, but that were not shown to the user
-        self.lent: deque[ConsumerRecord[K, V]] = deque()  # passed to another thread, but not shown to the user yet
+        self.handed_over: deque[ConsumerRecord[K, V]] = (
+            deque()
+        )  # passed to another thread, but not shown to the user yet
 
     # --- life --------------------------------------------------------------------------------------------------------
 
@@ -208,8 +208,8 @@ class Consumer(Generic[K, V]):
 
     def take_back(self) -> None:
         """Make the records that another thread fetched, but did not show to the user, the next to be read."""
-        records = list(self.lent)
-        self.lent.clear()
+        records = list(self.handed_over)
+        self.handed_over.clear()
         self._give_back(records)
 
     def _give_back(self, records: list[ConsumerRecord[K, V]]) -> None:
@@ -313,7 +313,7 @@ class Consumer(Generic[K, V]):
             group=None,
             topics=(self.topic,),
             partitions=len(partitions),
-            records_read=self._reader.records_read - self._given_back - len(self.lent),
+            records_read=self._reader.records_read - self._given_back - len(self.handed_over),
             unreadable_records=self._reader.unreadable_records,
             buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
             lag=sum(partition.lag(self.position(partition.number)) or 0 for partition in partitions),
@@ -330,7 +330,7 @@ class Consumer(Generic[K, V]):
 
     def position(self, partition: int) -> int | None:
         """Return the offset of the next record, or None while "earliest" or "latest" is being looked up."""
-        first = (record.offset for record in tuple(self.lent) if record.partition == partition)
+        first = (record.offset for record in tuple(self.handed_over) if record.partition == partition)
         return next(first, self._partition(partition).position)
 
     async def seek(self, topic: str, partition: int, offset: int | str) -> None:

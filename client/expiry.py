@@ -10,7 +10,7 @@ RECENT_MS = 60_000
 """Younger records are not looked at. No topic is of use that deletes them."""
 
 
-async def why_expired(admin: Admin, topic: str, oldest_ms: int | None, now_ms: int) -> str | None:
+async def expiry_reason(admin: Admin, topic: str, oldest_ms: int | None, now_ms: int) -> str | None:
     """Return a warning if ``topic`` already deletes records of this timestamp, or None."""
     if oldest_ms is None or now_ms - oldest_ms < RECENT_MS:
         return None

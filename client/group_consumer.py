@@ -29,31 +29,11 @@ from .records import ConsumerRecord, K, RecordColumns, V
 # Positions, seeks, pauses and offset lookups of a consumer in a group.
 
 
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
 # --- group consumer ---------------------------------------------------------------------------------------------------
 
-PLACE = itemgetter(0, 1)
+TOPIC_PARTITION_OF = itemgetter(0, 1)
 """Returns a record's topic and partition."""
-HURRIED_COMMIT_S = 2.0
+CANCELLED_COMMIT_S = 2.0
 """How long a cancelled consumer tries to commit."""
 
 
@@ -95,10 +75,10 @@ class GroupConsumer(Generic[K, V]):
         self._options = options
         self._group_options = group_options
         self._started_s = cluster.clock.monotonic()
-        self._parts = GroupPartitions(cluster, group, start, options, group_options, join, decoding or Decoding())
-        self._fetcher, self._reader = self._parts.fetcher, self._parts.reader
-        self._hand, self._commits = self._parts.hand, self._parts.commits
-        self._membership = self._parts.membership
+        self._assigned = GroupPartitions(cluster, group, start, options, group_options, join, decoding or Decoding())
+        self._fetcher, self._reader = self._assigned.fetcher, self._assigned.reader
+        self._unfinished, self._commits = self._assigned.unfinished, self._assigned.commits
+        self._membership = self._assigned.membership
         self._fetcher.goes_on_without = self._goes_on_without
         self._alone = ReaderGuard()
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -117,7 +97,7 @@ class GroupConsumer(Generic[K, V]):
         if self._started:
             return
         if self._subscribed.pattern is not None:
-            await self._subscribed.look()
+            await self._subscribed.refresh_matches()
         else:
             with suppress(ConnectFailed):  # asked for again below
                 await self._cluster.refresh(self._subscribed.topics)  # a cached topic may have been created anew
@@ -128,14 +108,14 @@ class GroupConsumer(Generic[K, V]):
         if not self._started:
             self._started = True
             self._membership.start()
-            self._spawn(self._parts.commit_forever())
+            self._spawn(self._assigned.commit_forever())
 
     def _goes_on_without(self, topic: str) -> bool:
         """Return whether there are or may be other topics to read, now that ``topic`` was deleted."""
         others = (name for name in self._subscribed.topics if name != topic)
         if self._subscribed.pattern is None and not any(map(self._cluster.known_topic, others)):
             return False
-        self._membership.hurry()  # it drops the partitions
+        self._membership.heartbeat_soon()  # it drops the partitions
         return True
 
     @property
@@ -160,32 +140,32 @@ class GroupConsumer(Generic[K, V]):
 
         The current record counts as finished. If it is not, leave the ``async with`` block with an exception instead.
         """
-        self._hand.show_done()
+        self._unfinished.show_done()
         if not self._closed:
             await self._close(self._group_options.commit_timeout_s)
-            self._parts.raise_untold()
+            self._assigned.raise_untold()
 
     async def _close(self, commit_timeout_s: float) -> None:
         if self._closed:
             return
         self._cluster.check_loop()
         self._closed = self._alone.may_be_taken = True
-        self._parts.take_back(list(self._fetcher.partitions.values()))
+        self._assigned.take_back(list(self._fetcher.partitions.values()))
         self._fetcher.shut()
         try:
             await self._membership.stop()
             for task in self._tasks:
                 task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
-            if self._parts.auto_commit:
-                await self._parts.try_commit(self._parts.finished(self._fetcher.partitions), commit_timeout_s)
-            await self._parts.tell_last()
+            if self._assigned.auto_commit:
+                await self._assigned.try_commit(self._assigned.finished(self._fetcher.partitions), commit_timeout_s)
+            await self._assigned.run_final_callback()
         finally:
             if self._started:
                 await self._membership.leave()
             self._gone = True  # only now, since ``on_revoked`` may still read positions and commit
             await self._fetcher.close()
-            self._hand.forget(self._fetcher.partitions)
+            self._unfinished.forget(self._fetcher.partitions)
             self._fetcher.partitions.clear()
 
     def _check_open(self) -> None:
@@ -205,11 +185,11 @@ class GroupConsumer(Generic[K, V]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if kind is None:
-            self._hand.show_done()
-        hurried = kind is not None and not issubclass(kind, Exception)
-        await self._close(HURRIED_COMMIT_S if hurried else self._group_options.commit_timeout_s)
+            self._unfinished.show_done()
+        interrupted = kind is not None and not issubclass(kind, Exception)
+        await self._close(CANCELLED_COMMIT_S if interrupted else self._group_options.commit_timeout_s)
         if kind is None:
-            self._parts.raise_untold()
+            self._assigned.raise_untold()
 
     def _spawn(self, work: Any) -> "asyncio.Task[Any]":
         task: asyncio.Task[Any] = asyncio.create_task(work)
@@ -226,12 +206,12 @@ class GroupConsumer(Generic[K, V]):
         """Do the same as repeated ``__anext__`` calls, but without a coroutine for each record."""
         await self._ready()
         self._alone.enter(loop)
-        hand = self._hand
+        unfinished = self._unfinished
         while True:
             for record in self._reader.here():
-                hand.record = record  # finishes the previous record
+                unfinished.record = record  # finishes the previous record
                 yield record
-            self._parts.handler_is_back()  # a revocation that waits for it has already ended this batch
+            self._assigned.handler_is_back()  # a revocation that waits for it has already ended this batch
             with self._alone:
                 await self._reader.turn()
 
@@ -247,7 +227,7 @@ class GroupConsumer(Generic[K, V]):
         if record is None:
             with self._alone:
                 record = await self._reader.next()
-        self._hand.record = record
+        self._unfinished.record = record
         return record
 
     def batches(self, max_records: int = 500, max_wait: float = 0.2) -> AsyncIterator[list[ConsumerRecord[K, V]]]:
@@ -266,7 +246,7 @@ class GroupConsumer(Generic[K, V]):
         self._alone.enter(loop)
         while True:
             batch = await self._next_batch(max_records, max_wait)
-            self._hand.lease(Lease(batch))
+            self._unfinished.lease(Lease(batch))
             if batch:
                 yield batch
 
@@ -287,7 +267,7 @@ class GroupConsumer(Generic[K, V]):
                 yield await self._next_columns(max_records)
                 continue
             batch = await self._next_batch(max_records, None)
-            self._hand.lease(Lease(batch))
+            self._unfinished.lease(Lease(batch))
             if batch:
                 yield RecordColumns.of(batch)
 
@@ -297,7 +277,7 @@ class GroupConsumer(Generic[K, V]):
             while (found := self._reader.take_columns(max_records)) is None:
                 await self._reader.turn()
         # The first record stands for all of them, since they are finished together.
-        self._hand.record = next(found.records())
+        self._unfinished.record = next(found.records())
         return found
 
     def column_batches(
@@ -323,7 +303,7 @@ class GroupConsumer(Generic[K, V]):
             else:
                 found = await self._next_column_batch(max_records, max_wait, max_bytes)
                 records = [next(columns.records()) for columns in found]  # the first one stands for its partition
-            self._hand.lease(Lease(records))
+            self._unfinished.lease(Lease(records))
             if found:
                 yield found
 
@@ -336,7 +316,7 @@ class GroupConsumer(Generic[K, V]):
                 await self._reader.turn()
             lease = ColumnLease()
             lease.add(first)
-            self._hand.lease(lease)
+            self._unfinished.lease(lease)
             try:
                 size = 0 if max_bytes is None else _bytes_of(first)
                 async with aclosing(self._reader.more_columns(max_records - len(first.offsets), max_wait)) as rest:
@@ -355,7 +335,7 @@ class GroupConsumer(Generic[K, V]):
         with self._alone:
             batch: list[ConsumerRecord[K, V]] = [self._reader.take() or await self._reader.next()]
             lease = Lease(batch, filling=True)  # ``fill`` adds more records
-            self._hand.lease(lease)
+            self._unfinished.lease(lease)
             try:
                 await self._reader.fill(batch, max_records, max_wait)
                 if self._closed:  # by another task; other members own the partitions now
@@ -363,21 +343,21 @@ class GroupConsumer(Generic[K, V]):
             except BaseException:
                 self._give_back(lease)
                 raise
-        revoked = set(map(PLACE, batch)) - self._fetcher.partitions.keys()  # meanwhile
+        revoked = set(map(TOPIC_PARTITION_OF, batch)) - self._fetcher.partitions.keys()  # meanwhile
         if not revoked:
             return batch
-        kept = [record for record in batch if PLACE(record) not in revoked]
-        self._hand.give_back(len(batch) - len(kept))
+        kept = [record for record in batch if TOPIC_PARTITION_OF(record) not in revoked]
+        self._unfinished.give_back(len(batch) - len(kept))
         return kept
 
     def _give_back(self, lease: Lease) -> None:
         """Make these records, which the user has not seen, the next to be read. They are not finished."""
         for key in {TopicPartition(record.topic, record.partition) for record in lease.records}:
-            first = self._hand.first_of(key)
+            first = self._unfinished.first_of(key)
             if first is not None:
                 self._fetcher.seek(self._fetcher.partitions[key], Offset(first))
-        self._hand.give_back(lease.ahead)
-        self._hand.finish()
+        self._unfinished.give_back(lease.ahead)
+        self._unfinished.finish()
 
     def decode_elsewhere(self) -> Decode | None:
         """Leave decoding to another thread, as ``Reader.decode_elsewhere`` does."""
@@ -392,7 +372,7 @@ class GroupConsumer(Generic[K, V]):
             pass
         lease = Lease(batch, one_by_one=True)
         lease.index = -1  # the handler has not reached the first record
-        self._hand.lease(lease)
+        self._unfinished.lease(lease)
         return lease
 
     def show(self, lease: Lease, count: int) -> Sequence[int]:
@@ -405,29 +385,29 @@ class GroupConsumer(Generic[K, V]):
             shown = [index for index in shown if lease.shows(index)]
         lease.index = count - 1
         if count < len(lease.records):
-            self._parts.take_back(list(self._fetcher.partitions.values()))
+            self._assigned.take_back(list(self._fetcher.partitions.values()))
         if shown:
-            self._hand.lease(Lease([lease.records[index] for index in shown]))
+            self._unfinished.lease(Lease([lease.records[index] for index in shown]))
         else:
-            self._hand.finish()
+            self._unfinished.finish()
         return shown
 
     def lease_moved(self) -> None:
         """Note that the handler of a lease has moved on to its next record."""
-        self._hand.moved()
+        self._unfinished.moved()
 
     async def _ready(self) -> None:
         if self._alone.may_be_taken:
             await self.start()
             self._alone.check()
-        self._parts.handler_is_back()
+        self._assigned.handler_is_back()
 
     # --- commits -----------------------------------------------------------------------------------------------------
 
     def take_part(self, fail: Callable[[Exception], object]) -> Consumed:
         """Take part in a transaction, which then commits or takes back what is handed out. See ``Consumed``."""
         self._check_open()
-        return self._parts.take_part(fail)
+        return self._assigned.take_part(fail)
 
     async def commit(self, offsets: Mapping[tuple[str, int], int] | None = None) -> None:
         """Commit all records returned so far, including the current one, or the given offsets.
@@ -436,22 +416,24 @@ class GroupConsumer(Generic[K, V]):
         committed, since the handler may still be working on it. Raises CommitFailed if the group has continued without
         this member, or OttlaError if the coordinator is not reachable within ``commit_timeout_s``.
         """
-        await self._commits.commit(self._places(offsets), timeout_s=self._group_options.commit_timeout_s)
+        await self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
 
     def commit_nowait(self, offsets: Mapping[tuple[str, int], int] | None = None) -> "asyncio.Task[None]":
         """Start a ``commit`` of the current positions, and return its task, which may be ignored."""
-        work = self._commits.commit(self._places(offsets), timeout_s=self._group_options.commit_timeout_s)
+        work = self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
         task = self._spawn(work)
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         return task
 
-    def _places(self, offsets: Mapping[tuple[str, int], int] | None) -> dict[TopicPartition, OffsetAndMetadata]:
+    def _offsets_to_commit(
+        self, offsets: Mapping[tuple[str, int], int] | None
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
         self._check_open()
         self._fetcher.check()
         if offsets is None:
             if not in_callback.get():
-                self._hand.show_done()
-            return self._parts.finished(self._fetcher.partitions)
+                self._unfinished.show_done()
+            return self._assigned.finished(self._fetcher.partitions)
         given = by_pair("offsets", offsets)
         for offset in given.values():
             check_offset(offset)
@@ -464,7 +446,7 @@ class GroupConsumer(Generic[K, V]):
     @property
     def last_commit_error(self) -> OttlaError | None:
         """The error of the last automatic commit, or None if it succeeded."""
-        return self._parts.last_commit_error
+        return self._assigned.last_commit_error
 
     async def committed(self, *keys: tuple[str, int]) -> dict[TopicPartition, int | None]:
         """Return the group's committed offsets, or None for partitions without one. The default is the assignment.
@@ -483,7 +465,7 @@ class GroupConsumer(Generic[K, V]):
             group=self.group,
             topics=self.topics,
             partitions=len(partitions),
-            records_read=self._reader.records_read - self._hand.unshown,
+            records_read=self._reader.records_read - self._unfinished.unshown,
             unreadable_records=self._reader.unreadable_records,
             buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
             lag=sum(lag or 0 for lag in self.lag().values()),
@@ -505,7 +487,7 @@ class GroupConsumer(Generic[K, V]):
         return self._position(self._partition(topic, partition))
 
     def _position(self, partition: PartitionState) -> int | None:
-        unseen = self._hand.unseen(partition.key)
+        unseen = self._unfinished.unseen(partition.key)
         return partition.position if unseen is None else unseen
 
     def lag(self) -> dict[TopicPartition, int | None]:
@@ -523,18 +505,18 @@ class GroupConsumer(Generic[K, V]):
         """
         target = self._partition(topic, partition)
         if isinstance(offset, str):
-            offset = (await self._look_up((target.key,), offset))[target.key]
+            offset = (await self._boundary_offsets((target.key,), offset))[target.key]
         check_offset(offset)
         target = self._partition(topic, partition)
-        self._parts.take_back([target])
-        self._hand.forget((target.key,))
+        self._assigned.take_back([target])
+        self._unfinished.forget((target.key,))
         self._fetcher.seek(target, Offset(offset))
         target.restart_at = Offset(offset)
 
     def pause(self, *keys: tuple[str, int]) -> None:
         """Return no more records of these partitions until ``resume``. Without arguments it pauses all."""
         partitions = self._named(keys)
-        self._parts.take_back(partitions)
+        self._assigned.take_back(partitions)
         self._fetcher.pause(partitions)
 
     def resume(self, *keys: tuple[str, int]) -> None:
@@ -543,11 +525,11 @@ class GroupConsumer(Generic[K, V]):
 
     async def beginning_offsets(self) -> dict[TopicPartition, int]:
         """Return the first available offset of each assigned partition. Raises OttlaError."""
-        return await self._look_up(self._fetcher.partitions, EARLIEST)
+        return await self._boundary_offsets(self._fetcher.partitions, EARLIEST)
 
     async def end_offsets(self) -> dict[TopicPartition, int]:
         """Return the offset after the last readable record of each assigned partition. Raises OttlaError."""
-        return await self._look_up(self._fetcher.partitions, LATEST)
+        return await self._boundary_offsets(self._fetcher.partitions, LATEST)
 
     async def offsets_for_times(self, timestamps_ms: Mapping[tuple[str, int], int]) -> dict[TopicPartition, int | None]:
         """Return, by partition, the offset of the first record at or after a timestamp, or None without such a record.
@@ -559,18 +541,18 @@ class GroupConsumer(Generic[K, V]):
         found: dict[TopicPartition, int | None] = {}
         for (topic, number), timestamp_ms in by_pair("timestamps_ms", timestamps_ms).items():
             target = self._partition(topic, number)
-            found.update(await self._ask((target,), AT_TIME, timestamp_ms))
+            found.update(await self._list_offsets((target,), AT_TIME, timestamp_ms))
         return found
 
-    async def _look_up(self, keys: Iterable[TopicPartition], position: str) -> dict[TopicPartition, int]:
+    async def _boundary_offsets(self, keys: Iterable[TopicPartition], position: str) -> dict[TopicPartition, int]:
         position = with_plain_end(position)
         if position not in (EARLIEST, LATEST):
             raise ConfigError(f"offset is {position!r}.", hint='Give a number, "earliest" or "latest".')
         self._check_open()
-        found = await self._ask([self._partition(*key) for key in keys], position, None)
+        found = await self._list_offsets([self._partition(*key) for key in keys], position, None)
         return {key: offset for key, offset in found.items() if offset is not None}
 
-    async def _ask(
+    async def _list_offsets(
         self, partitions: Iterable[PartitionState], position: str, timestamp_ms: int | None
     ) -> dict[TopicPartition, int | None]:
         options = self._options
@@ -609,7 +591,7 @@ async def fetch_commits(
     consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str, int]]
 ) -> dict[tuple[str, int], tuple[int, str]]:
     """Return the committed offset and metadata of assigned partitions, unless they name another topic id."""
-    found = await consumer._parts.commits.fetch(map(pair, keys))
+    found = await consumer._assigned.commits.fetch(map(pair, keys))
     return {
         key: (commit.offset, commit.metadata)
         for key, commit in found.items()
@@ -619,7 +601,7 @@ async def fetch_commits(
 
 async def fetch_topic_metadata(consumer: GroupConsumer[Any, Any], topic: str, partitions: int) -> list[str]:
     """Return the metadata of the group's commits in a topic, also for the partitions of other members."""
-    found = await consumer._parts.commits.fetch(pair((topic, number)) for number in range(partitions))
+    found = await consumer._assigned.commits.fetch(pair((topic, number)) for number in range(partitions))
     return [commit.metadata for commit in found.values() if commit.offset is not None]
 
 
@@ -628,18 +610,20 @@ def stable_offsets(consumer: GroupConsumer[Any, Any]) -> dict[tuple[str, int], i
     return {key: found.high_watermark for key, found in consumer._fetcher.partitions.items() if found.is_unstable}
 
 
-async def commit_with_metadata(consumer: GroupConsumer[Any, Any], commits: Mapping[tuple[str, int], tuple[int, str]]) -> None:
+async def commit_with_metadata(
+    consumer: GroupConsumer[Any, Any], commits: Mapping[tuple[str, int], tuple[int, str]]
+) -> None:
     """Commit an offset and its metadata for assigned partitions. Raises what ``GroupConsumer.commit`` raises."""
-    places = {}
+    offsets = {}
     for key, (offset, metadata) in commits.items():
         found = consumer._partition(*key)
-        places[found.key] = OffsetAndMetadata(offset, found.trail.before(offset), found.target.topic_id, metadata)
-    await consumer._parts.commits.commit(places, timeout_s=consumer._options.request_timeout_s)
+        offsets[found.key] = OffsetAndMetadata(offset, found.trail.before(offset), found.target.topic_id, metadata)
+    await consumer._assigned.commits.commit(offsets, timeout_s=consumer._options.request_timeout_s)
 
 
 def finished_offsets(consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str, int]]) -> dict[tuple[str, int], int]:
     """Return the offsets that an automatic commit would store for these partitions."""
-    return {key: place.offset for key, place in consumer._parts.finished(map(pair, keys)).items()}
+    return {key: position.offset for key, position in consumer._assigned.finished(map(pair, keys)).items()}
 
 
 def has_backlog(consumer: GroupConsumer[Any, Any]) -> bool:
@@ -651,7 +635,7 @@ def has_backlog(consumer: GroupConsumer[Any, Any]) -> bool:
 
 def has_unfinished(consumer: GroupConsumer[Any, Any]) -> bool:
     """Return whether a group consumer has returned records that are not finished, or collects some for a batch."""
-    return any(consumer._hand.first_of(key) is not None for key in consumer._fetcher.partitions)
+    return any(consumer._unfinished.first_of(key) is not None for key in consumer._fetcher.partitions)
 
 
 def is_at_end(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> bool:

@@ -63,10 +63,10 @@ class _Instruments:
 class _Operation:
     """A span that ends when its operation does."""
 
-    def __init__(self, tools: _Instruments, name: str, kind: str, place: str, span_kind: trace.SpanKind) -> None:
+    def __init__(self, tools: _Instruments, name: str, kind: str, destination: str, span_kind: trace.SpanKind) -> None:
         self._tools = tools
-        self.facts: dict[str, Any] = {SYSTEM: "kafka", OPERATION: name, TYPE: kind, DESTINATION: place}
-        self.span = tools.tracer.start_span(f"{name} {place}".strip(), kind=span_kind, attributes=self.facts)
+        self.facts: dict[str, Any] = {SYSTEM: "kafka", OPERATION: name, TYPE: kind, DESTINATION: destination}
+        self.span = tools.tracer.start_span(f"{name} {destination}".strip(), kind=span_kind, attributes=self.facts)
         self._began_s = time.perf_counter()
 
     def end(self, error: BaseException | None = None, result: Any = None) -> None:
@@ -96,10 +96,10 @@ _tools = _Instruments()
 
 def instrument(client: ClientT) -> ClientT:
     """Add spans and metrics to the producers, transactions and consumers that this client makes from now on."""
-    made: Any = client
+    created: Any = client
     for name in ("producer", "transaction"):
-        setattr(made, name, _making(getattr(made, name), _trace_sends))
-    made.consumer = _making(made.consumer, _trace_commits)
+        setattr(created, name, _making(getattr(created, name), _trace_sends))
+    created.consumer = _making(created.consumer, _trace_commits)
     return client
 
 

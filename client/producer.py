@@ -33,7 +33,7 @@ from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, 
 from .produce.sender import ProducerBatch, Sender
 from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_of_unflushed
-from .records import TEN_DIGITS, K, V, why_no_timestamp
+from .records import TEN_DIGITS, K, V, timestamp_error
 from .serializers import Unframed, encode_with
 
 # --- send columns -----------------------------------------------------------------------------------------------------
@@ -89,7 +89,7 @@ class SendsColumns(ABC, Generic[K, V]):
 
 # --- producer ---------------------------------------------------------------------------------------------------------
 
-HURRIED_FLUSH_S = 5.0
+CANCELLED_FLUSH_S = 5.0
 """How long a cancelled producer continues to deliver its buffered records."""
 
 
@@ -190,8 +190,8 @@ class Producer(SendsColumns[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        hurried = kind is not None and not issubclass(kind, Exception)
-        await self.close(timeout_s=HURRIED_FLUSH_S if hurried else None)
+        interrupted = kind is not None and not issubclass(kind, Exception)
+        await self.close(timeout_s=CANCELLED_FLUSH_S if interrupted else None)
 
     @property
     def closed(self) -> bool:
@@ -252,7 +252,7 @@ class Producer(SendsColumns[K, V]):
             future = self.send_nowait(topic, value, key, headers, partition, timestamp_ms)
         except BufferFull:
             again = partial(self._send_encoded_nowait, topic, value, key, headers, partition, timestamp_ms)
-            future = await self._progress.when_room(again, self._options.delivery_timeout_s)
+            future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
         return await future
 
     def encoded(
@@ -296,7 +296,7 @@ class Producer(SendsColumns[K, V]):
             future = self._send_encoded_nowait(topic, value, key, headers, partition, timestamp_ms)
         except BufferFull:
             again = partial(self._send_encoded_nowait, topic, value, key, headers, partition, timestamp_ms)
-            future = await self._progress.when_room(again, self._options.delivery_timeout_s)
+            future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
         return await future
 
     def send_nowait(
@@ -365,7 +365,7 @@ class Producer(SendsColumns[K, V]):
         if timestamp_ms is None:
             timestamp_ms = self._clock.now_ms()
         elif (type(timestamp_ms) is not int or not TEN_DIGITS.stop <= timestamp_ms < 1 << 63) and (
-            reason := why_no_timestamp(timestamp_ms)
+            reason := timestamp_error(timestamp_ms)
         ):
             # An invalid timestamp would fail all records of its batch.
             raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"timestamp_ms is {timestamp_ms!r:.100}, {reason}.")
@@ -416,7 +416,7 @@ class Producer(SendsColumns[K, V]):
             future = self._send_encoded_columns_nowait(columns)
         except BufferFull:
             again = partial(self._send_encoded_columns_nowait, columns)
-            future = await self._progress.when_room(again, self._options.delivery_timeout_s)
+            future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
         await future
 
     def _send_encoded_columns_nowait(self, columns: EncodedColumns) -> "asyncio.Future[None]":

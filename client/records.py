@@ -86,7 +86,7 @@ TEN_DIGITS = range(10**9, 10**10)
 """Numbers that are a time of 2001 to 2286 in seconds, and one of early 1970 in milliseconds."""
 
 
-def why_no_timestamp(timestamp_ms: object) -> str | None:
+def timestamp_error(timestamp_ms: object) -> str | None:
     """Return why a record cannot have this timestamp, or None if it can.
 
     A topic deletes old records, so one whose timestamp is in seconds would be acknowledged and lost.
@@ -107,13 +107,13 @@ def to_timestamp_ms(given: object) -> int:
         given = given if (number := whole_number(given)) is None else number
     if isinstance(given, str):
         try:
-            moment = datetime.fromisoformat(given)
-            utc = moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)
+            timestamp = datetime.fromisoformat(given)
+            utc = timestamp if timestamp.tzinfo is not None else timestamp.replace(tzinfo=UTC)
             given = round(utc.timestamp() * 1000)
         except (ValueError, OverflowError):
             given = None
     if type(given) is not int or given < 0:
         raise ValueError('not a whole number of milliseconds since 1970 or a time like "2026-11-01T00:00:00Z"')
-    if (reason := why_no_timestamp(given)) is not None:
+    if (reason := timestamp_error(given)) is not None:
         raise ValueError(reason)
     return given

@@ -118,6 +118,7 @@ def connect(
     cert: str | Path | None = None,
     key: str | Path | None = None,
     clock: Clock | None = None,
+    random_source: RandomSource | None = None,
     chance: RandomSource | None = None,
 ) -> "Client":
     """Create a blocking client for a cluster. The arguments are those of ``ottla.client.connect``.
@@ -125,7 +126,16 @@ def connect(
     Raises ConfigError.
     """
     inner = _client.connect(
-        servers, user=user, password=password, token=token, ca=ca, cert=cert, key=key, clock=clock, chance=chance
+        servers,
+        user=user,
+        password=password,
+        token=token,
+        ca=ca,
+        cert=cert,
+        key=key,
+        clock=clock,
+        random_source=random_source,
+        chance=chance,
     )
     return Client(inner)
 
@@ -249,10 +259,10 @@ class Client(BlockingWrapper):
 
         def make() -> tuple[Any, Decode | None]:
             self._workers.add(worker)
-            made = self._inner.consumer(
+            created = self._inner.consumer(
                 topic, pattern=pattern, group=group, start=start, interceptors=interceptors, **chosen, **options
             )
-            return made, made.decode_elsewhere()
+            return created, created.decode_elsewhere()
 
         inner, decode = self._background.call(make)
         if group is None and pattern is None:

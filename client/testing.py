@@ -92,10 +92,10 @@ class LocalCluster:
         ports = _free_ports(2 * self._size)
         # Sorted, so that a node's number is its id: ids are positions in the sorted list of addresses.
         addresses = [str(Address("127.0.0.1", port)) for port in sorted(ports[: self._size])]
-        doors = [str(Address("127.0.0.1", port)) if self._kafka else "off" for port in ports[self._size :]]
+        listeners = [str(Address("127.0.0.1", port)) if self._kafka else "off" for port in ports[self._size :]]
         join = ",".join(addresses) if self._size > 1 else None
         try:
-            for number, (address, kafka) in enumerate(zip(addresses, doors, strict=True), 1):
+            for number, (address, kafka) in enumerate(zip(addresses, listeners, strict=True), 1):
                 data = str(self._directory / f"n{number}")
                 own = {"data": data, "http": address, "join": join, "kafka": kafka}
                 self._nodes[number] = NodeThread(
@@ -114,7 +114,7 @@ class LocalCluster:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.heal()
-        ending = [node.ask_to_end() for node in self._nodes.values()]
+        ending = [node.request_stop() for node in self._nodes.values()]
         for end in ending:
             end()
         if self._directory is not None:
@@ -156,7 +156,7 @@ class LocalCluster:
 
         Its written data remain for the next start, as after a crash of the process, not of the machine.
         """
-        self._node(node).ask_to_end()()
+        self._node(node).request_stop()()
 
     def start(self, node: int) -> None:
         """Start a killed node again with its data, and wait until it is ready."""

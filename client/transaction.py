@@ -140,7 +140,7 @@ class Transaction(SendsColumns[K, V]):
 
     async def _deliver(self, opened: CurrentTransaction, producer: Producer[K, V]) -> None:
         """Wait until all records and offsets are acknowledged. Raises the transaction's first error."""
-        if self._consumed is not None and opened.failure is None and self._consumed.note_places():
+        if self._consumed is not None and opened.failure is None and self._consumed.record_offsets():
             work = self._consumed.commit(self._named(opened), timeout_s=self._options.delivery_timeout_s)
             await self._see_through(opened, work)
         while self._calls and opened.failure is None:  # other tasks still send, perhaps because the buffer was full
@@ -171,12 +171,12 @@ class Transaction(SendsColumns[K, V]):
     async def _abort_sent(self, failure: TransactionAborted, error: BaseException) -> None:
         # Even if no record was stored, a leader may have added its partition, which the next transaction would inherit.
         try:
-            answered = await self._id.abort()
+            confirmed = await self._id.abort()
         except Fenced as fenced:
             if error is failure:
                 raise fenced from error
             return
-        if answered and error is failure and isinstance(failure.__cause__, Fenced):
+        if confirmed and error is failure and isinstance(failure.__cause__, Fenced):
             raise self._id.timed_out() from error  # a leader cannot tell this from a fenced producer
 
     def _stop(self) -> None:

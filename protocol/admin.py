@@ -74,8 +74,8 @@ class TopicChanged(Message, tag="topic_changed"):
 
 # --- where partitions are, and who leads them ------------------------------------------------------------------------
 
-MAX_PLACES = 500
-_Places = msgspec.Meta(max_length=MAX_PLACES)
+MAX_PARTITION_ENTRIES = 500
+_Places = msgspec.Meta(max_length=MAX_PARTITION_ENTRIES)
 
 
 class PartitionMove(Message):

@@ -147,16 +147,16 @@ def split_batches(body: memoryview, sizes: Sequence[int]) -> list[memoryview]:
 #
 # Integers are big-endian. Clusters at level 1 do not use these forms.
 
-SHORT = 0x80
-"""The first byte of a short message is at least this."""
-_QUESTION, _RESPONSE, _COUNT = 0x81000000, 0x82000000, 0x00FFFFFF
+COMPACT = 0x80
+"""The first byte of a compact message is at least this."""
+_REQUEST, _RESPONSE, _COUNT = 0x81000000, 0x82000000, 0x00FFFFFF
 _HEAD = Struct(">I")
 _POSITION = Struct(">IQ")
 _ONE_POSITION = Struct(">IIQ")
-_NEWS = Struct(">IIIQQ")
-_ONE_NEWS = Struct(">IIIIQQ")
+_RESULT = Struct(">IIIQQ")
+_ONE_RESULT = Struct(">IIIIQQ")
 _ONE_POSITION_BYTES, _ONE_RESPONSE = _ONE_POSITION.size, _RESPONSE + 1
-ONE_RESPONSE_HEAD_BYTES = _ONE_NEWS.size
+ONE_RESPONSE_HEAD_BYTES = _ONE_RESULT.size
 
 CompactPosition = tuple[int, Offset]
 """A partition's number and the offset from which to fetch."""
@@ -167,19 +167,19 @@ CompactResult = tuple[int, int, int, Offset, Offset]
 class CompactResponse(NamedTuple):
     """An answer's partitions, and the batches of each."""
 
-    news: Sequence[CompactResult]
+    results: Sequence[CompactResult]
     batches: Sequence[memoryview]
 
 
-def encode_question(positions: Sequence[CompactPosition]) -> bytes:
+def encode_compact_request(positions: Sequence[CompactPosition]) -> bytes:
     """Return a question."""
     if len(positions) == 1:
         number, offset = positions[0]
-        return _ONE_POSITION.pack(_QUESTION, number, offset)
-    return b"".join((_HEAD.pack(_QUESTION), *(_POSITION.pack(*each) for each in positions)))
+        return _ONE_POSITION.pack(_REQUEST, number, offset)
+    return b"".join((_HEAD.pack(_REQUEST), *(_POSITION.pack(*each) for each in positions)))
 
 
-def decode_question(message: Buffer) -> Iterable[CompactPosition]:
+def decode_compact_request(message: Buffer) -> Iterable[CompactPosition]:
     """Return the positions in a question. Raises BadFrame."""
     size = len(message)
     if size == _ONE_POSITION_BYTES:
@@ -189,39 +189,39 @@ def decode_question(message: Buffer) -> Iterable[CompactPosition]:
         (head,) = _HEAD.unpack_from(message)
         positions = list(_POSITION.iter_unpack(memoryview(message)[_HEAD.size :]))
     else:
-        raise BadFrame(f"a short question cannot have {size} bytes")
-    if head != _QUESTION:
-        raise BadFrame(f"a short question begins with {head:#x}")
+        raise BadFrame(f"a compact request cannot have {size} bytes")
+    if head != _REQUEST:
+        raise BadFrame(f"a compact request begins with {head:#x}")
     return positions
 
 
-def encode_compact_response(news: Sequence[CompactResult]) -> bytes:
+def encode_compact_response(results: Sequence[CompactResult]) -> bytes:
     """Return an answer without its batches, which follow."""
-    if len(news) == 1:
-        return _ONE_NEWS.pack(_ONE_RESPONSE, *news[0])
-    return b"".join((_HEAD.pack(_RESPONSE + len(news)), *(_NEWS.pack(*each) for each in news)))
+    if len(results) == 1:
+        return _ONE_RESULT.pack(_ONE_RESPONSE, *results[0])
+    return b"".join((_HEAD.pack(_RESPONSE + len(results)), *(_RESULT.pack(*each) for each in results)))
 
 
 def encode_one_response(number: int, epoch: int, high_watermark: Offset, log_start: Offset, batches: bytes) -> bytes:
     """Return a whole answer for one partition."""
-    return _ONE_NEWS.pack(_ONE_RESPONSE, number, epoch, len(batches), high_watermark, log_start) + batches
+    return _ONE_RESULT.pack(_ONE_RESPONSE, number, epoch, len(batches), high_watermark, log_start) + batches
 
 
 def decode_compact_response(message: Buffer) -> CompactResponse:
     """Return an answer. Raises BadFrame."""
     view = memoryview(message)
     if (rest := len(message) - ONE_RESPONSE_HEAD_BYTES) >= 0:
-        fields = _ONE_NEWS.unpack_from(message)
+        fields = _ONE_RESULT.unpack_from(message)
         if fields[0] == _ONE_RESPONSE and fields[3] == rest:
             return new_tuple(CompactResponse, ((fields[1:],), (view[ONE_RESPONSE_HEAD_BYTES:],)))
     if len(view) < _HEAD.size:
-        raise BadFrame(f"a short answer cannot have {len(view)} bytes")
+        raise BadFrame(f"a compact response cannot have {len(view)} bytes")
     (head,) = _HEAD.unpack_from(view)
-    start = _HEAD.size + (head & _COUNT) * _NEWS.size
+    start = _HEAD.size + (head & _COUNT) * _RESULT.size
     if head & ~_COUNT != _RESPONSE or start > len(view):
-        raise BadFrame(f"a short answer of {len(view)} bytes begins with {head:#x}")
-    news = list(_NEWS.iter_unpack(view[_HEAD.size : start]))
-    return CompactResponse(news, split_batches(view[start:], [each[2] for each in news]))
+        raise BadFrame(f"a compact response of {len(view)} bytes begins with {head:#x}")
+    results = list(_RESULT.iter_unpack(view[_HEAD.size : start]))
+    return CompactResponse(results, split_batches(view[start:], [each[2] for each in results]))
 
 
 class PartitionNumbers:

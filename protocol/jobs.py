@@ -19,7 +19,7 @@ DELIVER_AT = "ottla-deliver-at"
 """A header of a record: the time (ms since 1970, in decimal digits) before which nobody gets it as a job."""
 DEAD_LETTER_HEADER = "__dlq.errors."
 """The names of the headers begin so that describe why a job is dead, as in Kafka."""
-TAKING_HEADER = "ottla-taking"
+ACQUISITION_HEADER = "ottla-taking"
 """A header of a dead letter: how often the job was taken, whether that counts as an attempt or not."""
 JOBS_MAX = 10_000
 """The most jobs that a request can take or settle."""

@@ -114,7 +114,7 @@ _TYPES = {
 _WRONG_TYPE = re.compile(r"Expected `([^`]+)`, got `([^`]+)`(?: - at `\$\.?(.*)`)?")
 
 
-def plain_words(error: Exception) -> str:
+def describe_decode_error(error: Exception) -> str:
     """Return the message of an error of msgspec, with names of types as users know them."""
     found = _WRONG_TYPE.fullmatch(str(error))
     if found is None:

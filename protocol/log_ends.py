@@ -9,9 +9,9 @@ T = TypeVar("T")
 _ENDS = {"start": EARLIEST, "earliest": EARLIEST, "end": LATEST, "latest": LATEST}
 
 
-def with_plain_end(place: T) -> T | str:
+def with_plain_end(position: T) -> T | str:
     """Return "earliest" for "start" and "earliest", "latest" for "end" and "latest", and any other place unchanged.
 
     The letter case does not matter.
     """
-    return _ENDS.get(place.lower(), place) if isinstance(place, str) else place
+    return _ENDS.get(position.lower(), position) if isinstance(position, str) else position

@@ -53,10 +53,10 @@ class Deadlines:
     def _set_timer(self, due_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_at(due_s, self._look)
+        self._timer = asyncio.get_running_loop().call_at(due_s, self._expire)
         self._timer_due_s = due_s
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         self._timer = None
         recent, self._recent = self._recent, {}
         for number, (due_s, callback) in recent.items():

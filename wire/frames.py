@@ -350,10 +350,10 @@ class FrameReader:
         """Process bytes that were not received through ``buffer``. Raises FrameError."""
         view = memoryview(data)
         while len(view):
-            room = self.buffer()
-            size = min(len(room), len(view))
-            room[:size] = view[:size]
-            del room
+            free = self.buffer()
+            size = min(len(free), len(view))
+            free[:size] = view[:size]
+            del free
             view = view[size:]
             self.received(size)
 

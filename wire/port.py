@@ -232,13 +232,13 @@ class Port:
             self._drop(next(iter(self._silent)))
         loop = asyncio.get_running_loop()
         self._silent[sock] = loop.call_later(self._first_s, self._drop, sock)
-        loop.add_reader(sock, self._look, sock)
+        loop.add_reader(sock, self._peek, sock)
 
     def _accept_again(self, listening: socket.socket) -> None:
         if listening in self._listening:
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
-    def _look(self, sock: socket.socket) -> None:
+    def _peek(self, sock: socket.socket) -> None:
         """Decide which protocol this is, if enough has arrived. A TLS handshake begins only with its whole hello."""
         try:
             head = sock.recv(HEADER_BYTES, socket.MSG_PEEK)

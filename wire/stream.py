@@ -40,7 +40,7 @@ class Keepalive:
     """Pings a peer that was silent for ``interval_s``, and calls ``give_up`` after ``pong_wait_s`` more.
 
     ``give_up`` returns False if the peer's answer could not have been received; the peer then gets more time. Set
-    ``heard_at_s`` to the event loop's time whenever something is received; this costs only an assignment.
+    ``received_at_s`` to the event loop's time whenever something is received; this costs only an assignment.
     """
 
     def __init__(
@@ -51,33 +51,33 @@ class Keepalive:
         self._ping = ping
         self._give_up = give_up
         self._loop = asyncio.get_running_loop()
-        self.heard_at_s = self._loop.time()
+        self.received_at_s = self._loop.time()
         self._pinged_at_s: float | None = None
-        self._timer = self._loop.call_later(interval_s, self._look)
+        self._timer = self._loop.call_later(interval_s, self._check)
 
     def stop(self) -> None:
         """Stop pinging."""
         self._pinged_at_s = None
         self._timer.cancel()
 
-    def answered(self) -> None:
+    def pong_received(self) -> None:
         """Note a pong. The timer need not wake the process any more to look for it."""
         if self._pinged_at_s is not None:
             self.stop()
-            self._timer = self._loop.call_later(self._interval_s, self._look)
+            self._timer = self._loop.call_later(self._interval_s, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         now_s = self._loop.time()
-        wait_s = self.heard_at_s + self._interval_s - now_s
+        wait_s = self.received_at_s + self._interval_s - now_s
         if wait_s <= 0:
-            if self._pinged_at_s is not None and self._pinged_at_s > self.heard_at_s:
+            if self._pinged_at_s is not None and self._pinged_at_s > self.received_at_s:
                 if self._give_up():
                     return
-                self.heard_at_s = now_s
+                self.received_at_s = now_s
             self._pinged_at_s = now_s
             self._ping()
             wait_s = self._pong_wait_s
-        self._timer = self._loop.call_later(wait_s, self._look)
+        self._timer = self._loop.call_later(wait_s, self._check)
 
 
 # --- stream -----------------------------------------------------------------------------------------------------------
@@ -139,7 +139,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
         on_lost: Callable[[], None] = lambda: None,
     ) -> None:
         self._transport: Final = transport
-        self._parts = PartWriter(transport, self._note_room)
+        self._parts = PartWriter(transport, self._update_writable)
         self._http = http
         self._keys = MaskingKeys(mask) if mask is not None else None
         self._on_lost = on_lost
@@ -161,8 +161,8 @@ class WebSocketStream(asyncio.BufferedProtocol):
         self._plain = False  # fast path: messages go to a callback, and neither side is closing the stream
         self._broken = False  # the peer has violated the protocol
         self._dropping = False  # this side is closing the stream, so further messages are ignored
-        self._farewell_sent = False
-        self._farewell_came = False
+        self._close_sent = False
+        self._close_received = False
         self.server_certificate = server_certificate(transport)  # as this side sees it; b"" without TLS
         self.close_code: int | None = None
         self.reason = "the connection was lost"
@@ -182,7 +182,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
     @property
     def closed(self) -> bool:
         """Whether nothing can be sent any more."""
-        return self._farewell_sent or self._farewell_came or self._ended.is_set()
+        return self._close_sent or self._close_received or self._ended.is_set()
 
     async def ended(self) -> None:
         """Wait until the connection is lost or the peer has sent a close frame."""
@@ -237,7 +237,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
         """Called by the transport when its write buffer has room again."""
         self._parts.resume()
 
-    def _note_room(self) -> None:
+    def _update_writable(self) -> None:
         self.writable = True
         self._writable.set()
 
@@ -298,7 +298,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
         if self._reader.paused:
             return
         if self._ended.is_set():
-            self._tell_end()
+            self._notify_closed()
         elif self._reader.memory is not None and self._reader.memory.is_waiting:
             self._stop_reading()
         elif self._reading_stopped and not self._transport.is_closing():
@@ -316,7 +316,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Called by the transport when ``nbytes`` were received into the buffer."""
         if self._keepalive is not None:
-            self._keepalive.heard_at_s = self._loop.time()
+            self._keepalive.received_at_s = self._loop.time()
         reader = self._reader
         if self._plain and reader.is_idle:  # the usual cases, which need none of the steps below
             if (message := reader.whole_message(nbytes)) is not None:
@@ -356,14 +356,14 @@ class WebSocketStream(asyncio.BufferedProtocol):
         """
         self._broken = True
         self.reason = str(error)
-        self._say_farewell(error.code, self.reason.encode())
+        self._send_close_frame(error.code, self.reason.encode())
         self._end()
         if self._transport.can_write_eof() and not self._transport.is_closing() and not self._parts.is_full:
             self._transport.write_eof()
         self._loop.call_later(CLOSE_WAIT_S, self._transport.abort)
 
     def _take(self, opcode: int, payload: Payload) -> None:
-        if self._farewell_came or self._broken:
+        if self._close_received or self._broken:
             return
         if opcode == _BINARY:
             self._take_message(payload)
@@ -373,12 +373,12 @@ class WebSocketStream(asyncio.BufferedProtocol):
             # A peer that does not read gets no pongs, because they would pile up.
             self._write(Opcode.PONG, (payload,))
         elif opcode == Opcode.PONG and self._keepalive is not None:
-            self._keepalive.answered()
+            self._keepalive.pong_received()
         elif opcode == Opcode.CLOSE:
-            self._take_farewell(payload)
+            self._handle_close_frame(payload)
 
     def _take_message(self, payload: Payload) -> None:
-        if self._farewell_sent or self._dropping:
+        if self._close_sent or self._dropping:
             return
         if self._on_message is not None:
             self._on_message(payload)
@@ -390,19 +390,19 @@ class WebSocketStream(asyncio.BufferedProtocol):
 
     # --- the end -----------------------------------------------------------------------------------------------------
 
-    def _take_farewell(self, payload: Payload) -> None:
-        self._farewell_came = True
+    def _handle_close_frame(self, payload: Payload) -> None:
+        self._close_received = True
         self.close_code = int.from_bytes(payload[:2], "big") if len(payload) >= 2 else None
-        if not self._farewell_sent:
-            said = bytes(payload[2:]).decode("utf-8", "replace")
-            self.reason = f"the peer closed the stream{': ' + said if said else ''}"
-            self._say_farewell(CloseCode.OK, b"")
+        if not self._close_sent:
+            reason = bytes(payload[2:]).decode("utf-8", "replace")
+            self.reason = f"the peer closed the stream{': ' + reason if reason else ''}"
+            self._send_close_frame(CloseCode.OK, b"")
         self._end()
         self._close_transport()
 
-    def _say_farewell(self, code: int, reason: bytes) -> None:
-        if not self._farewell_sent and not self._transport.is_closing():
-            self._farewell_sent = True
+    def _send_close_frame(self, code: int, reason: bytes) -> None:
+        if not self._close_sent and not self._transport.is_closing():
+            self._close_sent = True
             self._write(Opcode.CLOSE, (code.to_bytes(2, "big") + reason[:REASON_BYTES_MAX],))
 
     async def close(self, code: int = CloseCode.OK, message: bytes = b"") -> None:
@@ -412,7 +412,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
         """
         if not self.closed:
             self.reason = "this side closed the stream"
-            self._say_farewell(code, message)
+            self._send_close_frame(code, message)
         self._dropping, self._held, self._plain = True, False, False
         self._queue.clear()
         self._read_on()
@@ -440,11 +440,11 @@ class WebSocketStream(asyncio.BufferedProtocol):
             self._keepalive.stop()
         self._ended.set()
         self._arrived.set()
-        self._note_room()
+        self._update_writable()
         if not self._reader.paused or self._broken:
-            self._tell_end()
+            self._notify_closed()
 
-    def _tell_end(self) -> None:
+    def _notify_closed(self) -> None:
         """Call ``on_end`` once, after the waiting messages were passed on."""
         on_done, self._on_end = self._on_end, lambda: None
         on_done()

@@ -96,7 +96,7 @@ KERNEL_UNSENT_BYTES = 256 << 10
 """Otherwise the kernel would keep megabytes for each slow reader, which count against a container's limit."""
 FLUSH_S = 60.0
 """How long a connection that this side closes may take to send its remaining data."""
-GOODBYE_S = 10.0
+SHUTDOWN_TIMEOUT_S = 10.0
 """How long it then waits for the client to close."""
 
 _CORK: int | None = getattr(socket, "TCP_CORK", None)  # Linux only
@@ -168,10 +168,10 @@ class TlsTransport(asyncio.Transport):
         self._unsent: deque[memoryview | FileRegion] = deque()
         self._unsent_bytes = 0
         self._high, self._low = HIGH_WATERMARK_BYTES, HIGH_WATERMARK_BYTES // 4
-        self._is_reading = self._awaits_room = self._is_protocol_paused = False
+        self._is_reading = self._awaits_writable = self._is_protocol_paused = False
         self._is_closing = self._is_lost = False
         self._timer: asyncio.TimerHandle | None = None
-        self._goodbye: asyncio.Task[None] | None = None
+        self._shutdown_task: asyncio.Task[None] | None = None
         self.resume_reading()
         protocol.connection_made(self)
 
@@ -272,7 +272,7 @@ class TlsTransport(asyncio.Transport):
             if part := data if isinstance(data, FileRegion) else _unchanging(data):
                 self._unsent.append(part)
                 self._unsent_bytes += len(part)
-        if not self._awaits_room:
+        if not self._awaits_writable:
             self._flush()
         if self._unsent_bytes > self._high and not self._is_protocol_paused:
             self._is_protocol_paused = True
@@ -294,8 +294,8 @@ class TlsTransport(asyncio.Transport):
                 log.warning("a connection ends because stored records could not be sent: %s", error)
             self._lose(error)
             return
-        if self._unsent and not self._awaits_room:
-            self._awaits_room = True
+        if self._unsent and not self._awaits_writable:
+            self._awaits_writable = True
             self._context.copy().run(self._loop.add_writer, self._descriptor, self._write_on)
 
     def _send_first(self) -> None:
@@ -327,7 +327,7 @@ class TlsTransport(asyncio.Transport):
         if self._is_lost:
             return
         if not self._unsent:
-            self._awaits_room = False
+            self._awaits_writable = False
             self._loop.remove_writer(self._descriptor)
             if self._is_closing:
                 self._shut_down()
@@ -353,16 +353,16 @@ class TlsTransport(asyncio.Transport):
             self._shut_down()
 
     def _shut_down(self) -> None:
-        self._goodbye = self._loop.create_task(self._exchange_alerts())
-        self._goodbye.add_done_callback(lambda _: self._lose(None))
+        self._shutdown_task = self._loop.create_task(self._exchange_alerts())
+        self._shutdown_task.add_done_callback(lambda _: self._lose(None))
 
     async def _exchange_alerts(self) -> None:
         """TCP stays open until the client answers, because some clients drop unread data at its end."""
         try:
-            async with asyncio.timeout(GOODBYE_S):
+            async with asyncio.timeout(SHUTDOWN_TIMEOUT_S):
                 await _when_ready(self._sock, self._sock.unwrap)
         except ssl.SSLError:  # the client has sent more data
-            await linger(self._sock, GOODBYE_S)
+            await linger(self._sock, SHUTDOWN_TIMEOUT_S)
         except OSError:
             pass
 
@@ -377,7 +377,7 @@ class TlsTransport(asyncio.Transport):
         self._is_reading = False
         self._unsent.clear()
         self._unsent_bytes = 0
-        for pending in (self._timer, self._goodbye):
+        for pending in (self._timer, self._shutdown_task):
             if pending is not None:
                 pending.cancel()
         self._loop.remove_reader(self._descriptor)

@@ -142,9 +142,9 @@ async def open_stream(
 
 def _check(response: aiohttp.ClientResponse, key: str) -> None:
     if response.status != 101:
-        told = response.headers.get("Ottla-Problem")
-        message = f"the server answered with HTTP status {response.status}" if told is None else told[:200]
-        raise UpgradeRefused(response.status, message, explained=told is not None)
+        reported = response.headers.get("Ottla-Problem")
+        message = f"the server answered with HTTP status {response.status}" if reported is None else reported[:200]
+        raise UpgradeRefused(response.status, message, explained=reported is not None)
     if response.headers.get(hdrs.UPGRADE, "").lower() != "websocket":
         raise UpgradeRefused(response.status, "the server switched to another protocol than WebSocket")
     if response.headers.get(hdrs.SEC_WEBSOCKET_ACCEPT) != _proof_of(key):

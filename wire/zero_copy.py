@@ -42,14 +42,14 @@ class PartWriter:
     """Sends messages in parts through one transport.
 
     The transport's protocol must call ``pause`` and ``resume`` from its callbacks for flow control. While ``is_full``
-    is true, it must not write to the transport itself. ``on_room`` is called when ``is_full`` becomes false.
+    is true, it must not write to the transport itself. ``on_writable`` is called when ``is_full`` becomes false.
     """
 
-    __slots__ = ("_backlog", "_is_known", "_is_paused", "_limits", "_on_room", "_socket", "_transport", "is_full")
+    __slots__ = ("_backlog", "_is_known", "_is_paused", "_limits", "_on_writable", "_socket", "_transport", "is_full")
 
-    def __init__(self, transport: asyncio.WriteTransport, on_room: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, transport: asyncio.WriteTransport, on_writable: Callable[[], None] = lambda: None) -> None:
         self._transport = transport
-        self._on_room = on_room
+        self._on_writable = on_writable
         self._is_known = False  # ``_socket`` has been looked up
         self._socket: _BorrowedSocket | None = None  # None: all bytes must pass the transport
         self._backlog: list[MessagePart] = []
@@ -76,23 +76,23 @@ class PartWriter:
         if self._limits is not None:
             asyncio.get_running_loop().call_soon(self._write_backlog)  # not now: the transport is still writing
         else:
-            self._note_room()
+            self._notify_writable()
 
     def close(self) -> None:
         """Drop the backlog and the callback, because the connection is lost."""
-        self._backlog, self._on_room = [], lambda: None
+        self._backlog, self._on_writable = [], lambda: None
 
     def _write_backlog(self) -> None:
         if self._backlog:
             left, self._backlog = self._backlog, []
             self._write(left)
             if not self._is_paused and not self._backlog:
-                self._note_room()
+                self._notify_writable()
 
-    def _note_room(self) -> None:
+    def _notify_writable(self) -> None:
         if self.is_full:
             self.is_full = False
-            self._on_room()
+            self._on_writable()
 
     def _write(self, left: list[MessagePart]) -> None:
         transport = self._transport
@@ -105,7 +105,7 @@ class PartWriter:
             if FileRegion in map(type, left):
                 left = self._send(left)
                 while self._socket is not None and FileRegion in map(type, left):
-                    if self._await_room(left):
+                    if self._await_writable(left):
                         return
                     left = self._send(left)
             if self._limits is not None:
@@ -118,7 +118,7 @@ class PartWriter:
                 log.warning("a connection ends because stored records could not be sent: %s", error)
             transport.abort()
 
-    def _await_room(self, left: list[MessagePart]) -> bool:
+    def _await_writable(self, left: list[MessagePart]) -> bool:
         """Make ``left`` the backlog. Returns False if the socket has room after all. Raises OSError."""
         transport = self._transport
         if self._limits is None:

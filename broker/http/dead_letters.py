@@ -12,7 +12,7 @@ from ottla.client.producer import Producer
 from ottla.log.batch.batch_format import Record
 from ottla.log.environment.backoff import Backoff
 from ottla.log.model import Offset
-from ottla.protocol.jobs import DEAD_LETTER_HEADER, TAKING_HEADER
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
 
 from ..share.record_states import InFlightRecord
 from ..share.share_partition import SharePartition
@@ -67,7 +67,7 @@ class DeadLetterWriter:
         }
         headers = [] if record is None else [(name, value) for name, value in record.headers]
         headers += [(DEAD_LETTER_HEADER + name, value.encode()) for name, value in about.items()]
-        headers.append((TAKING_HEADER, str(job.acquisition).encode()))
+        headers.append((ACQUISITION_HEADER, str(job.acquisition).encode()))
         await self._send(topic, record, headers)
 
     async def _send(self, topic: str, record: Record | None, headers: list[tuple[str, bytes | None]]) -> None:

@@ -11,9 +11,9 @@ from aiohttp import web
 
 from ottla.client.client import Client
 from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAborted
-from ottla.client.expiry import why_expired
+from ottla.client.expiry import expiry_reason
 from ottla.client.producer import Producer, RecordMetadata
-from ottla.protocol.json_text import documents, plain_words
+from ottla.protocol.json_text import describe_decode_error, documents
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.text_files import read_text
 from ottla.raft.metadata.topic_decisions import topic_name_error
@@ -99,7 +99,7 @@ class RecordWriter:
             oldest_ms, place = min(stored)
             topic = shown[place].get("topic") or shown[place]["topic_name"]
             client = await self._get_client()
-            if warning := await why_expired(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
+            if warning := await expiry_reason(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
                 shown[place]["warning"] = warning
         return shown
 
@@ -180,7 +180,7 @@ def read_transaction(body: bytes) -> list[TopicRecord]:
     try:
         records = msgspec.json.decode(found[0].text, type=TransactionBody).records
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(plain_words(error)) from error
+        raise ValueError(describe_decode_error(error)) from error
     return [_placed(f"records[{number}]", record) for number, record in enumerate(records)]
 
 

@@ -17,7 +17,7 @@ from ottla.client.queue.job import AcquiredJob, Lock
 from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
 from ottla.log.environment.clock import Clock
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY
-from ottla.protocol.json_text import documents, plain_words
+from ottla.protocol.json_text import describe_decode_error, documents
 from ottla.protocol.text_files import read_text
 
 from .groups import takes_no_parameters
@@ -165,7 +165,7 @@ def _read(text: bytes | str, kind: Any, place: str = "") -> Any:
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(f"{place}{plain_words(error)}") from error
+        raise ValueError(f"{place}{describe_decode_error(error)}") from error
 
 
 def _words(body: SettleBody) -> list[LeaseAcknowledgement]:

@@ -14,10 +14,10 @@ from ottla.protocol.json_text import (
     JsonDocument,
     compact,
     decode_base64,
+    describe_decode_error,
     documents,
     on_one_line,
     partition_number,
-    plain_words,
 )
 from ottla.protocol.text_files import read_text
 
@@ -116,7 +116,7 @@ def _read_record(document: JsonDocument, place: str) -> Outgoing:
     try:
         return outgoing(msgspec.json.decode(document.text, type=RecordBody), place)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(f"{place}{plain_words(error)}") from error
+        raise ValueError(f"{place}{describe_decode_error(error)}") from error
 
 
 def outgoing(body: RecordBody, place: str) -> Outgoing:

@@ -11,15 +11,15 @@ import msgspec
 from ottla.log.environment.randomness import RandomSource
 from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import (
-    SHORT,
+    COMPACT,
     BadFrame,
     CompactPosition,
     CompactResponse,
     ResponseFrame,
     decode_compact_response,
     decode_response,
+    encode_compact_request,
     encode_frame,
-    encode_question,
 )
 from ottla.raft.controller.controller import SubmitOutcome
 from ottla.raft.controller.log_elections import LogReport
@@ -267,7 +267,7 @@ class ReplicaLink:
 
         def take(frame: Payload) -> None:
             try:
-                response = decode_compact_response(frame) if frame and frame[0] >= SHORT else decode_response(frame)
+                response = decode_compact_response(frame) if frame and frame[0] >= COMPACT else decode_response(frame)
             except BadFrame as error:
                 self._stream.reason = str(error)
                 self._stream.abort()
@@ -283,7 +283,7 @@ class ReplicaLink:
 
     def send_short(self, positions: Sequence[CompactPosition]) -> None:
         """Continue to fetch these partitions. Raises LinkLost."""
-        self._send(encode_question(positions))
+        self._send(encode_compact_request(positions))
 
     def _send(self, message: bytes) -> None:
         try:

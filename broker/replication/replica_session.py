@@ -18,13 +18,13 @@ from ottla.log.model import BrokerEpoch, BrokerId, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import (
+    COMPACT,
     ONE_RESPONSE_HEAD_BYTES,
-    SHORT,
     BadFrame,
     CompactPosition,
     CompactResult,
     PartitionNumbers,
-    decode_question,
+    decode_compact_request,
     decode_request,
     encode_compact_response,
     encode_one_response,
@@ -456,8 +456,8 @@ class FollowerStream:
         if self._is_over:
             return
         try:
-            if message and message[0] >= SHORT:
-                self._session.receive_short(decode_question(message))
+            if message and message[0] >= COMPACT:
+                self._session.receive_short(decode_compact_request(message))
                 self._await_response()
             else:
                 self._receive(decode_request(message).message)

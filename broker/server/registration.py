@@ -16,7 +16,7 @@ from ottla.log.errors import LogError, StorageFailed
 from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
 from ottla.log.partition.durability import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
-from ottla.protocol.admin import MAX_PLACES
+from ottla.protocol.admin import MAX_PARTITION_ENTRIES
 from ottla.protocol.features import REPLACED_LOGS_LEVEL
 from ottla.raft.metadata.broker_decisions import DECOMMISSIONED
 from ottla.raft.metadata.commands import (
@@ -157,8 +157,8 @@ class RunRegistration:
         The quorum regards these logs as lost, so this is an unclean election. If it fails, an operator can repeat it.
         """
         components = self._components
-        for first in range(0, len(self._returned), MAX_PLACES):
-            elections = tuple(Election(*key) for key in self._returned[first : first + MAX_PLACES])
+        for first in range(0, len(self._returned), MAX_PARTITION_ENTRIES):
+            elections = tuple(Election(*key) for key in self._returned[first : first + MAX_PARTITION_ENTRIES])
             body = ElectLeaders(elections, True, components.node_id)
             try:
                 result, _ = await components.channel.submit(body, self._settings.request_timeout_ms / 1000)

@@ -9,7 +9,7 @@ from ottla.broker.coordinator.group.records import CommittedOffset, OffsetCommit
 from ottla.broker.coordinator.share.coordinator import ShareCoordinatorContext
 from ottla.broker.coordinator.share.records import StateRecord, encode_record
 from ottla.broker.coordinator.share.shard import ShareCoordinatorShard
-from ottla.client.administration.group_requests import ask, check_response
+from ottla.client.administration.group_requests import check_response, send_to_coordinator
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
 from ottla.log.batch.markers import Marker
@@ -90,7 +90,7 @@ async def restore_offsets(
         ]
         for some in _pieces(partitions):
             request = OffsetCommitRequest(prefix + group, None, "", tuple(some))
-            response = await ask(client.cluster, prefix + group, request, OffsetCommitResponse)
+            response = await send_to_coordinator(client.cluster, prefix + group, request, OffsetCommitResponse)
             if response.error is ErrorCode.UNKNOWN_MEMBER_ID:
                 raise OttlaError(
                     f"{prefix + group} has members, so its offsets cannot be restored.",
@@ -131,7 +131,7 @@ async def restore_queues(
         group, (name, new_id) = prefix + old, topics[topic_id]
         if (group, name) not in opened:
             request = OpenQueueRequest(group, (name,), EARLIEST)
-            response = await ask(client.cluster, group, request, OpenQueueResponse)
+            response = await send_to_coordinator(client.cluster, group, request, OpenQueueResponse)
             check_response(response.error, response.message)
             opened.add((group, name))
         await nodes.ask_any(RestoreQueueRequest(group, new_id, partition, value), QueueRestored)

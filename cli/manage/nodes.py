@@ -163,7 +163,7 @@ def decommission(
         show_rows([row_of(move) for move in plan.moves], COLUMNS, output)
     if plan.leaderless:
         talk(_leaderless_warning(plan.leaderless))
-    moving = len({*(move.place for move in plan.moves), *plan.under_way})
+    moving = len({*(move.topic_partition for move in plan.moves), *plan.under_way})
     stays = next(filter(None, (why_it_stays(cluster, node, name) for node in nodes)), None)
     leaves = stays is None and (watch or not moving)
     if dry_run:
@@ -255,7 +255,7 @@ async def _plan(client: "Client", where: str, by: int | None) -> DecommissionPla
 
 async def _validate(client: "Client", plan: DecommissionPlan) -> None:
     await _validate_drain(client, plan.chosen.nodes)
-    await validate_moves(client, {move.place: list(move.after) for move in plan.moves})
+    await validate_moves(client, {move.topic_partition: list(move.after) for move in plan.moves})
 
 
 async def _carry_out(client: "Client", plan: DecommissionPlan, watch: bool) -> None:
@@ -264,7 +264,7 @@ async def _carry_out(client: "Client", plan: DecommissionPlan, watch: bool) -> N
     if not plan.moves and not plan.under_way:
         talk(f"{plan.chosen.name} is drained, and has no replicas.")
         return
-    asked = {move.place: list(move.after) for move in plan.moves}
+    asked = {move.topic_partition: list(move.after) for move in plan.moves}
     if asked:
         report(await client.admin.move_partitions(asked))
     if watch:

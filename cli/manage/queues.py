@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ottla.client.errors import OttlaError
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.jobs import DEAD_LETTER_HEADER, TAKING_HEADER, DeadJob
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, DeadJob
 from ottla.protocol.message import SHARE
 from ottla.protocol.units import DURATION, amount
 
@@ -212,7 +212,7 @@ def _letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> Q
         return None
     try:
         partition, offset, attempts = int(about["partition"]), int(about["offset"]), int(about["delivery.count"])
-        taking = int(headers.get(TAKING_HEADER, attempts))
+        taking = int(headers.get(ACQUISITION_HEADER, attempts))
     except (KeyError, ValueError):
         return None
     return QueueDeadLetter(

@@ -50,7 +50,9 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
     copies = sum(len(move.adds) for move in moves)
     summary = f"{counted(len(moves), 'partition')} to change, {counted(copies, 'replica')} to copy"
     if dry_run:
-        with_client(servers, lambda client: validate_moves(client, {move.place: move.after for move in moves}))
+        with_client(
+            servers, lambda client: validate_moves(client, {move.topic_partition: move.after for move in moves})
+        )
         talk(f"{summary}. Nothing changed.")
         return
     confirm(f"{summary}. Go on?", yes)
@@ -59,9 +61,9 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
 
 async def carry_out(client: "Client", moves: "Sequence[Move]", *, watch: bool) -> None:
     """Start the moves. Their new leaders are elected at once if no replica must be copied, else after the copying."""
-    asked = {move.place: list(move.after) for move in moves}
+    asked = {move.topic_partition: list(move.after) for move in moves}
     report(await client.admin.move_partitions(asked))
-    in_place = [move.place for move in moves if not move.adds]
+    in_place = [move.topic_partition for move in moves if not move.adds]
     elected = await client.admin.elect_leaders(in_place)
     if watch:
         await until_moved(client, asked)
@@ -95,8 +97,8 @@ def target_of(state: "PartitionMetadata") -> "Replicas":
 def row_of(move: "Move") -> dict[str, Any]:
     """Return a planned move as a row of the table."""
     return {
-        "topic": move.place[0],
-        "partition": move.place[1],
+        "topic": move.topic_partition[0],
+        "partition": move.topic_partition[1],
         "before": list(move.before),
         "after": list(move.after),
         "copies": list(move.adds),

@@ -11,7 +11,14 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ottla.client.records import to_timestamp_ms
-from ottla.protocol.json_text import compact, decode_base64, documents, on_one_line, partition_number, plain_words
+from ottla.protocol.json_text import (
+    compact,
+    decode_base64,
+    describe_decode_error,
+    documents,
+    on_one_line,
+    partition_number,
+)
 from ottla.protocol.text_files import MarkedText, NotText
 
 from ..problems import NotFound
@@ -62,7 +69,7 @@ def parse_json_record(line: bytes) -> TextRecord:
     except UnicodeDecodeError as error:
         raise BadInputRecord(f"{_quote(line)} is not UTF-8.", hint="Save the text as UTF-8.") from error
     except msgspec.ValidationError as error:  # JSON, but no record
-        raise BadInputRecord(f"{_quote(line)} is not a record: {plain_words(error)}.", hint=HINT) from error
+        raise BadInputRecord(f"{_quote(line)} is not a record: {describe_decode_error(error)}.", hint=HINT) from error
     except (msgspec.MsgspecError, RecursionError) as error:
         raise BadInputRecord(f"{_quote(line)} is not JSON: {_why_not_json(line, error)}.", hint=ONE_LINE) from error
     except ValueError as error:

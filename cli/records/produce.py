@@ -317,9 +317,9 @@ async def _longest_transaction_s(client: "Client") -> float:
 
 
 async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:
-    from ottla.client.expiry import why_expired
+    from ottla.client.expiry import expiry_reason
 
-    if warning := await why_expired(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
+    if warning := await expiry_reason(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
         talk(f"Warning: {warning}")
 
 

@@ -203,7 +203,8 @@ def _environment(job: "Job[Any, Any]") -> Mapping[str, str]:
         "OTTLA_KEY": key.decode(errors="surrogateescape").replace("\0", ""),
         "OTTLA_ATTEMPT": str(job.attempt),
         "OTTLA_LAST_ATTEMPT": "1" if job.last_attempt else "",
-        "OTTLA_TAKING": str(job.taking),
+        "OTTLA_ACQUISITION": str(job.acquisition),
+        "OTTLA_TAKING": str(job.acquisition),  # its former name
     }
 
 

@@ -70,10 +70,10 @@ def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force
 
     async def work(client: "Client") -> list[tuple[int, str]]:
         if not force:
-            await modes.check_nobody_is_refused(client.admin)
+            await modes.check_no_refusals(client.admin)
         nodes = (await describe_cluster(client)).nodes
         if not force and not plain_text:
-            modes.check_nobody_is_cut_off(node.details for node in nodes)
+            modes.check_no_plaintext_clients(node.details for node in nodes)
         await modes.set_mode(client.admin, "on", plain_text=plain_text)
         return [
             (node.endpoint.broker_id, file)

@@ -15,7 +15,7 @@ from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
-from ..consume.offsets import ask_leaders
+from ..consume.offsets import send_to_leaders
 from ..errors import OttlaError, error_for
 
 RESPONSE_SLACK_S = 5.0
@@ -38,15 +38,15 @@ async def delete_records(
     is harmless.
     """
 
-    async def ask(broker: BrokerId, numbers: list[int]) -> DeletionResults:
+    async def send(broker: BrokerId, numbers: list[int]) -> DeletionResults:
         targets = tuple(DeleteRecordsPartition(topic_id, number, offsets[number]) for number in numbers)
         kind = ValidateDeleteRecordsRequest if validate_only else DeleteRecordsRequest
-        return await _ask(cluster, broker, kind(int(timeout_s * 1000), targets))
+        return await _send(cluster, broker, kind(int(timeout_s * 1000), targets))
 
-    return await ask_leaders(cluster, topic_id, offsets, ask, timeout_s=timeout_s)
+    return await send_to_leaders(cluster, topic_id, offsets, send, timeout_s=timeout_s)
 
 
-async def _ask(cluster: Cluster, broker: BrokerId, request: DeleteRecordsRequest) -> DeletionResults:
+async def _send(cluster: Cluster, broker: BrokerId, request: DeleteRecordsRequest) -> DeletionResults:
     try:
         connection = await cluster.connection(broker, "main")
         timeout_s = request.timeout_ms / 1000 + RESPONSE_SLACK_S

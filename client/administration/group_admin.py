@@ -49,9 +49,9 @@ from .group_descriptions import (
     OffsetChange,
     without_coordinator,
 )
-from .group_requests import ask, check_group, check_response
-from .offset_targets import OffsetTarget, SetTo, changes, check_place, check_to, partitions_of
-from .share_groups import begin_anew, describe_share_group, remove_progress, share_progress
+from .group_requests import check_group, check_response, send_to_coordinator
+from .offset_targets import OffsetTarget, SetTo, changes, check_to, check_topic_partition, partitions_of
+from .share_groups import describe_share_group, remove_progress, reset_share_offsets, share_progress
 
 # --- group views ------------------------------------------------------------------------------------------------------
 # Lists and describes consumer groups.
@@ -62,14 +62,12 @@ ENDS_TIMEOUT_S = 8.0
 NAMES_TIMEOUT_S = 15.0
 
 
-
-
 def _is_behind(
     committed: Mapping[TopicPartitionKey, FetchedOffset],
     ends: Mapping[TopicPartitionKey, Offset | None],
-    place: TopicPartitionKey,
+    topic_partition: TopicPartitionKey,
 ) -> bool:
-    found, end = committed.get(place), ends.get(place)
+    found, end = committed.get(topic_partition), ends.get(topic_partition)
     return end is not None and (0 if found is None else found.offset or 0) < end
 
 
@@ -150,19 +148,28 @@ class GroupAdmin:
             raise no_group(group)
         if described.group_type == SHARE:
             return described
-        owners = {place: member.member_id for member in described.members for place in member.partitions or ()}
+        owners = {
+            topic_partition: member.member_id
+            for member in described.members
+            for topic_partition in member.partitions or ()
+        }
         fetched = await self._fetched(group, with_pending=True)
         committed = {(found.topic, found.partition): found for found in fetched.partitions}
-        places = sorted({*committed, *owners})
-        ends = await self._offsets(places, LATEST)
-        starts = await self._offsets((place for place in places if _is_behind(committed, ends, place)), EARLIEST)
+        topic_partitions = sorted({*committed, *owners})
+        ends = await self._offsets(topic_partitions, LATEST)
+        starts = await self._offsets(
+            (topic_partition for topic_partition in topic_partitions if _is_behind(committed, ends, topic_partition)),
+            EARLIEST,
+        )
         partitions = []
-        for place in places:
-            found, end = committed.get(place), ends.get(place)
+        for topic_partition in topic_partitions:
+            found, end = committed.get(topic_partition), ends.get(topic_partition)
             offset = None if found is None else found.offset
-            lag = _lag(offset, starts.get(place), end)
+            lag = _lag(offset, starts.get(topic_partition), end)
             text, pending = ("", None) if found is None else (found.metadata, found.pending)
-            partitions.append(GroupPartition(*place, offset, end, lag, owners.get(place), text, pending))
+            partitions.append(
+                GroupPartition(*topic_partition, offset, end, lag, owners.get(topic_partition), text, pending)
+            )
         return GroupDescription(
             described.group_id,
             described.group_type,
@@ -175,7 +182,7 @@ class GroupAdmin:
 
     async def _describe_consumer(self, group: str) -> GroupDescription | None:
         request = ConsumerGroupDescribeRequest((group,))
-        (found,) = (await ask(self._cluster, group, request, ConsumerGroupDescribeResponse)).groups
+        (found,) = (await send_to_coordinator(self._cluster, group, request, ConsumerGroupDescribeResponse)).groups
         if found.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
         check_response(found.error, found.message)
@@ -199,7 +206,7 @@ class GroupAdmin:
 
     async def _describe_classic(self, group: str) -> GroupDescription | None:
         request = DescribeGroupsRequest((group,))
-        (found,) = (await ask(self._cluster, group, request, DescribeGroupsResponse)).groups
+        (found,) = (await send_to_coordinator(self._cluster, group, request, DescribeGroupsResponse)).groups
         if found.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
         check_response(found.error, found.message)
@@ -224,7 +231,9 @@ class GroupAdmin:
 
         Its coordinator lists it first, because older nodes do not know the other requests.
         """
-        listed = await ask(self._cluster, group, ListGroupsRequest(types=(SHARE, STREAMS)), ListGroupsResponse)
+        listed = await send_to_coordinator(
+            self._cluster, group, ListGroupsRequest(types=(SHARE, STREAMS)), ListGroupsResponse
+        )
         kind = next((each.group_type for each in listed.groups if each.group_id == group), None)
         if kind is None:
             return None
@@ -232,7 +241,7 @@ class GroupAdmin:
 
     async def _describe_streams(self, group: str) -> GroupDescription:
         request = StreamsGroupDescribeRequest((group,))
-        (found,) = (await ask(self._cluster, group, request, StreamsGroupDescribeResponse)).groups
+        (found,) = (await send_to_coordinator(self._cluster, group, request, StreamsGroupDescribeResponse)).groups
         check_response(found.error, found.message)
         members = tuple(
             GroupMember(
@@ -258,7 +267,7 @@ class GroupAdmin:
 
     async def _fetched(self, group: str, *, with_pending: bool = False) -> OffsetFetchResponse:
         request = OffsetFetchRequest(group, None, with_pending=with_pending)
-        response = await ask(self._cluster, group, request, OffsetFetchResponse)
+        response = await send_to_coordinator(self._cluster, group, request, OffsetFetchResponse)
         check_response(response.error, response.message)
         return response
 
@@ -269,11 +278,11 @@ class GroupAdmin:
         }
 
     async def _offsets(
-        self, places: Iterable[TopicPartitionKey], position: str
+        self, topic_partitions: Iterable[TopicPartitionKey], position: str
     ) -> dict[TopicPartitionKey, Offset | None]:
         """Return the high watermarks or log starts of these partitions, or None if the leader does not answer."""
         topics: dict[str, list[int]] = {}
-        for topic, number in places:
+        for topic, number in topic_partitions:
             topics.setdefault(topic, []).append(number)
         found: dict[TopicPartitionKey, Offset | None] = {}
         with suppress(OttlaError):  # the cache may do
@@ -315,18 +324,18 @@ class GroupAdmin:
         not answer.
         """
         check_group(group)
-        asked = check_to(to, self._cluster.clock.now_ms())
+        requested = check_to(to, self._cluster.clock.now_ms())
         progress = await share_progress(self._cluster, group)
         committed = await self._committed(group) if progress is None else progress
-        targets = asked if isinstance(asked, dict) else await self._targets(asked, committed, topics)
-        if isinstance(asked, dict) and topics is not None:
+        targets = requested if isinstance(requested, dict) else await self._targets(requested, committed, topics)
+        if isinstance(requested, dict) and topics is not None:
             raise ConfigError("topics cannot be combined with offsets by partition, which name their topics.")
         if not targets:
             unknown = RequestFailed(ErrorCode.GROUP_ID_NOT_FOUND, f"{group} has no committed offsets.")
             unknown.hint = "Name the topics to set offsets for."
             raise unknown
         planned = await changes(self._cluster, targets, committed)
-        store = self._commit if progress is None else self._begin_anew
+        store = self._commit if progress is None else self._reset_share_group
         await store(group, planned, validate_only=True)  # so that one refused partition prevents all changes
         if not validate_only:
             await store(group, planned, validate_only=False)
@@ -346,19 +355,19 @@ class GroupAdmin:
                 for change, topic_id in some
             )
             request = OffsetCommitRequest(group, None, "", partitions, validate_only=validate_only)
-            response = await ask(self._cluster, group, request, OffsetCommitResponse)
+            response = await send_to_coordinator(self._cluster, group, request, OffsetCommitResponse)
             if response.error is ErrorCode.UNKNOWN_MEMBER_ID:
                 raise _has_members(group)
             check_response(response.error, response.message)
             _check_partitions(response.partitions)
 
-    async def _begin_anew(
+    async def _reset_share_group(
         self, group: str, planned: list[tuple[OffsetChange, TopicId]], *, validate_only: bool
     ) -> None:
         for some in _pieces(planned):
-            with _in_words_about_members(group):
+            with _explain_active_members(group):
                 changed = [change for change, _ in some]
-                await begin_anew(self._cluster, group, changed, validate_only=validate_only)
+                await reset_share_offsets(self._cluster, group, changed, validate_only=validate_only)
 
     async def delete_offsets(
         self, group: str, partitions: str | Iterable[str | TopicPartitionKey], *, validate_only: bool = False
@@ -370,15 +379,23 @@ class GroupAdmin:
         GROUP_SUBSCRIBED_TO_TOPIC if members read the topic.
         """
         check_group(group)
-        asked = [partitions] if isinstance(partitions, str) else list(partitions)
+        requested = [partitions] if isinstance(partitions, str) else list(partitions)
         progress = await share_progress(self._cluster, group)
         committed = await self._committed(group) if progress is None else progress
-        places: set[TopicPartitionKey] = set()
-        for one in asked:
-            places |= {place for place in committed if place[0] == one} if isinstance(one, str) else {check_place(one)}
-        found = {place: committed[place] for place in sorted(places) if place in committed}
+        topic_partitions: set[TopicPartitionKey] = set()
+        for one in requested:
+            topic_partitions |= (
+                {topic_partition for topic_partition in committed if topic_partition[0] == one}
+                if isinstance(one, str)
+                else {check_topic_partition(one)}
+            )
+        found = {
+            topic_partition: committed[topic_partition]
+            for topic_partition in sorted(topic_partitions)
+            if topic_partition in committed
+        }
         if progress is not None:
-            with _in_words_about_members(group):
+            with _explain_active_members(group):
                 await remove_progress(self._cluster, group, found, progress, validate_only=validate_only)
             return dict(found)
         await self._forget(group, list(found), validate_only=True)  # one refused partition prevents all deletions
@@ -386,10 +403,12 @@ class GroupAdmin:
             await self._forget(group, list(found), validate_only=False)
         return dict(found)
 
-    async def _forget(self, group: str, places: Sequence[TopicPartitionKey], *, validate_only: bool) -> None:
-        for some in _pieces(places) if places else [()]:
-            request = OffsetDeleteRequest(group, tuple(OffsetPartition(*place) for place in some), validate_only)
-            response = await ask(self._cluster, group, request, OffsetDeleteResponse)
+    async def _forget(self, group: str, topic_partitions: Sequence[TopicPartitionKey], *, validate_only: bool) -> None:
+        for some in _pieces(topic_partitions) if topic_partitions else [()]:
+            request = OffsetDeleteRequest(
+                group, tuple(OffsetPartition(*topic_partition) for topic_partition in some), validate_only
+            )
+            response = await send_to_coordinator(self._cluster, group, request, OffsetDeleteResponse)
             if response.error is ErrorCode.NON_EMPTY_GROUP:
                 raise _has_members(group)
             if response.error is ErrorCode.GROUP_ID_NOT_FOUND:
@@ -403,7 +422,7 @@ class GroupAdmin:
         Raises RequestFailed with GROUP_ID_NOT_FOUND or NON_EMPTY_GROUP.
         """
         request = DeleteGroupsRequest((group,), validate_only)
-        (deleted,) = (await ask(self._cluster, group, request, DeleteGroupsResponse)).groups
+        (deleted,) = (await send_to_coordinator(self._cluster, group, request, DeleteGroupsResponse)).groups
         if deleted.error is ErrorCode.NON_EMPTY_GROUP:
             raise _has_members(group)
         if deleted.error is ErrorCode.GROUP_ID_NOT_FOUND:
@@ -432,7 +451,7 @@ def _has_members(group: str) -> RequestFailed:
 
 
 @contextmanager
-def _in_words_about_members(group: str) -> Iterator[None]:
+def _explain_active_members(group: str) -> Iterator[None]:
     try:
         yield
     except RequestFailed as error:

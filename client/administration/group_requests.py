@@ -31,7 +31,7 @@ def check_group(group: object) -> None:
     check_name("group", group, GROUP_NAME_MAX)
 
 
-async def ask(cluster: Cluster, group: str, request: GroupRequest, kind: type[R]) -> R:
+async def send_to_coordinator(cluster: Cluster, group: str, request: GroupRequest, kind: type[R]) -> R:
     """Send a request to the group's coordinator, and return the response.
 
     Retries for TIMEOUT_S if the coordinator is moving, loading or unreachable. Raises OttlaError.
@@ -41,7 +41,7 @@ async def ask(cluster: Cluster, group: str, request: GroupRequest, kind: type[R]
     attempt = 0
     while True:
         try:
-            response = await _ask_once(cluster, group, request)
+            response = await _send_once(cluster, group, request)
             error, message = _error_in(response)
             if error not in _TRY_AGAIN:
                 assert isinstance(response, kind)
@@ -56,7 +56,7 @@ async def ask(cluster: Cluster, group: str, request: GroupRequest, kind: type[R]
         attempt += 1
 
 
-async def _ask_once(cluster: Cluster, group: str, request: GroupRequest) -> GroupResponse:
+async def _send_once(cluster: Cluster, group: str, request: GroupRequest) -> GroupResponse:
     found = (await cluster.ask_any(FindCoordinatorRequest((group,)), timeout_s=TIMEOUT_S)).response
     if not isinstance(found, FindCoordinatorResponse):
         assert isinstance(found, ErrorResponse)

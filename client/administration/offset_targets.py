@@ -42,10 +42,13 @@ OffsetTarget = int | str | TargetTimestamp
 def check_to(to: object, now_ms: int) -> dict[TopicPartitionKey, OffsetTarget] | OffsetTarget:
     """Parse the argument ``to``. Returns targets by partition, or one target for all. Raises ConfigError."""
     if isinstance(to, Mapping):
-        return {check_place(place): _check_offset(place, offset) for place, offset in to.items()}
+        return {
+            check_topic_partition(topic_partition): _check_offset(topic_partition, offset)
+            for topic_partition, offset in to.items()
+        }
     if isinstance(to, str):
         end = with_plain_end(to)
-        return end if end in ENDS else _in_words(to, now_ms)
+        return end if end in ENDS else _parse_timestamp(to, now_ms)
     if isinstance(to, timedelta):
         if to < timedelta(0):
             raise ConfigError(f"to is {to}.", hint="Give a positive duration: timedelta(hours=1) is an hour ago.")
@@ -58,26 +61,26 @@ def check_to(to: object, now_ms: int) -> dict[TopicPartitionKey, OffsetTarget] |
     raise ConfigError(f"to is {to!r:.100}.", hint=hint)
 
 
-def check_place(place: object) -> TopicPartitionKey:
+def check_topic_partition(topic_partition: object) -> TopicPartitionKey:
     """Check a (topic, partition) pair. Raises ConfigError."""
-    match place:
+    match topic_partition:
         case (str(topic), int(number)) if not isinstance(number, bool) and 0 <= number < 2**31:
             return topic, number
-    raise ConfigError(f"{place!r:.100} is not a partition.", hint='Give (topic, number): ("orders", 3).')
+    raise ConfigError(f"{topic_partition!r:.100} is not a partition.", hint='Give (topic, number): ("orders", 3).')
 
 
-def _check_offset(place: TopicPartitionKey, offset: object) -> OffsetTarget:
+def _check_offset(topic_partition: TopicPartitionKey, offset: object) -> OffsetTarget:
     offset = with_plain_end(offset)
     if isinstance(offset, str) and offset in ENDS:
         return offset
     if type(offset) is not int or not 0 <= offset <= OFFSET_MAX:
         raise ConfigError(
-            f"the offset of {place} is {offset!r:.100}.", hint='Give 0 to 2**63-1, "earliest" or "latest".'
+            f"the offset of {topic_partition} is {offset!r:.100}.", hint='Give 0 to 2**63-1, "earliest" or "latest".'
         )
     return offset
 
 
-def _in_words(text: str, now_ms: int) -> TargetTimestamp:
+def _parse_timestamp(text: str, now_ms: int) -> TargetTimestamp:
     if not text.startswith("@"):
         raise ConfigError(f"to is {text!r:.100}.", hint='Give "earliest", "latest" or "@TIME".')
     try:
@@ -112,26 +115,26 @@ async def changes(
     found = []
     for topic, wanted in by_topic.items():
         topic_id = await _require(cluster, topic, wanted)
-        for number, (start, end, after) in (await _looked_up(cluster, topic, topic_id, wanted)).items():
+        for number, (start, end, after) in (await _resolve_offsets(cluster, topic, topic_id, wanted)).items():
             before = committed.get((topic, number))
             found.append((OffsetChange(topic, number, before, after, start, end), topic_id))
     return found
 
 
-async def _looked_up(
+async def _resolve_offsets(
     cluster: Cluster, topic: str, topic_id: TopicId, wanted: Mapping[int, OffsetTarget]
 ) -> dict[int, tuple[Offset, Offset, Offset]]:
     """Return the log start, the end and the target offset of each partition."""
     starts, ends = await asyncio.gather(
         _offsets(cluster, topic, topic_id, wanted, EARLIEST), _offsets(cluster, topic, topic_id, wanted, LATEST)
     )
-    moments = await _moments(cluster, topic_id, wanted)
+    by_timestamp = await _offsets_for_timestamps(cluster, topic_id, wanted)
     found = {}
     for number, target in wanted.items():
         start, end = starts[number], max(starts[number], ends[number])
         if isinstance(target, int) and not start <= target <= end:
             raise _outside(f"{topic}-{number}", start, end, target)
-        after = _offset(target, start, end, moments.get(number))
+        after = _offset(target, start, end, by_timestamp.get(number))
         found[number] = start, max(end, after), after
     return found
 
@@ -159,22 +162,24 @@ async def _offsets(
     return found
 
 
-async def _moments(cluster: Cluster, topic_id: TopicId, wanted: Mapping[int, OffsetTarget]) -> dict[int, int]:
+async def _offsets_for_timestamps(
+    cluster: Cluster, topic_id: TopicId, wanted: Mapping[int, OffsetTarget]
+) -> dict[int, int]:
     """Return the offset of the first record at or after the TargetTimestamp, or else the end, for each partition with
     one.
 
     Raises OttlaError.
     """
     found: dict[int, int] = {}
-    for moment in {target for target in wanted.values() if isinstance(target, TargetTimestamp)}:
-        numbers = [number for number, target in wanted.items() if target == moment]
-        found |= await offsets_for_time(cluster, topic_id, numbers, moment.timestamp_ms, timeout_s=TIMEOUT_S)
+    for timestamp in {target for target in wanted.values() if isinstance(target, TargetTimestamp)}:
+        numbers = [number for number, target in wanted.items() if target == timestamp]
+        found |= await offsets_for_time(cluster, topic_id, numbers, timestamp.timestamp_ms, timeout_s=TIMEOUT_S)
     return found
 
 
-def _offset(target: OffsetTarget, start: Offset, end: Offset, at_moment: int | None) -> Offset:
-    if at_moment is not None:
-        return Offset(max(start, at_moment))
+def _offset(target: OffsetTarget, start: Offset, end: Offset, at_timestamp: int | None) -> Offset:
+    if at_timestamp is not None:
+        return Offset(max(start, at_timestamp))
     if isinstance(target, int):
         return Offset(target)
     return start if target == EARLIEST else end

@@ -19,7 +19,7 @@ from ottla.protocol.requests import ErrorResponse
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
 from ..consume.arguments import GroupStart, start_of
-from ..consume.offsets import ask_leaders
+from ..consume.offsets import send_to_leaders
 from ..errors import ConfigError, OttlaError, RequestFailed, error_for
 from .configs import alter_group_configs, describe_configs
 
@@ -84,11 +84,11 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
     assert known.topic_id is not None
     topic_id = known.topic_id
 
-    async def ask(broker: BrokerId, numbers: list[int]) -> dict[int, DescribedJobs | OttlaError]:
+    async def send(broker: BrokerId, numbers: list[int]) -> dict[int, DescribedJobs | OttlaError]:
         return await _describe(cluster, broker, DescribeJobsRequest(group, topic_id, tuple(numbers)))
 
     numbers = [state.partition for state in known.partitions]
-    responses = await ask_leaders(cluster, topic_id, numbers, ask, timeout_s=TIMEOUT_S)
+    responses = await send_to_leaders(cluster, topic_id, numbers, send, timeout_s=TIMEOUT_S)
     missing = ErrorCode.GROUP_ID_NOT_FOUND.stable_code
     if all(isinstance(response, OttlaError) and response.code == missing for response in responses.values()):
         raise RequestFailed(ErrorCode.GROUP_ID_NOT_FOUND, f"no workers of {group} have used {topic} as a queue")
@@ -134,7 +134,7 @@ async def revive_jobs(
     for job in jobs:
         by_partition.setdefault(job.partition, []).append(job)
 
-    async def ask(broker: BrokerId, numbers: list[int]) -> dict[int, Sequence[ErrorCode] | OttlaError]:
+    async def send(broker: BrokerId, numbers: list[int]) -> dict[int, Sequence[ErrorCode] | OttlaError]:
         wanted = [job for number in numbers for job in by_partition[number]]
         try:
             connection = await cluster.connection(broker, "main")
@@ -149,7 +149,7 @@ async def revive_jobs(
         found = {number: [next(errors) for _ in by_partition[number]] for number in numbers}
         return {number: _retriable(each) or each for number, each in found.items()}
 
-    responses = await ask_leaders(cluster, topic_id, sorted(by_partition), ask, timeout_s=TIMEOUT_S)
+    responses = await send_to_leaders(cluster, topic_id, sorted(by_partition), send, timeout_s=TIMEOUT_S)
     results: dict[tuple[int, int], ErrorCode] = {}
     for number, reply in responses.items():
         if isinstance(reply, OttlaError):

@@ -9,7 +9,7 @@ from typing import TypeVar
 from ottla.log.environment.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
-    MAX_PLACES,
+    MAX_PARTITION_ENTRIES,
     AlterPartitionReassignmentsRequest,
     ConfigsAltered,
     DescribeReplicasRequest,
@@ -81,14 +81,14 @@ async def move(
     cluster: Cluster, moves: Mapping[tuple[str, int], Sequence[int] | None], *, validate_only: bool = False
 ) -> Changed:
     """Start partition reassignments, or cancel them with None. Raises TopicNotFound, RequestFailed."""
-    asked = [
+    requested = [
         PartitionMove(topic, partition, None if to is None else tuple(map(BrokerId, to)))
         for (topic, partition), to in moves.items()
     ]
     kind = ValidateReassignmentsRequest if validate_only else AlterPartitionReassignmentsRequest
     parts = [
-        kind(tuple(asked[first : first + MAX_PLACES]), new_id(cluster.rng))
-        for first in range(0, len(asked), MAX_PLACES)
+        kind(tuple(requested[first : first + MAX_PARTITION_ENTRIES]), new_id(cluster.rng))
+        for first in range(0, len(requested), MAX_PARTITION_ENTRIES)
     ]
     return await _change(cluster, parts)
 
@@ -105,8 +105,8 @@ async def elect(
     names = [PartitionName(topic, partition) for topic, partition in partitions]
     kind = ValidateElectionsRequest if validate_only else ElectLeadersRequest
     parts = [
-        kind(tuple(names[first : first + MAX_PLACES]), unclean, leader, new_id(cluster.rng))
-        for first in range(0, len(names), MAX_PLACES)
+        kind(tuple(names[first : first + MAX_PARTITION_ENTRIES]), unclean, leader, new_id(cluster.rng))
+        for first in range(0, len(names), MAX_PARTITION_ENTRIES)
     ]
     return await _change(cluster, parts)
 
@@ -131,7 +131,7 @@ async def replica_states(
             if state.leader is not None and topic.topic_id is not None:
                 by_leader.setdefault(state.leader, []).append((topic.topic_id, state.partition))
     responses: dict[tuple[TopicId, int], ReplicasResult] = {}
-    for part in await asyncio.gather(*(_ask_leader(cluster, *asked) for asked in by_leader.items())):
+    for part in await asyncio.gather(*(_describe_at_leader(cluster, *requested) for requested in by_leader.items())):
         responses.update({(result.topic_id, result.partition): result for result in part})
     return {
         (topic.name, state.partition): [
@@ -144,7 +144,7 @@ async def replica_states(
     }
 
 
-async def _ask_leader(
+async def _describe_at_leader(
     cluster: Cluster, leader: BrokerId, partitions: list[tuple[TopicId, int]]
 ) -> tuple[ReplicasResult, ...]:
     try:
@@ -156,13 +156,13 @@ async def _ask_leader(
     return response.partitions if isinstance(response, DescribeReplicasResponse) else ()
 
 
-def _state(broker: BrokerId, in_sync: bool, told: ReplicasResult | None) -> ReplicaState:
-    known = None if told is None else next((r.log_end for r in told.replicas if r.broker == broker), None)
-    if told is None or known is None or told.log_end is None:
+def _state(broker: BrokerId, in_sync: bool, reported: ReplicasResult | None) -> ReplicaState:
+    known = None if reported is None else next((r.log_end for r in reported.replicas if r.broker == broker), None)
+    if reported is None or known is None or reported.log_end is None:
         return ReplicaState(broker, in_sync, known, None, None)
-    lag = max(0, told.log_end - known)
-    held = told.log_end - (told.log_start or 0)
-    return ReplicaState(broker, in_sync, known, lag, round(told.size_bytes * lag / held) if held else 0)
+    lag = max(0, reported.log_end - known)
+    held = reported.log_end - (reported.log_start or 0)
+    return ReplicaState(broker, in_sync, known, lag, round(reported.size_bytes * lag / held) if held else 0)
 
 
 async def _change(cluster: Cluster, requests: Sequence[Request]) -> Changed:
@@ -193,7 +193,7 @@ TargetDirectories = Mapping[tuple[str, int], str | os.PathLike[str] | None]
 async def log_directories(cluster: Cluster, node: BrokerId) -> tuple[LogDirectory, ...]:
     """Return a node's log directories. Raises RequestFailed, ConnectionLost."""
     return (
-        await _ask(cluster, node, DescribeLogDirsRequest(), DescribeLogDirsResponse, DESCRIBE_TIMEOUT_S)
+        await _send(cluster, node, DescribeLogDirsRequest(), DescribeLogDirsResponse, DESCRIBE_TIMEOUT_S)
     ).directories
 
 
@@ -201,18 +201,18 @@ async def move_to_directories(
     cluster: Cluster, node: BrokerId, moves: TargetDirectories, *, validate_only: bool
 ) -> tuple[ReplicaDirectoryResult, ...]:
     """Begin or cancel moves within a node. Raises ConfigError, RequestFailed, ConnectionLost."""
-    asked = [_checked(topic, partition, directory) for (topic, partition), directory in moves.items()]
+    requested = [_checked(topic, partition, directory) for (topic, partition), directory in moves.items()]
     # A node of the first release would end the connection, because it does not know the request.
-    described = await _ask(cluster, node, DescribeNodeRequest(), DescribeNodeResponse, DESCRIBE_TIMEOUT_S)
+    described = await _send(cluster, node, DescribeNodeRequest(), DescribeNodeResponse, DESCRIBE_TIMEOUT_S)
     if described.cluster_level < DIRECTORY_MOVES_LEVEL:
         raise RequestFailed(
             ErrorCode.UNSUPPORTED_VERSION,
             f"moves between log directories need a cluster of level {DIRECTORY_MOVES_LEVEL}: ottla upgrade finalize",
         )
     results: list[ReplicaDirectoryResult] = []
-    for first in range(0, len(asked), MAX_REQUEST_PARTITIONS):
-        request = AlterReplicaLogDirsRequest(tuple(asked[first : first + MAX_REQUEST_PARTITIONS]), validate_only)
-        results += (await _ask(cluster, node, request, AlterReplicaLogDirsResponse, TIMEOUT_S)).replicas
+    for first in range(0, len(requested), MAX_REQUEST_PARTITIONS):
+        request = AlterReplicaLogDirsRequest(tuple(requested[first : first + MAX_REQUEST_PARTITIONS]), validate_only)
+        results += (await _send(cluster, node, request, AlterReplicaLogDirsResponse, TIMEOUT_S)).replicas
     return tuple(results)
 
 
@@ -226,7 +226,7 @@ def _checked(topic: str, partition: int, directory: object) -> ReplicaDirectory:
     raise ConfigError(f"the directory is {directory!r:.100}.", hint="Give a path of the node's log.dirs, or None.")
 
 
-async def _ask(cluster: Cluster, node: BrokerId, request: Request, reply: type[Answer], timeout_s: float) -> Answer:
+async def _send(cluster: Cluster, node: BrokerId, request: Request, reply: type[Answer], timeout_s: float) -> Answer:
     if node not in cluster.brokers:
         await cluster.refresh()
     if node not in cluster.brokers:

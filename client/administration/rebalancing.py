@@ -25,9 +25,14 @@ Machines = Mapping[BrokerId, str]
 class Move(NamedTuple):
     """A planned move: the partition's current and future replicas, the preferred leader first."""
 
-    place: TopicPartitionKey
+    place: TopicPartitionKey  # the former name of ``topic_partition``, which keywords and ``_asdict`` still use
     before: Replicas
     after: Replicas
+
+    @property
+    def topic_partition(self) -> TopicPartitionKey:
+        """The topic and the partition."""
+        return self.place
 
     @property
     def adds(self) -> Replicas:
@@ -49,13 +54,13 @@ def plan(
     """
     after = _Layout(partitions, racks, machines)
     after.vacate()
-    after.part_racks()
+    after.spread_over_racks()
     after.even_replicas()
-    after.even_leaders()
+    after.balance_leaders()
     return [
-        Move(place, before, after.replicas[place])
-        for place, before in sorted(partitions.items())
-        if after.replicas[place] != before
+        Move(key, before, after.replicas[key])
+        for key, before in sorted(partitions.items())
+        if after.replicas[key] != before
     ]
 
 
@@ -74,9 +79,9 @@ def vacate(
     after = _Layout(partitions, racks, machines, by)
     after.vacate(leaving if isinstance(leaving, Collection) else (leaving,))
     return [
-        Move(place, before, after.replicas[place])
-        for place, before in sorted(partitions.items())
-        if after.replicas[place] != before
+        Move(key, before, after.replicas[key])
+        for key, before in sorted(partitions.items())
+        if after.replicas[key] != before
     ]
 
 
@@ -103,36 +108,36 @@ class _Layout:
         on = len({self._machine(broker) for broker in self.racks})
         machines = "" if on == len(self.racks) else f" on {on} machines" if on > 1 else " on one machine"
         where = f"{len(self.racks)} nodes{machines}"
-        for place, replicas in self.replicas.items():
+        for key, replicas in self.replicas.items():
             for broker in replicas:
                 if broker not in self.racks if leaving is None else broker in leaving:
-                    target = self._least_held(place, broker)
+                    target = self._least_loaded(key, broker)
                     if target is None:
                         count = "1 replica" if len(replicas) == 1 else f"{len(replicas)} replicas"
-                        raise DoesNotFit(f"{place[0]}-{place[1]} has {count}, but only {where} are available")
-                    self._replace(place, broker, target)
+                        raise DoesNotFit(f"{key[0]}-{key[1]} has {count}, but only {where} are available")
+                    self._replace(key, broker, target)
 
-    def part_racks(self) -> None:
+    def spread_over_racks(self) -> None:
         """Separate replicas in the same rack, as long as another rack has none, with the fewest moves."""
-        for place in self.replicas:
-            while (step := self._parting(place)) is not None:
-                self._replace(place, *step)
+        for key in self.replicas:
+            while (step := self._rack_move(key)) is not None:
+                self._replace(key, *step)
 
     def even_replicas(self) -> None:
         """Move replicas until no broker has two more than another broker that could take one of them."""
-        while (step := self._evening()) is not None:
+        while (step := self._balancing_move()) is not None:
             self._replace(*step)
 
-    def even_leaders(self) -> None:
+    def balance_leaders(self) -> None:
         """Reorder replicas until no broker is preferred leader of two more partitions than another reachable one."""
         while path := self._path():
-            for place, leader in path:
-                others = tuple(broker for broker in self.replicas[place] if broker != leader)
-                self.replicas[place] = (leader, *others)
+            for key, leader in path:
+                others = tuple(broker for broker in self.replicas[key] if broker != leader)
+                self.replicas[key] = (leader, *others)
 
-    def _least_held(self, place: TopicPartitionKey, instead_of: BrokerId) -> BrokerId | None:
+    def _least_loaded(self, key: TopicPartitionKey, instead_of: BrokerId) -> BrokerId | None:
         """Return the best broker for a replica: the preferred one, or in an unused rack, and with few replicas."""
-        replicas = self.replicas[place]
+        replicas = self.replicas[key]
         rest = {self.racks.get(broker) for broker in replicas if broker != instead_of}
         free = [b for b in self.racks if b not in replicas and self._may_join(replicas, instead_of, b)]
 
@@ -142,8 +147,8 @@ class _Layout:
 
         return min(free, key=cost, default=None)
 
-    def _parting(self, place: TopicPartitionKey) -> tuple[BrokerId, BrokerId] | None:
-        replicas = self.replicas[place]
+    def _rack_move(self, key: TopicPartitionKey) -> tuple[BrokerId, BrokerId] | None:
+        replicas = self.replicas[key]
         crowd = Counter(self.racks[broker] for broker in replicas)
         crowded = [broker for broker in replicas if self.racks[broker] is not None and crowd[self.racks[broker]] > 1]
         fresh = [broker for broker in self.racks if self.racks[broker] is not None and not crowd[self.racks[broker]]]
@@ -153,15 +158,15 @@ class _Layout:
         able = [broker for broker in fresh if self._may_join(replicas, source, broker)]
         return (source, min(able, key=lambda broker: (self.held[broker], broker))) if able else None
 
-    def _evening(self) -> tuple[TopicPartitionKey, BrokerId, BrokerId] | None:
+    def _balancing_move(self) -> tuple[TopicPartitionKey, BrokerId, BrokerId] | None:
         order = sorted(self.held, key=lambda broker: (self.held[broker], broker))
         for source in reversed(order):
             for target in order:
                 if self.held[source] - self.held[target] < 2:
                     break
-                for place, replicas in self.replicas.items():
+                for key, replicas in self.replicas.items():
                     if source in replicas and target not in replicas and self._may_replace(replicas, source, target):
-                        return place, source, target
+                        return key, source, target
         return None
 
     def _may_replace(self, replicas: Replicas, source: BrokerId, target: BrokerId) -> bool:
@@ -188,9 +193,9 @@ class _Layout:
         """
         leads: Counter[BrokerId] = Counter(dict.fromkeys(self.racks, 0))
         by_leader: dict[BrokerId, list[TopicPartitionKey]] = {}
-        for place, replicas in self.replicas.items():
+        for key, replicas in self.replicas.items():
             leads[replicas[0]] += 1
-            by_leader.setdefault(replicas[0], []).append(place)
+            by_leader.setdefault(replicas[0], []).append(key)
         for start in sorted(leads, key=lambda broker: (-leads[broker], broker)):
             found = self._search(start, leads, by_leader)
             if found:
@@ -206,15 +211,15 @@ class _Layout:
             broker = waiting.popleft()
             if leads[start] - leads[broker] >= 2:
                 return _walk_back(came, broker)
-            for place in by_leader.get(broker, ()):
-                for other in self.replicas[place][1:]:
+            for key in by_leader.get(broker, ()):
+                for other in self.replicas[key][1:]:
                     if other not in came:
-                        came[other] = (place, broker)
+                        came[other] = (key, broker)
                         waiting.append(other)
         return []
 
-    def _replace(self, place: TopicPartitionKey, source: BrokerId, target: BrokerId) -> None:
-        self.replicas[place] = tuple(target if broker == source else broker for broker in self.replicas[place])
+    def _replace(self, key: TopicPartitionKey, source: BrokerId, target: BrokerId) -> None:
+        self.replicas[key] = tuple(target if broker == source else broker for broker in self.replicas[key])
         if source in self.held:
             self.held[source] -= 1
         self.held[target] += 1

@@ -68,14 +68,14 @@ async def ask_registry(
     until_s = cluster.clock.monotonic() + FAILOVER_S
     while True:
         try:
-            return await _ask_once(cluster, request)
+            return await _send_once(cluster, request)
         except SchemaRefused as refused:
             if refused.number != UNAVAILABLE or method == "DELETE" or cluster.clock.monotonic() >= until_s:
                 raise
         await asyncio.sleep(FAILOVER_PAUSE_S)
 
 
-async def _ask_once(cluster: Cluster, request: SchemasRequest) -> Any:
+async def _send_once(cluster: Cluster, request: SchemasRequest) -> Any:
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
     if isinstance(response, ErrorResponse):
         raise error_for(response.error, response.message)

@@ -144,7 +144,7 @@ class SecurityAdmin:
 
     async def security_mode(self) -> Mode:
         """Return whether the cluster checks permissions. In mode "open" it does not."""
-        return (await _ask(self._cluster, ListUsersRequest(()), ListUsersResponse)).mode
+        return (await _request(self._cluster, ListUsersRequest(()), ListUsersResponse)).mode
 
     # --- users -------------------------------------------------------------------------------------------------------
 
@@ -180,7 +180,7 @@ class SecurityAdmin:
 
     async def list_users(self) -> tuple[UserDescription, ...]:
         """List all users by name. Raises RequestFailed."""
-        return (await _ask(self._cluster, ListUsersRequest(), ListUsersResponse)).users
+        return (await _request(self._cluster, ListUsersRequest(), ListUsersResponse)).users
 
     async def _alter_user(self, change: UserChange) -> None:
         altered = await _change(self._cluster, AlterUsersRequest((change,), new_id(self._cluster.rng)), UsersAltered)
@@ -231,7 +231,7 @@ class SecurityAdmin:
 
     async def list_tokens(self) -> tuple[TokenDescription, ...]:
         """List all tokens by user. Raises RequestFailed."""
-        return (await _ask(self._cluster, ListTokensRequest(), ListTokensResponse)).tokens
+        return (await _request(self._cluster, ListTokensRequest(), ListTokensResponse)).tokens
 
     async def remove_token(self, token_id: str) -> None:
         """Remove the token with this ``token_id``, as ``list_tokens`` has it. Raises RequestFailed."""
@@ -261,7 +261,7 @@ class SecurityAdmin:
 
     async def list_quotas(self) -> tuple[Quota, ...]:
         """List all quotas. Raises RequestFailed."""
-        return tuple(map(quota_of, (await _ask(self._cluster, ListQuotasRequest(), ListQuotasResponse)).quotas))
+        return tuple(map(quota_of, (await _request(self._cluster, ListQuotasRequest(), ListQuotasResponse)).quotas))
 
     # --- permissions -------------------------------------------------------------------------------------------------
 
@@ -319,7 +319,7 @@ class SecurityAdmin:
     async def list_acls(self, who: str | None = None) -> tuple[AclEntry, ...]:
         """List the ACL entries for a user, or all of them. Raises RequestFailed."""
         selected = AclFilter() if who is None else AclFilter(principal=principal_of(who))
-        return (await _ask(self._cluster, ListAclsRequest(selected), ListAclsResponse)).entries
+        return (await _request(self._cluster, ListAclsRequest(selected), ListAclsResponse)).entries
 
     async def test_acl(self, who: str, operation: str, resource: str, *, host: str = "*") -> AclDecision:
         """Return whether the ACLs allow a user one operation, such as "read", on a resource, such as "topic:orders".
@@ -329,11 +329,11 @@ class SecurityAdmin:
         resource_type, name, _ = resource_of(resource)
         wanted = operation_of(operation, resource_type)
         request = CheckAclRequest(principal_of(who), host, wanted, resource_type, name)
-        response = await _ask(self._cluster, request, CheckAclResponse)
+        response = await _request(self._cluster, request, CheckAclResponse)
         return AclDecision(response.allowed, response.entry)
 
 
-async def _ask(cluster: Cluster, request: Request, reply: type[ResponseT]) -> ResponseT:
+async def _request(cluster: Cluster, request: Request, reply: type[ResponseT]) -> ResponseT:
     response = (await cluster.ask_any(request, timeout_s=TIMEOUT_S)).response
     if not isinstance(response, reply):
         raise refusal(response)

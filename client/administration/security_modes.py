@@ -129,7 +129,7 @@ async def set_mode(admin: SecurityAdmin, mode: Mode, *, plain_text: bool = False
         raise
 
 
-async def check_nobody_is_refused(admin: SecurityAdmin) -> None:
+async def check_no_refusals(admin: SecurityAdmin) -> None:
     """Raise OttlaError if mode ``on`` would refuse clients, or if nobody can know that."""
     mode = await admin.security_mode()
     if mode == "open" and any(user.is_super for user in await admin.list_users()):
@@ -155,7 +155,7 @@ async def check_nobody_is_refused(admin: SecurityAdmin) -> None:
     )
 
 
-def check_nobody_is_cut_off(nodes: Iterable[DescribeNodeResponse | None]) -> None:
+def check_no_plaintext_clients(nodes: Iterable[DescribeNodeResponse | None]) -> None:
     """Raise OttlaError if clients on other machines still use plain text."""
     if clients := plain_clients(nodes):
         shown = ", ".join(clients[:CLIENTS_SHOWN]) + ", ..." * (len(clients) > CLIENTS_SHOWN)
@@ -168,8 +168,8 @@ def check_nobody_is_cut_off(nodes: Iterable[DescribeNodeResponse | None]) -> Non
 
 def plain_clients(nodes: Iterable[DescribeNodeResponse | None]) -> list[str]:
     """Return the connected clients on other machines that do not use TLS. None is a node that did not answer."""
-    told = [node.tls for node in nodes if node is not None and node.tls is not None]
-    found = {each for tls in told for each in tls.plain_clients}
+    reported = [node.tls for node in nodes if node is not None and node.tls is not None]
+    found = {each for tls in reported for each in tls.plain_clients}
     return [f"{each.principal.removeprefix('User:')} at {each.host} ({_program(each)})" for each in sorted(found)]
 
 

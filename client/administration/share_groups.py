@@ -22,12 +22,14 @@ from ottla.protocol.share_groups import (
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError
 from .group_descriptions import GroupDescription, GroupMember, GroupPartition, OffsetChange
-from .group_requests import ask, check_response
+from .group_requests import check_response, send_to_coordinator
 
 
 async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription:
     """Return a share group with its progress. Raises RequestFailed with GROUP_ID_NOT_FOUND."""
-    (found,) = (await ask(cluster, group, ShareGroupDescribeRequest((group,)), ShareGroupDescribeResponse)).groups
+    (found,) = (
+        await send_to_coordinator(cluster, group, ShareGroupDescribeRequest((group,)), ShareGroupDescribeResponse)
+    ).groups
     check_response(found.error, found.message)
     members = tuple(
         GroupMember(
@@ -46,7 +48,9 @@ async def describe_share_group(cluster: Cluster, group: str) -> GroupDescription
 
 
 async def _progress(cluster: Cluster, group: str) -> tuple[GroupPartition, ...]:
-    response = await ask(cluster, group, DescribeShareOffsetsRequest(group), DescribeShareOffsetsResponse)
+    response = await send_to_coordinator(
+        cluster, group, DescribeShareOffsetsRequest(group), DescribeShareOffsetsResponse
+    )
     check_response(response.error, response.message)
     return tuple(
         GroupPartition(each.topic, each.partition, each.start, each.end, each.lag, None)
@@ -60,18 +64,20 @@ async def share_progress(cluster: Cluster, group: str) -> dict[TopicPartitionKey
 
     The coordinator lists its share groups first, because older nodes do not know the other request.
     """
-    listed = await ask(cluster, group, ListGroupsRequest(types=(SHARE,)), ListGroupsResponse)
+    listed = await send_to_coordinator(cluster, group, ListGroupsRequest(types=(SHARE,)), ListGroupsResponse)
     if group not in {each.group_id for each in listed.groups}:
         return None
     found = await _progress(cluster, group)
     return {(each.topic, each.partition): each.committed for each in found if each.committed is not None}
 
 
-async def begin_anew(cluster: Cluster, group: str, changes: Iterable[OffsetChange], *, validate_only: bool) -> None:
+async def reset_share_offsets(
+    cluster: Cluster, group: str, changes: Iterable[OffsetChange], *, validate_only: bool
+) -> None:
     """Let a share group without members begin anew in some partitions. Raises RequestFailed."""
     starts = tuple(ShareStart(change.topic, change.partition, change.after) for change in changes)
     request = AlterShareOffsetsRequest(group, starts, validate_only)
-    response = await ask(cluster, group, request, AlterShareOffsetsResponse)
+    response = await send_to_coordinator(cluster, group, request, AlterShareOffsetsResponse)
     check_response(response.error, response.message)
     for each in response.partitions:
         check_response(each.error, f"{each.topic}-{each.partition}: {each.error.name}")
@@ -80,17 +86,17 @@ async def begin_anew(cluster: Cluster, group: str, changes: Iterable[OffsetChang
 async def remove_progress(
     cluster: Cluster,
     group: str,
-    places: Collection[TopicPartitionKey],
+    topic_partitions: Collection[TopicPartitionKey],
     progress: Mapping[TopicPartitionKey, Offset],
     *,
     validate_only: bool,
 ) -> None:
     """Remove the progress of a share group without members. Raises ConfigError, RequestFailed."""
-    topics = {topic for topic, _ in places}
-    if any(place[0] in topics and place not in places for place in progress):
+    topics = {topic for topic, _ in topic_partitions}
+    if any(key[0] in topics and key not in topic_partitions for key in progress):
         raise ConfigError(
             "a share group forgets only whole topics.", hint=f"Name the topic alone: {', '.join(sorted(topics))}"
         )
     request = DeleteShareOffsetsRequest(group, tuple(sorted(topics)), validate_only)
-    response = await ask(cluster, group, request, DeleteShareOffsetsResponse)
+    response = await send_to_coordinator(cluster, group, request, DeleteShareOffsetsResponse)
     check_response(response.error, response.message)

@@ -21,14 +21,14 @@ def parse_time(text: str, now_ms: int) -> int:
 
     Raises ValueError, whose message names the valid formats.
     """
-    moment = text.removeprefix("@")
-    if ago := _AGO.fullmatch(moment):
+    timestamp = text.removeprefix("@")
+    if ago := _AGO.fullmatch(timestamp):
         return max(0, now_ms - int(ago[1]) * _UNIT_MS[ago[2]])
-    digits = len(moment) if moment.isascii() and moment.isdigit() else 0
-    if moment == "0" or _DATE_DIGITS < digits <= _DIGITS_MAX:
-        return int(moment) * 1000 if digits == _SECONDS_DIGITS else int(moment)
+    digits = len(timestamp) if timestamp.isascii() and timestamp.isdigit() else 0
+    if timestamp == "0" or _DATE_DIGITS < digits <= _DIGITS_MAX:
+        return int(timestamp) * 1000 if digits == _SECONDS_DIGITS else int(timestamp)
     try:
-        parsed = datetime.fromisoformat(moment)
+        parsed = datetime.fromisoformat(timestamp)
         parsed = parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
         return max(0, int(parsed.timestamp() * 1000))
     except (ValueError, OverflowError):

@@ -20,7 +20,7 @@ from ottla.protocol.transactions import (
 
 from ..cluster.backoff import backoff_s
 from ..cluster.metadata import Cluster
-from ..consume.offsets import ask_leaders
+from ..consume.offsets import send_to_leaders
 from ..errors import OttlaError, TopicNotFound
 from .configs import TIMEOUT_S, refusal
 from .group_descriptions import without_coordinator
@@ -117,7 +117,7 @@ async def abort_hanging(
         raise TopicNotFound(f"{topic} has partitions 0 to {len(found.partitions) - 1}, not {partition}.")
     request = AbortHangingRequest(topic, partition, producer_id, validate_only=validate_only)
 
-    async def ask(broker: BrokerId, numbers: list[int]) -> dict[int, HangingTransaction | OttlaError]:
+    async def send(broker: BrokerId, numbers: list[int]) -> dict[int, HangingTransaction | OttlaError]:
         try:
             connection = await cluster.connection(broker, "main")
             response = (await connection.request(request, timeout_s=ATTEMPT_S)).message
@@ -125,7 +125,7 @@ async def abort_hanging(
             return {partition: lost}
         return {partition: response.aborted if isinstance(response, AbortHangingResponse) else refusal(response)}
 
-    responses = await ask_leaders(cluster, found.topic_id, [partition], ask, timeout_s=ABORT_TIMEOUT_S)
+    responses = await send_to_leaders(cluster, found.topic_id, [partition], send, timeout_s=ABORT_TIMEOUT_S)
     reply = responses[partition]
     if isinstance(reply, OttlaError):
         raise reply

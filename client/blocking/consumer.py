@@ -15,7 +15,7 @@ from ..consume.unfinished_records import Lease
 from ..errors import OttlaError
 from ..records import ConsumerRecord, K, RecordColumns, V
 from .threads import CallbackThread, LoopThread, blocking, forwarded
-from .wrapper import AHEAD_MAX, BlockingWrapper, made_of
+from .wrapper import AHEAD_MAX, BlockingWrapper, decode_records
 
 
 class Consumer(BlockingWrapper, Generic[K, V]):
@@ -24,7 +24,7 @@ class Consumer(BlockingWrapper, Generic[K, V]):
     def __init__(self, inner: _consumer.Consumer[K, V], background: LoopThread, decode: Decode | None = None) -> None:
         super().__init__(inner, background)
         self._decode = decode
-        self._ahead: deque[ConsumerRecord[K, V]] = inner.lent
+        self._ahead: deque[ConsumerRecord[K, V]] = inner.handed_over
 
     def _drop_ahead(self) -> None:
         self._ahead.clear()
@@ -60,9 +60,9 @@ class Consumer(BlockingWrapper, Generic[K, V]):
             except IndexError:
                 self._background.run(self._some)
                 continue
-            made = self._decode(record)
-            if self._went(record) and made is not None:
-                return made
+            result = self._decode(record)
+            if self._went(record) and result is not None:
+                return result
 
     def _went(self, record: ConsumerRecord[K, V]) -> bool:
         """Remove the record from the queue. Returns False if it was taken back meanwhile, for example by a seek."""
@@ -94,16 +94,16 @@ class Consumer(BlockingWrapper, Generic[K, V]):
         self, decode: Decode, lists: Iterator[list[ConsumerRecord[K, V]]]
     ) -> Iterator[list[ConsumerRecord[K, V]]]:
         for records in lists:
-            made: list[ConsumerRecord[K, V] | None] = []
+            result: list[ConsumerRecord[K, V] | None] = []
             try:
-                made, failure = made_of(decode, records)
+                result, failure = decode_records(decode, records)
             finally:
-                if len(made) < len(records):
-                    self._give_back(records[len(made) :])
-            batch = [record for record in made if record is not None]
+                if len(result) < len(records):
+                    self._give_back(records[len(result) :])
+            batch = [record for record in result if record is not None]
             if batch:
                 yield batch
-            elif failure is not None and not made:  # otherwise the next list starts with it and raises it
+            elif failure is not None and not result:  # otherwise the next list starts with it and raises it
                 raise failure
 
     def read_to_end(self, ends: Mapping[int, int] | None = None) -> Iterator[ConsumerRecord[K, V]]:
@@ -126,10 +126,10 @@ class Consumer(BlockingWrapper, Generic[K, V]):
         record = None
         try:
             for record in records:
-                made = decode(record)
+                result = decode(record)
                 record = None
-                if made is not None:
-                    yield made
+                if result is not None:
+                    yield result
         finally:
             records.close()  # type: ignore[attr-defined]
             if record is not None and not self.closed:
@@ -268,7 +268,7 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
             record = records[index] if self._decode is None else self._decoded(lease, index)
             lease.index = index
             if lease.taken_back:
-                self._background.tell(self._inner.lease_moved)
+                self._background.call_soon(self._inner.lease_moved)
                 if not lease.shows(index):
                     continue
             if record is not None:
@@ -282,7 +282,7 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
         assert self._decode is not None
         lease.done = lease.index
         if lease.taken_back:
-            self._background.tell(self._inner.lease_moved)
+            self._background.call_soon(self._inner.lease_moved)
             if not lease.shows(index):
                 return None
         return self._decode(lease.records[index])
@@ -318,12 +318,12 @@ class GroupConsumer(BlockingWrapper, Generic[K, V]):
     ) -> Iterator[list[ConsumerRecord[K, V]]]:
         while True:
             lease: Lease = self._background.run(lambda: self._inner.take_lease(max_records, max_wait))
-            made, failure = made_of(decode, lease.records)
-            shown: Sequence[int] = self._background.call(partial(self._inner.show, lease, len(made)))
-            batch = [record for index in shown if (record := made[index]) is not None]
+            result, failure = decode_records(decode, lease.records)
+            shown: Sequence[int] = self._background.call(partial(self._inner.show, lease, len(result)))
+            batch = [record for index in shown if (record := result[index]) is not None]
             if batch:
                 yield batch
-            elif failure is not None and not made:  # otherwise the next list starts with it and raises it
+            elif failure is not None and not result:  # otherwise the next list starts with it and raises it
                 raise failure
 
     def commit_nowait(self, offsets: Mapping[tuple[str, int], int] | None = None) -> "Future[None]":

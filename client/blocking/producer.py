@@ -63,7 +63,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
 
         Raises BufferFull if UNRESOLVED_MAX records are not acknowledged yet.
         """
-        self._check_room()
+        self._check_capacity()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         future: Future[RecordMetadata]
         try:
@@ -109,7 +109,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
 
         Raises BufferFull as ``send_nowait`` does.
         """
-        self._check_room()
+        self._check_capacity()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         future: Future[None]
         try:
@@ -123,7 +123,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         future.add_done_callback(partial(self._resolved, count=len(columns.sizes)))
         return future
 
-    def _check_room(self) -> None:
+    def _check_capacity(self) -> None:
         if self._tally.sent - self._tally.acknowledged >= UNRESOLVED_MAX:
             raise BufferFull(f"{UNRESOLVED_MAX} records are not acknowledged yet.", hint="Use send() instead.")
 

@@ -84,14 +84,14 @@ class LoopThread:
         else:
             self.run(make)
 
-    def tell(self, function: Callable[[], object]) -> None:
+    def call_soon(self, function: Callable[[], object]) -> None:
         """Schedule a function in the loop's thread, without waiting for it."""
         self._started().call_soon_threadsafe(function)
 
     def _started(self) -> asyncio.AbstractEventLoop:
         with self._starting:
             if self.stopped:
-                raise _made_before_fork() if self._lost_by_fork else OttlaError(CLOSED, code="OTTLA-CLOSED")
+                raise _created_before_fork() if self._lost_by_fork else OttlaError(CLOSED, code="OTTLA-CLOSED")
             if self._loop is None:
                 _started.add(self)
                 self._loop = asyncio.new_event_loop()
@@ -142,7 +142,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
-def _made_before_fork() -> OttlaError:
+def _created_before_fork() -> OttlaError:
     return OttlaError(
         "this client was first used in another process, before a fork.",
         code="OTTLA-OTHER-LOOP",

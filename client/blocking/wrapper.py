@@ -16,17 +16,17 @@ AHEAD_MAX = 100
 """The number of records that are fetched from the event loop's thread at a time."""
 
 
-def made_of(
+def decode_records(
     decode: Decode, records: Sequence[ConsumerRecord[Any, Any]]
 ) -> tuple[list[ConsumerRecord[Any, Any] | None], Exception | None]:
     """Decode records in the calling thread, up to the first error. Returns the decoded records and that error."""
-    made: list[ConsumerRecord[Any, Any] | None] = []
+    result: list[ConsumerRecord[Any, Any] | None] = []
     for record in records:
         try:
-            made.append(decode(record))
+            result.append(decode(record))
         except Exception as error:
-            return made, error
-    return made, None
+            return result, error
+    return result, None
 
 
 class BlockingWrapper:

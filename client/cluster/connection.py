@@ -67,7 +67,7 @@ SDK_HEADER = "Ottla-Client"
 """Tells a node that this client knows status 401 and the error codes of permissions. Its value is the version
 and the program's name."""
 LOGIN_HINT = "Give user and password, or a token."
-UNANSWERED_MAX = 1_000
+IN_FLIGHT_MAX = 1_000
 """Unanswered requests per stream. Further requests wait until one of these is answered."""
 
 
@@ -105,7 +105,7 @@ class Connection:
         self._loop = asyncio.get_running_loop()
         self._blocked = 0  # requests that wait for room
         self._turn = asyncio.Lock()  # keeps their order
-        self._room = asyncio.Event()
+        self._has_capacity = asyncio.Event()
         self._lost: ConnectionLost | None = None
         self._deadlines = Deadlines()
         stream.deliver(self._take, self._ended)
@@ -163,15 +163,15 @@ class Connection:
 
         Raises ConnectionLost, also if no response arrives within ``timeout_s``.
         """
-        if self._blocked or len(self._waiting) >= UNANSWERED_MAX or not self._stream.writable:
+        if self._blocked or len(self._waiting) >= IN_FLIGHT_MAX or not self._stream.writable:
             try:
                 async with asyncio.timeout(timeout_s):  # sending blocks if the node does not read
                     return await (await self.send(message, batches))
             except TimeoutError:
-                raise self._unanswered(timeout_s) from None
+                raise self._timeout_error(timeout_s) from None
         number, future = self._expect()
         deadline = self._deadlines.add(
-            timeout_s, lambda: None if future.done() else future.set_exception(self._unanswered(timeout_s))
+            timeout_s, lambda: None if future.done() else future.set_exception(self._timeout_error(timeout_s))
         )
         try:
             if self._lost is None:
@@ -179,9 +179,9 @@ class Connection:
             return await future
         finally:
             self._deadlines.discard(deadline)
-            self._make_room(number)
+            self._release_capacity(number)
 
-    def _unanswered(self, timeout_s: float) -> ConnectionLost:
+    def _timeout_error(self, timeout_s: float) -> ConnectionLost:
         return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s.")
 
     async def send(self, message: Request, batches: Sequence[Buffer] = ()) -> "asyncio.Future[ReceivedResponse]":
@@ -189,8 +189,8 @@ class Connection:
 
         The future raises ConnectionLost. Cancel it if the response is no longer needed.
         """
-        if self._blocked or len(self._waiting) >= UNANSWERED_MAX:
-            await self._wait_for_room()
+        if self._blocked or len(self._waiting) >= IN_FLIGHT_MAX:
+            await self._wait_for_capacity()
         number, future = self._expect()
         future.add_done_callback(lambda done: self._forget(number, done))
         if self._lost is not None:
@@ -202,24 +202,24 @@ class Connection:
             raise
         return future
 
-    async def _wait_for_room(self) -> None:
-        """Wait until earlier requests have been sent, and fewer than UNANSWERED_MAX are unanswered."""
+    async def _wait_for_capacity(self) -> None:
+        """Wait until earlier requests have been sent, and fewer than IN_FLIGHT_MAX are unanswered."""
         self._blocked += 1
         try:
             async with self._turn:
-                while len(self._waiting) >= UNANSWERED_MAX:
-                    self._room.clear()
-                    await self._room.wait()
+                while len(self._waiting) >= IN_FLIGHT_MAX:
+                    self._has_capacity.clear()
+                    await self._has_capacity.wait()
         finally:
             self._blocked -= 1
 
-    def _make_room(self, number: int) -> None:
+    def _release_capacity(self, number: int) -> None:
         del self._waiting[number]
         if self._blocked:
-            self._room.set()
+            self._has_capacity.set()
 
     def _expect(self) -> tuple[int, "asyncio.Future[ReceivedResponse]"]:
-        """Return the next request's number and the future of its response. Call ``_make_room`` afterwards."""
+        """Return the next request's number and the future of its response. Call ``_release_capacity`` afterwards."""
         future: asyncio.Future[ReceivedResponse] = self._loop.create_future()
         number = self._number = self._number + 1
         self._waiting[number] = future
@@ -227,7 +227,7 @@ class Connection:
             future.set_exception(self._lost)
         return number, future
 
-    async def send_unanswered(self, message: Request, batches: Sequence[Buffer] = ()) -> None:
+    async def send_without_response(self, message: Request, batches: Sequence[Buffer] = ()) -> None:
         """Send a request that gets no answer (acks=0). Raises ConnectionLost."""
         if self._lost is not None:
             raise self._lost
@@ -254,7 +254,7 @@ class Connection:
             self._lose(str(error))
 
     def _forget(self, number: int, future: "asyncio.Future[ReceivedResponse]") -> None:
-        self._make_room(number)
+        self._release_capacity(number)
         if not future.cancelled():
             future.exception()  # marks it as retrieved: a cancelled caller will not do so
 

@@ -80,8 +80,8 @@ class CoordinatorConnection:
     async def _find(self) -> BrokerId:
         if self._broker is not None and self._is_there(self._broker):
             return self._broker
-        asked = await self.cluster.ask_any(self._find_request, timeout_s=FIND_TIMEOUT_S)
-        response = asked.response
+        pending = await self.cluster.ask_any(self._find_request, timeout_s=FIND_TIMEOUT_S)
+        response = pending.response
         if isinstance(response, ErrorResponse):
             raise error_for(response.error, response.message)
         if not isinstance(response, FindCoordinatorResponse) or len(response.coordinators) != 1:

@@ -172,7 +172,7 @@ async def _log_in(node: _Node, rng: RandomSource, known: Credentials) -> str:
     nonce = b64encode(rng.token_bytes(NONCE_BYTES)).decode()
     bare = f"n={known.user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
     first = f"n,,{bare}"
-    begun = await _ask(node, {"first": first})
+    begun = await _request(node, {"first": first})
     challenge = str(begun.get("first"))
     salted, whole_nonce = await asyncio.to_thread(_salted, challenge, nonce, known.password)
     without_proof = f"c=biws,r={whole_nonce}"
@@ -181,7 +181,7 @@ async def _log_in(node: _Node, rng: RandomSource, known: Credentials) -> str:
     signature = hmac.digest(hashlib.new(HASH, client_key).digest(), signed, HASH)
     proof = bytes(one ^ other for one, other in zip(client_key, signature, strict=True))
     last = f"{without_proof},p={b64encode(proof).decode()}"
-    ended = await _ask(node, {"first": first, "made_ms": begun.get("made_ms"), "last": last})
+    ended = await _request(node, {"first": first, "made_ms": begun.get("made_ms"), "last": last})
     expected = b"v=" + b64encode(hmac.digest(hmac.digest(salted, b"Server Key", HASH), signed, HASH))
     if not hmac.compare_digest(expected, str(ended.get("last")).encode()):
         raise AuthenticationFailed(f"{node.address} does not know this user, and may be no node of the cluster.")
@@ -200,7 +200,7 @@ def _salted(challenge: str, nonce: str, password: str) -> tuple[bytes, str]:
         raise AuthenticationFailed("the node's answer to the login is not valid.") from None
 
 
-async def _ask(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
+async def _request(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
     """Send one message of a login. Raises AuthenticationFailed or LoginTimeout."""
     session, scheme, address = node
     url, timeout = f"{scheme}://{address}{LOGIN_PATH}", aiohttp.ClientTimeout(total=LOGIN_S)

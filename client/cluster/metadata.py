@@ -221,9 +221,9 @@ class Cluster:
         """Note the new leader that an error response named (KIP-951). Returns False if that changes nothing."""
         if leader is None or epoch is None or leader not in self.brokers:
             return False
-        is_news = self._topics.learn_leader(TopicIdPartition(topic_id, partition), Leader(leader, epoch), epoch)
-        self.changes += is_news
-        return is_news
+        is_newer = self._topics.learn_leader(TopicIdPartition(topic_id, partition), Leader(leader, epoch), epoch)
+        self.changes += is_newer
+        return is_newer
 
     def saw_index(self, metadata_index: int) -> None:
         """Note the metadata index of a change, so that all later requests reflect that change."""
@@ -316,7 +316,7 @@ class Cluster:
         attempts: list[tuple[str, str]] = []
         for address in self._addresses():
             try:
-                response = await self._ask_address(address, request, timeout_s)
+                response = await self._send_to_address(address, request, timeout_s)
             except LoginRefused as refused:
                 raise _login_failed(refused) from refused
             except OttlaError as error:
@@ -376,7 +376,9 @@ class Cluster:
             for address in self._addresses():
                 left_s = max(0.1, deadline_s - self.clock.monotonic())
                 try:
-                    response = await self._ask_address(address, request, min(left_s, attempt_s or REQUEST_TIMEOUT_S))
+                    response = await self._send_to_address(
+                        address, request, min(left_s, attempt_s or REQUEST_TIMEOUT_S)
+                    )
                 except LoginRefused as refused:
                     raise _login_failed(refused) from refused
                 except OttlaError as error:
@@ -401,7 +403,7 @@ class Cluster:
             await asyncio.sleep(pause_s)
         raise AssertionError("unreachable")
 
-    async def _ask_address(self, address: Address, request: Request, timeout_s: float) -> Response:
+    async def _send_to_address(self, address: Address, request: Request, timeout_s: float) -> Response:
         try:
             connection = await self._streams.connect(address, "main")
         except LoginRefused:
@@ -543,11 +545,11 @@ async def response_from_leader(
     """
     clock = cluster.clock
     deadline_s = clock.monotonic() + timeout_s
-    patience_s = due_s + STALL_S
+    stall_timeout_s = due_s + STALL_S
     waiting: asyncio.Future[Any] = writing
     try:
         while (left_s := deadline_s - clock.monotonic()) > 0:
-            await asyncio.wait([waiting], timeout=min(patience_s, left_s))
+            await asyncio.wait([waiting], timeout=min(stall_timeout_s, left_s))
             if waiting.done():
                 if waiting is not writing:
                     return waiting.result()  # type: ignore[no-any-return]
@@ -555,7 +557,7 @@ async def response_from_leader(
             elif await _has_moved(cluster, broker, targets):
                 break
             else:
-                patience_s = RECHECK_S
+                stall_timeout_s = RECHECK_S
     finally:
         for unneeded in (writing, waiting):
             if not unneeded.done():

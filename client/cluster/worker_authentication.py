@@ -45,7 +45,7 @@ class HttpAuthenticator:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._known: dict[_Key, tuple[float, HttpCaller]] = {}
-        self._asking: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
+        self._lookup_locks: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
         self._mode = ""  # the last one that is known
         self.is_tls_required = False  # by the last answer: the cluster refuses plain text from other machines
 
@@ -80,11 +80,13 @@ class HttpAuthenticator:
             reason = "a password is accepted only from this machine, or over TLS."
             raise AuthenticationFailed(reason, hint="Use https.")
         key = hashlib.sha256((authorization or "").encode(errors="replace")).digest(), host, operation, resource
-        async with self._asking.setdefault(key, asyncio.Lock()):  # requests of one caller share a question
+        async with self._lookup_locks.setdefault(key, asyncio.Lock()):  # requests of one caller share a question
             clock = asyncio.get_running_loop().time
             until_s, caller = self._known.get(key, (0.0, None))
             if caller is None or clock() >= until_s:
-                caller = await self._ask(authorization, {"operation": operation, "resource": resource, "host": host})
+                caller = await self._authenticate_at_node(
+                    authorization, {"operation": operation, "resource": resource, "host": host}
+                )
                 if len(self._known) >= REMEMBERED_MAX:
                     self._known.clear()
                 self._known[key] = clock() + (OPEN_REMEMBERED_S if caller.mode == "open" else REMEMBERED_S), caller
@@ -132,7 +134,7 @@ class HttpAuthenticator:
                     problems.append((address, tls_problem(cause_of(error)) or str(error) or "no answer in time"))
         raise ConnectFailed(problems)
 
-    async def _ask(self, authorization: str | None, query: dict[str, str]) -> HttpCaller:
+    async def _authenticate_at_node(self, authorization: str | None, query: dict[str, str]) -> HttpCaller:
         if authorization is not None:
             return await self._session({"Authorization": authorization}, query)
         try:

@@ -29,7 +29,7 @@ log = logging.getLogger("ottla.worker_port")
 
 CERTIFICATES_PATH = "/v1/worker-certificates"
 ISSUE = aiohttp.ClientTimeout(total=30.0, connect=5.0)
-LOOK_S = 10.0
+CHECK_INTERVAL_S = 10.0
 """Interval in which a worker without a certificate asks for the mode, and one with files looks at them."""
 RENEW_S = 3_600.0
 """A certificate lasts a day. Renewing it early outlasts outages, and follows a new secret of the cluster soon."""
@@ -83,7 +83,7 @@ class WorkerTls:
             loop = asyncio.get_running_loop()
             if loop.time() < self._due_s:
                 return
-            pause_s = LOOK_S
+            pause_s = CHECK_INTERVAL_S
             try:
                 if self._options.cert is not None:
                     await asyncio.to_thread(self._read_files, self._options.cert)
@@ -102,7 +102,7 @@ class WorkerTls:
     async def run(self) -> None:
         """Keep the certificate current, until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             await self.refresh()
 
     def _read_files(self, cert: str) -> None:

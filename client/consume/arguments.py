@@ -146,7 +146,7 @@ def check_function(name: str, function: Any) -> None:
 
 
 class Subscribed:
-    """The subscribed topics. ``topics`` has their names; with a pattern it is empty until the first ``look``."""
+    """The subscribed topics. ``topics`` has their names; with a pattern it is empty until the first ``refresh_matches``."""
 
     def __init__(self, cluster: Cluster, topics: tuple[str, ...], pattern: str | None = None) -> None:
         self._cluster = cluster
@@ -154,7 +154,7 @@ class Subscribed:
         self.topics = topics
         self._noted: list[tuple[str, TopicId | None, int]] | None = None
 
-    async def look(self) -> bool:
+    async def refresh_matches(self) -> bool:
         """Refresh the topics' metadata. Returns whether topics or partition counts differ from those at ``note``.
 
         Raises ConnectFailed.
@@ -166,7 +166,7 @@ class Subscribed:
         return self._noted is not None and self._noted != self._state()
 
     def note(self) -> None:
-        """Remember the topics and partition counts that the caller now uses, for ``look`` to compare with."""
+        """Remember the topics and partition counts that the caller now uses, for ``refresh_matches`` to compare with."""
         self._noted = self._state()
 
     def _state(self) -> list[tuple[str, TopicId | None, int]]:

@@ -25,18 +25,18 @@ PrefetchItem = FetchedBatch | FetchFailure
 
 
 class FetchBuffer:
-    """A queue of batches and errors in the order of their arrival. ``news`` is set when an item is added."""
+    """A queue of batches and errors in the order of their arrival. ``changed`` is set when an item is added."""
 
     def __init__(self) -> None:
         self._items: deque[PrefetchItem] = deque()
-        self.news = asyncio.Event()
+        self.changed = asyncio.Event()
         self.buffered_bytes = 0
 
     def add(self, item: PrefetchItem) -> None:
         """Append a batch or an error, and wake the reader."""
         self._items.append(item)
         self._count(item, 1)
-        self.news.set()
+        self.changed.set()
 
     def pop(self) -> PrefetchItem | None:
         """Remove and return the next item, or None. Items of an older generation are skipped."""
@@ -78,12 +78,12 @@ class FetchBuffer:
         """Drop all items, and wake the reader."""
         while self._items:
             self._count(self._items.popleft(), -1)
-        self.news.set()
+        self.changed.set()
 
     async def wait(self) -> None:
-        """Wait until ``news`` is set, by a new item or by a change that the reader must notice."""
-        self.news.clear()
-        await self.news.wait()
+        """Wait until ``changed`` is set, by a new item or by a change that the reader must notice."""
+        self.changed.clear()
+        await self.changed.wait()
 
     def _count(self, item: PrefetchItem, sign: int) -> None:
         if isinstance(item, FetchedBatch):
@@ -134,14 +134,14 @@ class FetchExchange:
         self._fail = fail
         self.last_problem: OttlaError | None = None
 
-    async def ask(self, source: FetchTarget, asked: RequestedPartitions, max_bytes: int) -> ReceivedResponse:
+    async def send(self, source: FetchTarget, requested: RequestedPartitions, max_bytes: int) -> ReceivedResponse:
         """Send one Fetch request and return the response. Raises ConnectionLost."""
         options = self._options
         request = FetchRequest(
             max_wait_ms=options.max_wait_ms,
             min_bytes=1,
             max_bytes=max_bytes,
-            partitions=tuple(self._question(partition) for partition, _ in asked),
+            partitions=tuple(self._fetch_partition(partition) for partition, _ in requested),
             rack=source.rack,
             committed=options.committed,
         )
@@ -152,12 +152,12 @@ class FetchExchange:
             source.broker,
             connection,
             writing,
-            [partition.target for partition, _ in asked],
+            [partition.target for partition, _ in requested],
             due_s=options.max_wait_ms / 1000,
             timeout_s=options.max_wait_ms / 1000 + options.request_timeout_s,
         )
 
-    def _question(self, partition: PartitionState) -> FetchPartition:
+    def _fetch_partition(self, partition: PartitionState) -> FetchPartition:
         leader = self._cluster.leader(*partition.target)
         assert partition.fetch_offset is not None
         return FetchPartition(
@@ -169,9 +169,9 @@ class FetchExchange:
             max_bytes=self._options.partition_bytes,
         )
 
-    def lost(self, source: FetchTarget, asked: RequestedPartitions) -> None:
+    def lost(self, source: FetchTarget, requested: RequestedPartitions) -> None:
         """Handle a request that got no response: back off, or return from a follower to the leader."""
-        for partition, generation in asked:
+        for partition, generation in requested:
             if partition.generation == generation and not self._gave_up(partition, source.broker):
                 self._mute(partition, None)
 
@@ -182,20 +182,20 @@ class FetchExchange:
         partition.back_to_leader(self._cluster.clock.monotonic() + METADATA_AGE_S)
         return True
 
-    def accept(self, source: FetchTarget, asked: RequestedPartitions, reply: ReceivedResponse) -> OttlaError | None:
+    def accept(self, source: FetchTarget, requested: RequestedPartitions, reply: ReceivedResponse) -> OttlaError | None:
         """Apply a response to its partitions. Returns an error that a metadata refresh may resolve, or None.
 
         Raises ConnectionLost, BadFrame.
         """
         response = reply.message
-        if not isinstance(response, FetchResponse) or len(response.partitions) != len(asked):
+        if not isinstance(response, FetchResponse) or len(response.partitions) != len(requested):
             raise ConnectionLost("the broker's response does not match the request.")
         parts = split_batches(reply.body, [result.size for result in response.partitions])
         problem: OttlaError | None = None
-        for (partition, generation), result, part in zip(asked, response.partitions, parts, strict=True):
+        for (partition, generation), result, part in zip(requested, response.partitions, parts, strict=True):
             if partition.generation == generation:
                 problem = self._accept_one(source, partition, result, part) or problem
-        self._read_ahead.news.set()
+        self._read_ahead.changed.set()
         return problem
 
     def _accept_one(
@@ -242,8 +242,10 @@ class FetchExchange:
             self._read_ahead.add(FetchFailure(partition, partition.generation, failure))
 
     def _refused(self, partition: PartitionState, result: FetchResult) -> OttlaError | None:
-        said = result.message or result.error.name
-        error = error_for(result.error, said if said.startswith(f"{partition.key} ") else f"{partition.key}: {said}")
+        message = result.message or result.error.name
+        error = error_for(
+            result.error, message if message.startswith(f"{partition.key} ") else f"{partition.key}: {message}"
+        )
         if result.error is ErrorCode.OFFSET_OUT_OF_RANGE:
             self._out_of_range(partition, result, error)
             return None

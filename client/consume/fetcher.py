@@ -61,7 +61,7 @@ class Fetcher:
         self.read_ahead = FetchBuffer()
         self.memory: BatchMemory | None = None
         self._fetches_again = False  # the batch for which memory is reserved
-        self._asked_bytes = 0
+        self._requested_bytes = 0
         self._jobs = TaskSupervisor(self._schedule)
         self._exchange = FetchExchange(cluster, options, self.read_ahead, mute=self._mute, fail=self.fail)
         self._scheduled = False
@@ -70,7 +70,7 @@ class Fetcher:
         self.goes_on_without: Callable[[str], bool] = lambda topic: False  # whether reading survives its deletion
         self.closed = False
         self._ended: OttlaError | None = None
-        self.has_told = False  # whether a caller has seen the error that ended it
+        self.has_reported = False  # whether a caller has seen the error that ended it
 
     # --- partitions --------------------------------------------------------------------------------------------------
 
@@ -90,7 +90,7 @@ class Fetcher:
     def end(self, error: OttlaError) -> None:
         """Make every current and future read of records raise this error."""
         self._ended = error
-        self.read_ahead.news.set()
+        self.read_ahead.changed.set()
 
     def shut(self) -> None:
         """Stop returning records at once, even of the current batch. Reads raise that the consumer is closed."""
@@ -168,7 +168,7 @@ class Fetcher:
     def check(self) -> None:
         """Raise the error given to ``end``, if any."""
         if self._ended is not None:
-            self.has_told = True
+            self.has_reported = True
             raise self._ended
 
     async def settle(self, timeout_s: float) -> None:
@@ -267,7 +267,7 @@ class Fetcher:
                 elif partition.buffered_bytes < self._options.partition_bytes:
                     by_source.setdefault(self._source(partition, leader.broker, now_s), []).append(partition)
             if wants_lookup:
-                self._jobs.start_once("lookup", self._look_up)
+                self._jobs.start_once("lookup", self._reset_positions)
             if leaderless or now_s - self._refreshed_s > METADATA_AGE_S:
                 self._jobs.start_once("refresh", self._refresh)
             for source, partitions in by_source.items():
@@ -356,7 +356,7 @@ class Fetcher:
     async def _learn_ends(self) -> None:
         await learn_ends(self._cluster, self.partitions.values(), self._options.committed)
 
-    async def _look_up(self) -> None:
+    async def _reset_positions(self) -> None:
         wanted: dict[tuple[TopicId, str], list[PartitionState]] = {}
         for partition in self.partitions.values():
             if partition.lookup is not None and partition.failure is None:
@@ -374,10 +374,10 @@ class Fetcher:
             )
             for partition, generation in zip(partitions, generations, strict=True):
                 if partition.generation == generation:
-                    self._looked_up(partition, responses[partition.number])
-        self.read_ahead.news.set()
+                    self._reset_position(partition, responses[partition.number])
+        self.read_ahead.changed.set()
 
-    def _looked_up(self, partition: PartitionState, response: OffsetResult | OttlaError) -> None:
+    def _reset_position(self, partition: PartitionState, response: OffsetResult | OttlaError) -> None:
         if isinstance(response, OffsetResult):
             partition.looked_up(response.offset)
             return
@@ -397,28 +397,28 @@ class Fetcher:
 
     def _begin_fetch(self, source: FetchTarget, partitions: list[PartitionState]) -> None:
         options = self._options
-        room = options.prefetch_bytes - self.read_ahead.buffered_bytes - self._asked_bytes
+        free_bytes = options.prefetch_bytes - self.read_ahead.buffered_bytes - self._requested_bytes
         # A long poll at one broker must leave room for the others.
         share = max(1, options.prefetch_bytes // max(1, len(self._cluster.brokers)))
-        max_bytes = min(options.fetch_bytes, len(partitions) * options.partition_bytes, share, room)
+        max_bytes = min(options.fetch_bytes, len(partitions) * options.partition_bytes, share, free_bytes)
         if max_bytes <= 0:
             return
         for partition in partitions:
             partition.fetching = True
-        self._asked_bytes += max_bytes
-        asked = [(partition, partition.generation) for partition in partitions]
-        self._jobs.start(f"fetch-{source.broker}", self._fetch(source, asked, max_bytes))
+        self._requested_bytes += max_bytes
+        requested = [(partition, partition.generation) for partition in partitions]
+        self._jobs.start(f"fetch-{source.broker}", self._fetch(source, requested, max_bytes))
 
-    async def _fetch(self, source: FetchTarget, asked: list[tuple[PartitionState, int]], max_bytes: int) -> None:
+    async def _fetch(self, source: FetchTarget, requested: list[tuple[PartitionState, int]], max_bytes: int) -> None:
         try:
-            response = await self._exchange.ask(source, asked, max_bytes)
-            problem = self._exchange.accept(source, asked, response)
+            response = await self._exchange.send(source, requested, max_bytes)
+            problem = self._exchange.accept(source, requested, response)
         except (ConnectionLost, BadFrame) as error:
             problem = error if isinstance(error, OttlaError) else ConnectionLost(str(error))
-            self._exchange.lost(source, asked)
+            self._exchange.lost(source, requested)
         finally:
-            self._asked_bytes -= max_bytes
-            for partition, generation in asked:
+            self._requested_bytes -= max_bytes
+            for partition, generation in requested:
                 if partition.generation == generation:
                     partition.fetching = False
         if problem is not None:

@@ -37,15 +37,15 @@ async def list_offsets(
     partition's result is the error. The function itself raises nothing.
     """
 
-    async def ask(broker: BrokerId, numbers: list[int]) -> OffsetResults:
+    async def send(broker: BrokerId, numbers: list[int]) -> OffsetResults:
         epochs = ((number, cluster.leader(topic_id, number)) for number in numbers)
         queries = [
             OffsetQuery(topic_id, number, position, None if leader is None else leader.epoch, timestamp_ms)
             for number, leader in epochs
         ]
-        return await _ask(cluster, broker, queries, committed)
+        return await _send(cluster, broker, queries, committed)
 
-    return await ask_leaders(cluster, topic_id, partitions, ask, timeout_s=timeout_s)
+    return await send_to_leaders(cluster, topic_id, partitions, send, timeout_s=timeout_s)
 
 
 async def offsets_for_time(
@@ -84,15 +84,15 @@ def _first_of(*responses: OffsetResult | OttlaError) -> int:
     raise AssertionError("a partition has an end")
 
 
-async def ask_leaders(
+async def send_to_leaders(
     cluster: Cluster,
     topic_id: TopicId,
     partitions: Iterable[int],
-    ask: Callable[[BrokerId, list[int]], Awaitable[dict[int, Result | OttlaError]]],
+    send: Callable[[BrokerId, list[int]], Awaitable[dict[int, Result | OttlaError]]],
     *,
     timeout_s: float,
 ) -> dict[int, Result | OttlaError]:
-    """Call ``ask`` for each leader with its partitions, and return the results by partition.
+    """Call ``send`` for each leader with its partitions, and return the results by partition.
 
     Partitions with retriable errors are retried for ``timeout_s``.
     """
@@ -101,7 +101,7 @@ async def ask_leaders(
     missing = set(partitions)
     attempt = 0
     while missing:
-        responses.update(await _ask_once(cluster, topic_id, missing, ask))
+        responses.update(await _send_once(cluster, topic_id, missing, send))
         missing = {number for number in missing if _may_pass(responses[number])}
         pause_s = backoff_s(attempt, cluster.rng)
         if not missing or cluster.clock.monotonic() + pause_s > deadline_s:
@@ -119,11 +119,11 @@ def _may_pass(response: object) -> bool:
     return isinstance(response, OttlaError) and response.retriable
 
 
-async def _ask_once(
+async def _send_once(
     cluster: Cluster,
     topic_id: TopicId,
     partitions: Iterable[int],
-    ask: Callable[[BrokerId, list[int]], Awaitable[dict[int, Result | OttlaError]]],
+    send: Callable[[BrokerId, list[int]], Awaitable[dict[int, Result | OttlaError]]],
 ) -> dict[int, Result | OttlaError]:
     responses: dict[int, Result | OttlaError] = {}
     by_leader: dict[BrokerId, list[int]] = {}
@@ -135,12 +135,12 @@ async def _ask_once(
             )
         else:
             by_leader.setdefault(leader.broker, []).append(number)
-    for part in await asyncio.gather(*(ask(*asked) for asked in by_leader.items())):
+    for part in await asyncio.gather(*(send(*requested) for requested in by_leader.items())):
         responses.update(part)
     return responses
 
 
-async def _ask(cluster: Cluster, broker: BrokerId, queries: list[OffsetQuery], committed: bool) -> OffsetResults:
+async def _send(cluster: Cluster, broker: BrokerId, queries: list[OffsetQuery], committed: bool) -> OffsetResults:
     try:
         connection = await cluster.connection(broker, "main")
         request = ListOffsetsRequest(tuple(queries), committed)

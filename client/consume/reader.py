@@ -196,10 +196,10 @@ class RecordReader:
 
     def _each_decoded(self, opened: BatchIterator) -> Iterator[ConsumerRecord[Any, Any]]:
         while (record := opened.peek()) is not None:
-            made = self._decoded(record)
+            result = self._decoded(record)
             next(opened.rows)
-            if made is not None:
-                yield made
+            if result is not None:
+                yield result
 
     def take_columns(self, max_records: int) -> RecordColumns[Any, Any] | None:
         """Return the next records of one partition as columns, or None if the current batch has no more.
@@ -362,17 +362,21 @@ def decoded(decoding: Decoding, record: ConsumerRecord[Any, Any]) -> ConsumerRec
         if decoding.on_error != "skip":
             decoding.on_error(failure)
         return None
-    made = record if key is record.key and value is record.value else record._replace(key=key, value=value)
+    result = record if key is record.key and value is record.value else record._replace(key=key, value=value)
     for interceptor in decoding.interceptors:
-        made = interceptor(made)
-        if not isinstance(made, ConsumerRecord) or made[:3] != record[:3]:
-            raise _bad_interceptor(interceptor, record, made)
-    return made
+        result = interceptor(result)
+        if not isinstance(result, ConsumerRecord) or result[:3] != record[:3]:
+            raise _bad_interceptor(interceptor, record, result)
+    return result
 
 
-def _bad_interceptor(interceptor: OnConsume, record: ConsumerRecord[Any, Any], made: object) -> BadInterceptor:
+def _bad_interceptor(interceptor: OnConsume, record: ConsumerRecord[Any, Any], result: object) -> BadInterceptor:
     name = getattr(interceptor, "__qualname__", type(interceptor).__qualname__)
-    what = f"{made.topic}-{made.partition} at offset {made.offset}" if isinstance(made, ConsumerRecord) else repr(made)
+    what = (
+        f"{result.topic}-{result.partition} at offset {result.offset}"
+        if isinstance(result, ConsumerRecord)
+        else repr(result)
+    )
     return BadInterceptor(
         f"{record.topic}-{record.partition}: the interceptor {name} returned {what:.100} for the record at offset "
         f"{record.offset}.",

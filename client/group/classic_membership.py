@@ -56,7 +56,7 @@ It sends more heartbeats for so long, since nobody works on those partitions unt
 """
 NOTHING: PartitionNames = frozenset()
 
-_ANEW = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
+_REJOIN_ERRORS = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
 
 T = TypeVar("T")
 
@@ -103,7 +103,7 @@ class ClassicMembership:
         self._cluster = coordinator.cluster
         self._about = subscription
         self._subscribed = subscribed
-        self._looked_s = -METADATA_AGE_S
+        self._checked_s = -METADATA_AGE_S
         self._reader = reader
         self._member_id = ""
         self._generation: int | None = None
@@ -111,7 +111,7 @@ class ClassicMembership:
         self._beginning: PartitionNames = NOTHING
         self._owned_in: int | None = None  # the generation that assigned ``_owned``
         self._expects_until_s = -math.inf  # when it stops to expect partitions
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -127,9 +127,9 @@ class ClassicMembership:
         """Start to join the group."""
         self._task = asyncio.create_task(self._guarded(), name="ottla-group-classic")
 
-    def hurry(self) -> None:
+    def heartbeat_soon(self) -> None:
         """Send the next heartbeat at once."""
-        self._news.set()
+        self._wakeup.set()
 
     async def stop(self) -> None:
         """Stop the background task. The member stays in the group until its session ends."""
@@ -141,7 +141,7 @@ class ClassicMembership:
     async def leave(self) -> None:
         """Leave the group. Static members usually do not, so their partitions wait for them until the session ends."""
         is_static = self._about.instance_id is not None
-        if not self._member_id or (is_static and not self._assignor_says("leaves")):
+        if not self._member_id or (is_static and not self._assignor_flag("leaves")):
             return
         request = LeaveGroupRequest(self._about.group, (LeavingMember(self._member_id, self._about.instance_id),))
         with contextlib.suppress(OttlaError, TimeoutError):
@@ -212,10 +212,10 @@ class ClassicMembership:
             self._beginning = NOTHING
             if not begun:
                 await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
-                await self._ask_whether_still_a_member()
+                await self._verify_membership()
                 attempt += 1
                 with contextlib.suppress(OttlaError):
-                    await self._subscribed.look()
+                    await self._subscribed.refresh_matches()
                     if self._cluster.clock.monotonic() - began_s > NOT_FOUND_TIMEOUT_S:
                         # Partitions of a deleted topic never start, and a rebalance would wait for this member.
                         assigned = frozenset(key for key in assigned if self._cluster.known_topic(key.topic))
@@ -249,20 +249,20 @@ class ClassicMembership:
 
     async def _heartbeats(self, *, through_rebalances: bool = False) -> None:
         """Send heartbeats until the group rebalances. Raises _Rejoin, or OttlaError."""
-        usual_s = min(HEARTBEAT_S_MAX, self._about.session_timeout_ms / 1000 / HEARTBEATS_PER_SESSION)
+        default_s = min(HEARTBEAT_S_MAX, self._about.session_timeout_ms / 1000 / HEARTBEATS_PER_SESSION)
         while True:
-            self._news.clear()
+            self._wakeup.clear()
             is_expectant = self._cluster.clock.monotonic() < self._expects_until_s
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(usual_s, EXPECTANT_HEARTBEAT_S) if is_expectant else usual_s):
-                    await self._news.wait()
+                async with asyncio.timeout(min(default_s, EXPECTANT_HEARTBEAT_S) if is_expectant else default_s):
+                    await self._wakeup.wait()
             response = await self._beat()
             if response.error is ErrorCode.REBALANCE_IN_PROGRESS and through_rebalances:
                 continue
             self._check(response.error, response.message)
             if through_rebalances:
                 continue
-            if self._assignor_says("wants_rebalance"):
+            if self._assignor_flag("wants_rebalance"):
                 self._expects_until_s = self._cluster.clock.monotonic() + EXPECTANT_S
                 raise _Rejoin
             if await self._topics_changed():
@@ -273,23 +273,23 @@ class ClassicMembership:
         request = HeartbeatRequest(self._about.group, self._generation, self._member_id, self._about.instance_id)
         return await self._coordinator.retry_forever(request, HeartbeatResponse, timeout_s=HEARTBEAT_TIMEOUT_S)
 
-    async def _ask_whether_still_a_member(self) -> None:
+    async def _verify_membership(self) -> None:
         """Check the membership before partitions are started late. Raises _Rejoin if the group removed the member."""
         response = await self._beat()
         if response.error is not ErrorCode.REBALANCE_IN_PROGRESS:
             self._check(response.error, response.message)
 
-    def _assignor_says(self, method: str) -> bool:
+    def _assignor_flag(self, method: str) -> bool:
         return any(getattr(assignor, method, bool)() for assignor in self._about.assignors)
 
     async def _topics_changed(self) -> bool:
         """Return whether subscribed topics or partition counts have changed. Asks at most every METADATA_AGE_S."""
         now_s = self._cluster.clock.monotonic()
-        if now_s - self._looked_s < METADATA_AGE_S:
+        if now_s - self._checked_s < METADATA_AGE_S:
             return False
-        self._looked_s = now_s
+        self._checked_s = now_s
         try:
-            return await self._subscribed.look()
+            return await self._subscribed.refresh_matches()
         except OttlaError:
             return False  # the next check will notice the change
 
@@ -315,11 +315,11 @@ class ClassicMembership:
             joined.protocol_name,
             assignments,
         )
-        asked_s = self._cluster.clock.monotonic()
-        synced = await self._ask_long(request, SyncGroupResponse)
+        sent_s = self._cluster.clock.monotonic()
+        synced = await self._send_rebalance_request(request, SyncGroupResponse)
         self._check(synced.error, synced.message)
         half_a_session_s = self._about.session_timeout_ms / 1000 / 2
-        if self._cluster.clock.monotonic() - asked_s > half_a_session_s:
+        if self._cluster.clock.monotonic() - sent_s > half_a_session_s:
             # If the process was suspended meanwhile, the response may be older than its session.
             response = await self._beat()
             self._check(response.error, response.message)
@@ -334,9 +334,9 @@ class ClassicMembership:
         about = self._about
         if self._subscribed.pattern is not None:
             with contextlib.suppress(OttlaError):
-                await self._subscribed.look()
+                await self._subscribed.refresh_matches()
         self._subscribed.note()
-        told = MemberSubscription(self._subscribed.topics, self._owned, self._owned_in)
+        subscription = MemberSubscription(self._subscribed.topics, self._owned, self._owned_in)
         request = JoinGroupRequest(
             group_id=about.group,
             session_timeout_ms=about.session_timeout_ms,
@@ -344,12 +344,14 @@ class ClassicMembership:
             member_id=self._member_id,
             group_instance_id=about.instance_id,
             protocol_type=PROTOCOL_TYPE,
-            protocols=tuple(JoinProtocol(assignor.name, _with_data(told, assignor)) for assignor in about.assignors),
+            protocols=tuple(
+                JoinProtocol(assignor.name, _with_data(subscription, assignor)) for assignor in about.assignors
+            ),
             client_id=about.client_id,
         )
-        return await self._ask_long(request, JoinGroupResponse)
+        return await self._send_rebalance_request(request, JoinGroupResponse)
 
-    async def _ask_long(self, request: JoinGroupRequest | SyncGroupRequest, response_type: type[T]) -> T:
+    async def _send_rebalance_request(self, request: JoinGroupRequest | SyncGroupRequest, response_type: type[T]) -> T:
         timeout_s = self._about.rebalance_timeout_ms / 1000 + WAIT_MARGIN_S
         return await self._coordinator.retry_forever(request, response_type, timeout_s=timeout_s)
 
@@ -386,13 +388,13 @@ class ClassicMembership:
             return
         if error is ErrorCode.REBALANCE_IN_PROGRESS:
             raise _Rejoin
-        if error in _ANEW:
+        if error in _REJOIN_ERRORS:
             if error is ErrorCode.UNKNOWN_MEMBER_ID:
                 self._member_id = ""
             raise _Rejoin(lost=True)
         raise error_for(error, message)
 
 
-def _with_data(told: MemberSubscription, assignor: Assignor) -> bytes:
+def _with_data(subscription: MemberSubscription, assignor: Assignor) -> bytes:
     user_data: Callable[[], bytes] | None = getattr(assignor, "user_data", None)
-    return encode_subscription(told if user_data is None else replace(told, user_data=user_data()))
+    return encode_subscription(subscription if user_data is None else replace(subscription, user_data=user_data()))

@@ -100,17 +100,17 @@ class Commits:
             self._tenures[key] = self._tenures.get(key, 0) + 1
 
     def commit(
-        self, places: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
+        self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
     ) -> Coroutine[Any, Any, None]:
         """Commit positions, with retries for at most ``timeout_s``.
 
         Partitions that the member has not owned without a break since this call are left out. Raises CommitFailed or
         another OttlaError.
         """
-        return self._commit(places, {key: self._tenures.get(key, 0) for key in places}, timeout_s)
+        return self._commit(offsets, {key: self._tenures.get(key, 0) for key in offsets}, timeout_s)
 
     async def _commit(
-        self, places: Mapping[TopicPartition, OffsetAndMetadata], tenures: dict[TopicPartition, int], timeout_s: float
+        self, offsets: Mapping[TopicPartition, OffsetAndMetadata], tenures: dict[TopicPartition, int], timeout_s: float
     ) -> None:
         began_s = self._cluster.clock.monotonic()
         deadline_s = began_s + timeout_s
@@ -118,15 +118,15 @@ class Commits:
             attempt = 0
             while True:
                 owned = self._owned()
-                places = {
-                    key: place
-                    for key, place in places.items()
+                offsets = {
+                    key: position
+                    for key, position in offsets.items()
                     if key in owned and self._tenures.get(key, 0) == tenures[key]
                 }
-                if not places:
+                if not offsets:
                     return
                 try:
-                    await self._commit_once(places)
+                    await self._commit_once(offsets)
                     self.latencies_s.append(self._cluster.clock.monotonic() - began_s)
                     return
                 except OttlaError as error:
@@ -136,7 +136,7 @@ class Commits:
                 await asyncio.sleep(pause_s)
                 attempt += 1
 
-    async def _commit_once(self, places: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+    async def _commit_once(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         who = self._identity()
         if who.epoch is None:
             raise CommitFailed("this consumer is currently not in the group.", hint="It is joining again.")
@@ -146,24 +146,29 @@ class Commits:
             member_id=who.member_id,
             partitions=tuple(
                 CommitPartition(
-                    key.topic, key.partition, place.offset, place.leader_epoch, place.metadata, place.topic_id
+                    key.topic,
+                    key.partition,
+                    position.offset,
+                    position.leader_epoch,
+                    position.metadata,
+                    position.topic_id,
                 )
-                for key, place in places.items()
+                for key, position in offsets.items()
             ),
             group_instance_id=who.instance_id,
         )
         try:
             response = await self._coordinator.ask(request, OffsetCommitResponse, timeout_s=ATTEMPT_S)
         except asyncio.CancelledError:  # it may be stored or not, so the next commit must not leave these out
-            for key in places:
+            for key in offsets:
                 self.stored.pop(key, None)
             raise
         self._check(response.error, response.message)
         failed = [result for result in response.partitions if result.error is not ErrorCode.NONE]
         for result in response.partitions:
             key = TopicPartition(result.topic, result.partition)
-            if result.error is ErrorCode.NONE and key in places:
-                self.stored[key] = places[key].offset
+            if result.error is ErrorCode.NONE and key in offsets:
+                self.stored[key] = offsets[key].offset
         self.count += 1
         if failed:
             named = ", ".join(f"{result.topic}-{result.partition}" for result in failed)
@@ -210,7 +215,7 @@ class NoCommits(Commits):
     """The ``Commits`` of a consumer without a group. It stores nothing and finds nothing."""
 
     def commit(
-        self, places: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
+        self, offsets: Mapping[TopicPartition, OffsetAndMetadata], *, timeout_s: float
     ) -> Coroutine[Any, Any, None]:
         """Do nothing."""
         return self._nothing()
@@ -232,7 +237,7 @@ _TOPIC_GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN
 async def commit_in_transaction(
     coordinator: GroupCoordinatorClient,
     transaction: TransactionOf,
-    places: Mapping[TopicPartition, OffsetAndMetadata],
+    offsets: Mapping[TopicPartition, OffsetAndMetadata],
     member: Callable[[], MemberIdentity] = lambda: MemberIdentity("", None),
     *,
     timeout_s: float,
@@ -242,8 +247,8 @@ async def commit_in_transaction(
     Raises OttlaError if the group refuses them, or if its coordinator does not answer within ``timeout_s``.
     """
     partitions = tuple(
-        CommitPartition(key.topic, key.partition, place.offset, place.leader_epoch, "", place.topic_id)
-        for key, place in places.items()
+        CommitPartition(key.topic, key.partition, position.offset, position.leader_epoch, "", position.topic_id)
+        for key, position in offsets.items()
     )
     clock, rng = coordinator.cluster.clock, coordinator.cluster.rng
     deadline_s = clock.monotonic() + timeout_s

@@ -90,9 +90,9 @@ class MemberStateMachine:
         self._subscription = subscription
         self._target = NOTHING
         self._incarnation = 0  # rises when the member is fenced; responses to earlier requests are ignored
-        self._asked: int | None = None
-        self._says_all = True
-        self._owned_said: PartitionSet | None = None
+        self._in_flight: int | None = None
+        self._sends_all_fields = True
+        self._owned_reported: PartitionSet | None = None
         self._step: RebalanceStep | None = None
         self._lost = False
         self._left = False
@@ -107,17 +107,17 @@ class MemberStateMachine:
     # --- heartbeats --------------------------------------------------------------------------------------------------
 
     def heartbeat(self) -> ConsumerGroupHeartbeatRequest:
-        """Return the heartbeat to send now. The caller must report its outcome to ``accept`` or ``unanswered``."""
-        assert self._asked is None
+        """Return the heartbeat to send now. The caller must report its outcome to ``accept`` or ``heartbeat_failed``."""
+        assert self._in_flight is None
         assert not self._left
-        self._asked = self._incarnation
+        self._in_flight = self._incarnation
         self._introduced = True
         self.due_s = None
         held = self._held()
-        owned = None if self._owned_said == held else _by_topic(held)
+        owned = None if self._owned_reported == held else _by_topic(held)
         if self.epoch is None:
             return self._introduction(JOIN_EPOCH, ())
-        if self._says_all:
+        if self._sends_all_fields:
             request = self._introduction(self.epoch, _by_topic(held))
         else:
             request = ConsumerGroupHeartbeatRequest(
@@ -127,8 +127,8 @@ class MemberStateMachine:
                 instance_id=self._subscription.instance_id,
                 topic_partitions=owned,
             )
-        self._owned_said = held
-        self._says_all = False
+        self._owned_reported = held
+        self._sends_all_fields = False
         return request
 
     def _held(self) -> PartitionSet:
@@ -152,15 +152,15 @@ class MemberStateMachine:
 
     def accept(self, response: ConsumerGroupHeartbeatResponse, now_s: float, pause_s: float) -> None:
         """Apply a heartbeat response. After a retriable error the next heartbeat is due in ``pause_s``."""
-        asked, self._asked = self._asked, None
-        if self._left or self.failure is not None or asked != self._incarnation:
+        sent_in, self._in_flight = self._in_flight, None
+        if self._left or self.failure is not None or sent_in != self._incarnation:
             return
         if response.error is ErrorCode.NONE:
             self._accept(response, now_s)
         elif response.error in FENCING:
             self.fence()
         elif response.error.retriable or self._may_be_released(response.error, now_s):
-            self._says_all = True
+            self._sends_all_fields = True
             self.due_s = now_s + pause_s
         else:
             self._fail(error_for(response.error, response.message))
@@ -178,24 +178,24 @@ class MemberStateMachine:
         if response.member_id:
             self.member_id = response.member_id
         if self.epoch is None:
-            self._says_all = False
-            self._owned_said = NOTHING
+            self._sends_all_fields = False
+            self._owned_reported = NOTHING
         self.epoch = response.member_epoch
-        changed = self._step is None and self._owned_said != self.owned
+        changed = self._step is None and self._owned_reported != self.owned
         self.due_s = now_s if changed else now_s + response.heartbeat_interval_ms / 1000
         if response.assignment is not None:
             self._target = frozenset(
                 TopicIdPartition(topic.topic_id, number) for topic in response.assignment for number in topic.partitions
             )
 
-    def unanswered(self, now_s: float, pause_s: float) -> None:
+    def heartbeat_failed(self, now_s: float, pause_s: float) -> None:
         """Handle a heartbeat without a usable response. The next one repeats the member's full state."""
-        asked, self._asked = self._asked, None
-        if not self._left and self.failure is None and asked == self._incarnation:
-            self._says_all = True
+        sent_in, self._in_flight = self._in_flight, None
+        if not self._left and self.failure is None and sent_in == self._incarnation:
+            self._sends_all_fields = True
             self.due_s = now_s + pause_s
 
-    def hurry(self, now_s: float) -> None:
+    def heartbeat_soon(self, now_s: float) -> None:
         """Make a heartbeat due now, unless one is under way. Used when the member's epoch may be outdated."""
         if self.due_s is not None:
             self.due_s = min(self.due_s, now_s)
@@ -203,11 +203,11 @@ class MemberStateMachine:
     def fence(self) -> None:
         """Handle the member's removal from the group. It joins again once its lost partitions are dropped."""
         self._incarnation += 1
-        self._asked = None
+        self._in_flight = None
         self.epoch = None
         self._target = NOTHING
         self._lost = True
-        self._says_all = True
+        self._sends_all_fields = True
         self.due_s = None
 
     def leave(self) -> ConsumerGroupHeartbeatRequest | None:
@@ -259,14 +259,14 @@ class MemberStateMachine:
         if isinstance(step, Lose):
             self.owned = NOTHING
             self._lost = False
-            self._owned_said = None
+            self._owned_reported = None
             self.due_s = now_s if self.failure is None and not self._left else None
         elif isinstance(step, Revoke):
             self.owned -= frozenset(partitions)
         else:
             self.owned |= frozenset(partitions)
-        if self.epoch is not None and self.owned != self._owned_said:
-            self.hurry(now_s)
+        if self.epoch is not None and self.owned != self._owned_reported:
+            self.heartbeat_soon(now_s)
 
 
 def _by_topic(partitions: PartitionSet) -> tuple[TopicPartitions, ...]:

@@ -42,7 +42,7 @@ class ConsumerMembership:
         self._reader = reader
         self._member = MemberStateMachine(new_id(self._cluster.rng), subscription, self._cluster.clock.monotonic())
         self._names: dict[TopicId, str] = {}
-        self._news = asyncio.Event()  # wakes the heartbeats
+        self._wakeup = asyncio.Event()  # wakes the heartbeats
         self._work = asyncio.Event()  # wakes the task for partitions
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -60,10 +60,10 @@ class ConsumerMembership:
         for work, name in ((self._beat(), "heartbeats"), (self._reconcile(), "partitions")):
             self._tasks.append(asyncio.create_task(self._guarded(work), name=f"ottla-group-{name}"))
 
-    def hurry(self) -> None:
+    def heartbeat_soon(self) -> None:
         """Send the next heartbeat at once."""
-        self._member.hurry(self._cluster.clock.monotonic())
-        self._news.set()
+        self._member.heartbeat_soon(self._cluster.clock.monotonic())
+        self._wakeup.set()
 
     async def stop(self) -> None:
         """Stop the background tasks. The member stays in the group until its session ends."""
@@ -113,7 +113,7 @@ class ConsumerMembership:
             except OttlaError as error:
                 if not error.retriable:
                     raise
-                member.unanswered(clock.monotonic(), pause_s)
+                member.heartbeat_failed(clock.monotonic(), pause_s)
                 continue
             member.accept(response, clock.monotonic(), pause_s)
             attempt = attempt if response.error else 0
@@ -121,11 +121,11 @@ class ConsumerMembership:
         self._reader.end(member.failure)
 
     async def _wait(self, until_s: float | None) -> None:
-        self._news.clear()
+        self._wakeup.clear()
         timeout_s = None if until_s is None else max(0.0, until_s - self._cluster.clock.monotonic())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await self._news.wait()
+                await self._wakeup.wait()
 
     # --- partitions --------------------------------------------------------------------------------------------------
 
@@ -138,7 +138,7 @@ class ConsumerMembership:
                 continue
             partitions = await self._carry_out(step)
             self._member.done(step, partitions, self._cluster.clock.monotonic())
-            self._news.set()
+            self._wakeup.set()
 
     async def _carry_out(self, step: RebalanceStep) -> PartitionSet:
         match step:
@@ -168,7 +168,7 @@ class ConsumerMembership:
     async def _named(self, partitions: PartitionSet) -> dict[TopicPartition, TopicIdPartition]:
         if any(target.topic_id not in self._names for target in partitions):
             with contextlib.suppress(OttlaError):
-                await self._subscribed.look()
+                await self._subscribed.refresh_matches()
             for name in self._subscribed.topics:
                 known = self._cluster.known_topic(name)
                 if known is not None and known.topic_id is not None:

@@ -56,7 +56,7 @@ class Membership(Protocol):
     def start(self) -> None:
         """Start to join the group, and stay in it."""
 
-    def hurry(self) -> None:
+    def heartbeat_soon(self) -> None:
         """Contact the coordinator at once, because the member's state may be outdated."""
 
     async def stop(self) -> None:
@@ -78,7 +78,7 @@ class StandaloneMembership:
         self._subscribed = subscribed
         self._reader = reader
         self._owned: PartitionNames = frozenset()
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -94,9 +94,9 @@ class StandaloneMembership:
         """Start to follow the topics."""
         self._task = asyncio.create_task(self._guarded(), name="ottla-topics")
 
-    def hurry(self) -> None:
+    def heartbeat_soon(self) -> None:
         """Refresh the topics at once."""
-        self._news.set()
+        self._wakeup.set()
 
     async def stop(self) -> None:
         """Stop following the topics."""
@@ -121,7 +121,7 @@ class StandaloneMembership:
         attempt = 0
         while True:
             try:
-                await self._subscribed.look()
+                await self._subscribed.refresh_matches()
             except OttlaError as error:
                 if not error.retriable:
                     raise
@@ -130,10 +130,10 @@ class StandaloneMembership:
                 continue
             attempt = 0
             await self._take(self._wanted())
-            self._news.clear()
+            self._wakeup.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(METADATA_AGE_S):
-                    await self._news.wait()
+                    await self._wakeup.wait()
 
     def _wanted(self) -> PartitionNames:
         known = ((name, self._cluster.known_topic(name)) for name in self._subscribed.topics)

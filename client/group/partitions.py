@@ -36,18 +36,18 @@ class Consumed:
         self, parts: "GroupPartitions", coordinator: GroupCoordinatorClient, fail: Callable[[Exception], object]
     ) -> None:
         self.fail = fail
-        self._parts = parts
+        self._assigned = parts
         self._coordinator = coordinator
         self.up_to: dict[TopicPartition, int] = {}  # see ``Transaction.consumed_up_to``
-        self._places: dict[TopicPartition, OffsetAndMetadata] = {}
+        self._offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         self._over = asyncio.Event()
 
-    def note_places(self) -> bool:
+    def record_offsets(self) -> bool:
         """Note the positions after everything handed out, or up to ``up_to``. Returns False if they are committed.
 
         Raises OTTLA-CLOSED if the consumer is closed.
         """
-        parts = self._parts
+        parts = self._assigned
         if parts.fetcher.closed:
             raise consumer_closed()
         for key, partition in parts.fetcher.partitions.items():
@@ -56,44 +56,46 @@ class Consumed:
                 continue
             offset = min(offset, self.up_to.get(key, offset))
             if parts.commits.stored.get(key) != offset:
-                self._places[key] = OffsetAndMetadata(offset, partition.trail.before(offset), partition.target.topic_id)
-        return bool(self._places)
+                self._offsets[key] = OffsetAndMetadata(
+                    offset, partition.trail.before(offset), partition.target.topic_id
+                )
+        return bool(self._offsets)
 
     async def commit(self, transaction: TransactionOf, *, timeout_s: float) -> None:
         """Commit these positions as part of the transaction. Raises OttlaError."""
-        await commit_in_transaction(self._coordinator, transaction, self._places, self._member, timeout_s=timeout_s)
+        await commit_in_transaction(self._coordinator, transaction, self._offsets, self._member, timeout_s=timeout_s)
 
     def _member(self) -> MemberIdentity:
-        member = self._parts.membership.identity()
+        member = self._assigned.membership.identity()
         if member.epoch is None:
             raise CommitFailed("this consumer is currently not in the group.", hint="It is joining again.")
         return member
 
     def keep(self, latency_s: float) -> None:
         """Note that the transaction was committed, which took ``latency_s``."""
-        parts = self._parts
-        for key, place in self._places.items():
+        parts = self._assigned
+        for key, position in self._offsets.items():
             if (partition := parts.fetcher.partitions.get(key)) is not None:
-                parts.commits.stored[key] = place.offset
-                partition.restart_at = Offset(place.offset)
-        if self._places:
+                parts.commits.stored[key] = position.offset
+                partition.restart_at = Offset(position.offset)
+        if self._offsets:
             parts.commits.count += 1
             parts.commits.latencies_s.append(latency_s)
-        parts.hand.show_done()
+        parts.unfinished.show_done()
         self._end()
 
     def put_back(self) -> None:
         """Hand out everything again, because the transaction was aborted."""
-        parts = self._parts
-        if parts.hand.has_lost_records():
-            parts.hand.mark()
+        parts = self._assigned
+        if parts.unfinished.has_lost_records():
+            parts.unfinished.mark()
         for key, partition in parts.fetcher.partitions.items():
             offset = partition.restart_at
             if offset is not None and self._position(partition) != offset:
                 parts.take_back([partition])
-                parts.hand.forget((key,))
+                parts.unfinished.forget((key,))
                 parts.fetcher.seek(partition, offset)
-                parts.hand.mark()  # see ``GroupPartitions.take_part``
+                parts.unfinished.mark()  # see ``GroupPartitions.take_part``
         self._end()
 
     def lose_track(self, reason: BaseException) -> None:
@@ -103,15 +105,15 @@ class Consumed:
             hint="Make a new consumer, which begins after the last commit.",
         )
         ended.__cause__ = reason
-        self._parts.end(ended)
+        self._assigned.end(ended)
         self._end()
 
     def _position(self, partition: PartitionState) -> int | None:
-        unseen = self._parts.hand.unseen(partition.key)
+        unseen = self._assigned.unfinished.unseen(partition.key)
         return partition.position if unseen is None else unseen
 
     def _end(self) -> None:
-        self._parts.consumed = None
+        self._assigned.consumed = None
         self._over.set()
 
     async def until_over(self, timeout_s: float) -> None:
@@ -158,12 +160,12 @@ class GroupPartitions:
         self._options = group_options
         self.fetcher = Fetcher(cluster, options)
         self.reader = RecordReader(self.fetcher, cluster.clock, decoding)
-        self.hand = UnfinishedRecords(cluster.clock)
+        self.unfinished = UnfinishedRecords(cluster.clock)
         self._coordinator = coordinator = GroupCoordinatorClient(cluster, group or "")
         self.membership = join(coordinator, self)
         self._in_group = group is not None
         self.commits = (Commits if self._in_group else NoCommits)(
-            coordinator, self.membership.identity, lambda: self.membership.owned, self.membership.hurry
+            coordinator, self.membership.identity, lambda: self.membership.owned, self.membership.heartbeat_soon
         )
         self.auto_commit = group_options.auto_commit
         self.consumed: Consumed | None = None  # in the open transaction
@@ -176,16 +178,16 @@ class GroupPartitions:
 
     def handler_is_back(self) -> None:
         """Note that the handler asks for more records, so its previous ones are finished."""
-        if self.hand.is_shown_one_by_one:
+        if self.unfinished.is_shown_one_by_one:
             self.take_back(list(self.fetcher.partitions.values()))
-        self.hand.finish()
+        self.unfinished.finish()
         if self._slow:
             self._slow = False
             self.fetcher.resume(self._settled(), held_back=True)
 
-    def _look_at_the_handler(self) -> None:
+    def _check_handler(self) -> None:
         """Pause all partitions of a slow handler. It stays in the group, but its buffers are freed."""
-        if not self._slow and self.hand.held_s() > self._options.max_poll_interval_s:
+        if not self._slow and self.unfinished.held_s() > self._options.max_poll_interval_s:
             self._slow = True
             self.fetcher.pause(self._settled(), held_back=True)
 
@@ -196,16 +198,16 @@ class GroupPartitions:
 
     def finished(self, keys: Iterable[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the positions after the finished records of these partitions, without those already committed."""
-        places: dict[TopicPartition, OffsetAndMetadata] = {}
+        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         for key in sorted(keys):
             partition = self.fetcher.partitions.get(key)
             if partition is None or partition.position is None:
                 continue
-            offset = self.hand.first_of(key)
+            offset = self.unfinished.first_of(key)
             offset = partition.position if offset is None else offset
             if self.commits.stored.get(key) != offset:
-                places[key] = OffsetAndMetadata(offset, partition.trail.before(offset), partition.target.topic_id)
-        return places
+                offsets[key] = OffsetAndMetadata(offset, partition.trail.before(offset), partition.target.topic_id)
+        return offsets
 
     async def commit_forever(self) -> None:
         """Commit periodically in the background. If this fails because of a bug, reading ends with the error."""
@@ -220,17 +222,17 @@ class GroupPartitions:
         options = self._options
         while True:
             await asyncio.sleep(options.commit_interval_s)
-            self._look_at_the_handler()
+            self._check_handler()
             if self.auto_commit:
                 await self.try_commit(self.finished(self.fetcher.partitions), options.commit_timeout_s)
 
-    async def try_commit(self, places: dict[TopicPartition, OffsetAndMetadata], timeout_s: float) -> None:
+    async def try_commit(self, offsets: dict[TopicPartition, OffsetAndMetadata], timeout_s: float) -> None:
         """Commit in the background, without raising errors.
 
         The next commit covers the same records. If there is none, the next owner reads them again.
         """
         try:
-            await self.commits.commit(places, timeout_s=timeout_s)
+            await self.commits.commit(offsets, timeout_s=timeout_s)
         except OttlaError as error:
             self.last_commit_error = error
         else:
@@ -245,7 +247,7 @@ class GroupPartitions:
             raise consumer_closed()
         if self.consumed is not None:
             raise OttlaError("the consumer is part of another open transaction.", code="OTTLA-TXN-BUSY")
-        if self.hand.is_at_mark():
+        if self.unfinished.is_at_mark():
             raise OttlaError(
                 "the last transaction was aborted, so the consumer will hand out its records again.",
                 code="OTTLA-READ-AGAIN",
@@ -257,7 +259,7 @@ class GroupPartitions:
                 stored = self.commits.stored.get(key)
                 partition.restart_at = partition.restart_at if stored is None else Offset(stored)
         self.consumed = Consumed(self, self._coordinator, fail)
-        if self.hand.has_lost_records():  # their offsets cannot be committed, so the new owner reads them again
+        if self.unfinished.has_lost_records():  # their offsets cannot be committed, so the new owner reads them again
             fail(CommitFailed("the group has given partitions to others before the transaction began."))
         return self.consumed
 
@@ -267,14 +269,14 @@ class GroupPartitions:
         """Start these partitions at their committed offsets. Returns those that were started."""
         if not keys:
             return keys
-        asked_s = self._cluster.clock.monotonic()
+        requested_s = self._cluster.clock.monotonic()
         try:
             committed = await self.commits.fetch(keys)
         except OttlaError as error:
             if not error.retriable and error.code != "OTTLA-COMMIT-FAILED":
                 raise
             return frozenset()
-        if self._cluster.clock.monotonic() - asked_s > LATE_S:
+        if self._cluster.clock.monotonic() - requested_s > LATE_S:
             return frozenset()
         begun: list[PartitionState] = []
         for key in sorted(keys):
@@ -293,7 +295,7 @@ class GroupPartitions:
         if not self._in_group:
             self._start = EARLIEST  # partitions that appear later are read from their beginning
         self.fetcher.add(begun)
-        await self.tell(self._options.on_assigned, started)
+        await self.run_callback(self._options.on_assigned, started)
         self._in_transit -= started
         self.fetcher.resume(begun, held_back=True)
         return started
@@ -301,15 +303,15 @@ class GroupPartitions:
     async def revoke(self, keys: PartitionNames) -> None:
         """Release these partitions, after the handler has finished their records."""
         await self._finish(keys)
-        await self.tell(self._options.on_revoked, keys)  # may commit, so unfinished records still count
-        self.hand.lose(keys)
+        await self.run_callback(self._options.on_revoked, keys)  # may commit, so unfinished records still count
+        self.unfinished.lose(keys)
         self._let_go(keys)
 
     async def give_up(self) -> None:
         """Release all partitions after the handler has finished its records. No callback is called."""
         keys = frozenset(self.fetcher.partitions)
         await self._finish(keys)
-        self.hand.lose(keys)
+        self.unfinished.lose(keys)
         self._let_go(keys)
 
     async def _finish(self, keys: PartitionNames) -> None:
@@ -320,20 +322,20 @@ class GroupPartitions:
         self.fetcher.pause(partitions, held_back=True)
         clock = self._cluster.clock
         until_s = clock.monotonic() + options.max_poll_interval_s * LEFT_MARGIN
-        await self.hand.free_of(keys, until_s - clock.monotonic())
+        await self.unfinished.free_of(keys, until_s - clock.monotonic())
         if self.consumed is not None:
             await self.consumed.until_over(until_s - clock.monotonic())
-        places = self.finished(keys) if self.auto_commit else {}
-        await self.try_commit(places, options.commit_timeout_s)
+        offsets = self.finished(keys) if self.auto_commit else {}
+        await self.try_commit(offsets, options.commit_timeout_s)
 
     async def lose(self, keys: PartitionNames) -> None:
         """Drop these partitions at once, because others own them already."""
         if self.consumed is not None and keys:
             self.consumed.fail(CommitFailed("the group has given partitions to others before the transaction ended."))
-        self.hand.take_back(keys)
-        self.hand.lose(keys)
+        self.unfinished.take_back(keys)
+        self.unfinished.lose(keys)
         self._let_go(keys)
-        await self.tell(self._options.on_lost, keys)
+        await self.run_callback(self._options.on_lost, keys)
 
     def outlived(self, keys: PartitionNames) -> PartitionNames:
         """Return those partitions whose topic was deleted and created again with another id."""
@@ -347,7 +349,7 @@ class GroupPartitions:
 
     def take_back(self, partitions: list[PartitionState]) -> None:
         """Take back decoded records that the handler has not seen, so that they are read again."""
-        unseen = self.hand.take_back([partition.key for partition in partitions])
+        unseen = self.unfinished.take_back([partition.key for partition in partitions])
         behind = [self.fetcher.partitions[key] for key in unseen]
         for partition in behind:
             self.fetcher.seek(partition, Offset(unseen[partition.key]))
@@ -362,18 +364,18 @@ class GroupPartitions:
         self.failure = error if isinstance(error, CallbackFailed) else None
         self.fetcher.end(error)
 
-    async def tell_last(self) -> None:
+    async def run_final_callback(self) -> None:
         """Call ``on_revoked`` because the consumer closes, unless a callback has failed before."""
         if self.failure is None:
-            await self.tell(self._options.on_revoked, frozenset(self.fetcher.partitions))
+            await self.run_callback(self._options.on_revoked, frozenset(self.fetcher.partitions))
 
     def raise_untold(self) -> None:
         """Raise the error of a failed callback, if no read has raised it yet."""
-        if self.failure is not None and not self.fetcher.has_told:
+        if self.failure is not None and not self.fetcher.has_reported:
             self.fetcher.check()
 
     @staticmethod
-    async def tell(callback: OnPartitions | None, keys: PartitionNames) -> None:
+    async def run_callback(callback: OnPartitions | None, keys: PartitionNames) -> None:
         """Call a user callback, if it is set and there are partitions to report."""
         if callback is None or not keys:
             return

@@ -158,9 +158,9 @@ class PendingBatch(Generic[WaiterT]):
         )
         framing = SHORT_FRAMING_BYTES if short else FRAMING_BYTES
         before = ends[start - 1] if start else 0
-        room = limit - self.size_bytes + before
+        free_bytes = limit - self.size_bytes + before
         later = range(start + 1, len(ends))
-        end = start + 1 + bisect_right(later, room, key=lambda index: ends[index] + framing * (index + 1 - start))
+        end = start + 1 + bisect_right(later, free_bytes, key=lambda index: ends[index] + framing * (index + 1 - start))
         part = slice(start, end)
         self.builder.extend(
             None if columns.keys is None else columns.keys[part],
@@ -266,7 +266,7 @@ class Accumulator(Generic[WaiterT]):
 
     # --- adding records ----------------------------------------------------------------------------------------------
 
-    def has_room(self, target: TopicIdPartition, size: int, batch_bytes_max: int) -> bool:
+    def has_capacity(self, target: TopicIdPartition, size: int, batch_bytes_max: int) -> bool:
         """Return whether a record of ``size`` bytes fits into the partition's open batch."""
         return self.open_batch(target, size, batch_bytes_max) is not None
 
@@ -309,11 +309,11 @@ class Accumulator(Generic[WaiterT]):
         """Add a record of ``size`` bytes to an open batch. Raises BufferFull and then changes nothing."""
         cost = size + RECORD_OVERHEAD_BYTES
         if self.buffered_bytes + cost > self.limits.buffer_bytes:
-            self.check_room(cost)
+            self.check_capacity(cost)
         batch.add(key, value, headers, timestamp_ms, waiter, size)
         self.buffered_bytes += cost
 
-    def check_room(self, cost: int) -> None:
+    def check_capacity(self, cost: int) -> None:
         """Raise BufferFull if there is no room for ``cost`` bytes. An empty buffer has room for everything."""
         if self.buffered_bytes and self.buffered_bytes + cost > self.limits.buffer_bytes:
             raise BufferFull(
@@ -434,16 +434,16 @@ class Accumulator(Generic[WaiterT]):
         The batches are in flight until ``succeeded``, ``retry``, ``refused_for_gap`` or ``give_up`` is called for them.
         """
         taken: list[PendingBatch[WaiterT]] = []
-        room = max_bytes
+        free_bytes = max_bytes
         for target in [target for target in self._queues if is_wanted(target)]:
             queue = self._queues[target]
             batch = self._next(queue, now_s)
             if batch is None:
                 continue
-            if taken and batch.size_bytes > room:
+            if taken and batch.size_bytes > free_bytes:
                 break
             self._send(queue, batch)
-            room -= len(batch.encoded())
+            free_bytes -= len(batch.encoded())
             taken.append(batch)
             self._queues[target] = self._queues.pop(target)  # moves it to the end, so that all get their turn
         return taken
@@ -665,19 +665,19 @@ class DeliveryProgress:
     """Wakes everything that waits for batches to be resolved."""
 
     def __init__(self) -> None:
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._turn = asyncio.Lock()
 
     def note(self) -> None:
         """Note that a batch is resolved."""
-        self._news.set()
+        self._changed.set()
 
     async def wait(self) -> None:
         """Wait until a batch is resolved."""
-        self._news.clear()
-        await self._news.wait()
+        self._changed.clear()
+        await self._changed.wait()
 
-    async def when_room(self, send: "Callable[[], asyncio.Future[T]]", timeout_s: float) -> "asyncio.Future[T]":
+    async def with_backpressure(self, send: "Callable[[], asyncio.Future[T]]", timeout_s: float) -> "asyncio.Future[T]":
         """Call ``send`` until it raises BufferFull no more, and return its result. Raises DeliveryTimeout."""
         try:
             async with asyncio.timeout(timeout_s), self._turn:  # in the order of the calls

@@ -10,7 +10,7 @@ from ottla.protocol.error_codes import ErrorCode
 
 from ..cluster.tasks import failed, name_of
 from ..errors import ConfigError, RequestFailed
-from ..records import TEN_DIGITS, why_no_timestamp
+from ..records import TEN_DIGITS, timestamp_error
 from ..serializers import AnyCodec, Unframed, encode_with
 
 HeadersLike = Mapping[str, bytes | None] | Sequence[Header] | None
@@ -44,11 +44,11 @@ class RecordEncoding(NamedTuple):
         Raises what an interceptor raises, and CallbackFailed if one does not return an OutgoingRecord.
         """
         for interceptor in self.interceptors:
-            made: Any = interceptor(record)
-            if not isinstance(made, OutgoingRecord):
-                wrong = TypeError(f"{made!r:.100} is not an OutgoingRecord")
+            result: Any = interceptor(record)
+            if not isinstance(result, OutgoingRecord):
+                wrong = TypeError(f"{result!r:.100} is not an OutgoingRecord")
                 raise failed(f"the interceptor {name_of(interceptor)}", wrong) from wrong
-            record = made
+            record = result
         return record
 
 
@@ -198,7 +198,7 @@ def _intercepted(
     """Pass each record through the interceptors, which may not send it elsewhere."""
     count = len(values)
     columns = zip(keys or [None] * count, values, headers or [()] * count, times, strict=True)
-    made = [
+    result = [
         encoding.intercepted(
             OutgoingRecord(
                 given.topic, key, value, some, given.partition, None if given.timestamps_ms is None else time
@@ -206,14 +206,14 @@ def _intercepted(
         )
         for key, value, some, time in columns
     ]
-    if any((record.topic, record.partition) != (given.topic, given.partition) for record in made):
+    if any((record.topic, record.partition) != (given.topic, given.partition) for record in result):
         raise ConfigError("an interceptor changed the topic or partition of one of several records.")
-    made_ms = [record.timestamp_ms for record in made]
+    result_ms = [record.timestamp_ms for record in result]
     return (
-        [record.value for record in made],
-        [record.key for record in made],
-        _headers([record.headers for record in made]),
-        [time if chosen is None else chosen for chosen, time in zip(made_ms, times, strict=True)],
+        [record.value for record in result],
+        [record.key for record in result],
+        _headers([record.headers for record in result]),
+        [time if chosen is None else chosen for chosen, time in zip(result_ms, times, strict=True)],
     )
 
 
@@ -234,6 +234,6 @@ def _checked_bounds(times: list[int]) -> tuple[int, int]:
         if bounds[0] >= TEN_DIGITS.stop and bounds[1] < 1 << 63:
             return bounds
     for time in times:
-        if reason := why_no_timestamp(time):
+        if reason := timestamp_error(time):
             raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"a timestamp is {time!r:.100}, {reason}.")
     return min(times, default=0), max(times, default=0)

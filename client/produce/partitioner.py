@@ -103,14 +103,14 @@ class StickyChoice:
         self._begun = False
         self.partition: int | None = None
 
-    def choose(self, available: Sequence[int], has_room: Callable[[int], bool]) -> int:
+    def choose(self, available: Sequence[int], has_capacity: Callable[[int], bool]) -> int:
         """Return the partition for the next record.
 
-        ``available`` has the partitions with a leader, or all if none has one. ``has_room`` tells whether the record
+        ``available`` has the partitions with a leader, or all if none has one. ``has_capacity`` tells whether the record
         fits into a partition's open batch.
         """
         current = self.partition
-        if current is None or (self._begun and not has_room(current)) or current not in available:
+        if current is None or (self._begun and not has_capacity(current)) or current not in available:
             current = self.partition = self._another(available, current)
         self._begun = True
         return current

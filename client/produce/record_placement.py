@@ -144,7 +144,7 @@ class Placement:
 
     def extend(self, topic: ProducerTopic, layout: TopicLayout, records: EncodedRecords) -> None:
         """Add all records to batches, or none of them. The sender must be woken. Raises as ``append`` does."""
-        self._accumulator.check_room(records.cost)
+        self._accumulator.check_capacity(records.cost)
         if smallest_batch_bytes(records.columns.largest) > layout.max_message_bytes:
             self._check_sizes(records, layout.max_message_bytes)
         parts = self._by_partition(layout, records)
@@ -174,16 +174,16 @@ class Placement:
         numbers = self._recent_keys.partitions(columns.keys, len(layout.targets))
         if numbers.count(numbers[0]) == len(numbers):
             return {numbers[0]: columns}
-        places: defaultdict[int | None, list[int]] = defaultdict(list)
+        indexes: defaultdict[int | None, list[int]] = defaultdict(list)
         for index, number in enumerate(numbers):
-            places[number].append(index)
-        return {number: columns.only(indices) for number, indices in places.items()}
+            indexes[number].append(index)
+        return {number: columns.only(indices) for number, indices in indexes.items()}
 
     def _choose(self, topic: ProducerTopic, layout: TopicLayout, size: int) -> int:
         """Choose the partition of a record without a key."""
         return topic.sticky.choose(
             layout.available,
-            lambda number: self._accumulator.has_room(layout.targets[number], size, layout.max_message_bytes),
+            lambda number: self._accumulator.has_capacity(layout.targets[number], size, layout.max_message_bytes),
         )
 
     def _check_sizes(self, records: EncodedRecords, limit: int) -> None:
@@ -278,8 +278,8 @@ async def framed(record: EncodedRecord | EncodedRecords) -> EncodedRecord | Enco
     ]
     if keys is not None and columns.keys is not None:
         sizes = [size + _size(new) - _size(old) for size, new, old in zip(sizes, keys, columns.keys, strict=True)]
-    made = columns._replace(values=values, keys=keys, sizes=sizes, largest=max(sizes, default=0), is_framed=True)
-    return record._replace(columns=made)
+    result = columns._replace(values=values, keys=keys, sizes=sizes, largest=max(sizes, default=0), is_framed=True)
+    return record._replace(columns=result)
 
 
 async def _one(content: bytes | None) -> bytes | None:

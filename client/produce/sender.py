@@ -39,7 +39,7 @@ TIMEOUT_S = 5.0
 GRACE_S = 2.0
 """How long to wait for a response after the broker's own timeout has passed."""
 METADATA_AGE_S = 30.0
-METADATA_AGE_UNANSWERED_S = 2.0
+METADATA_AGE_ACKS_0_S = 2.0
 """The maximum age of metadata with acks=0, where no response can report a new leader."""
 
 ProducerBatch = PendingBatch[SendWaiter]
@@ -139,7 +139,7 @@ class Sender:
         self._jobs.start_once(f"pump-{broker}", lambda: self._pump(broker))
 
     def _metadata_is_old(self, now_s: float) -> bool:
-        age_s = METADATA_AGE_UNANSWERED_S if self._acks == ACKS_NONE else METADATA_AGE_S
+        age_s = METADATA_AGE_ACKS_0_S if self._acks == ACKS_NONE else METADATA_AGE_S
         return now_s - self._refreshed_s > age_s
 
     def _set_timer(self, now_s: float) -> None:
@@ -219,7 +219,7 @@ class Sender:
                 if not batches:
                     return
                 if self._acks == ACKS_NONE:
-                    await self._send_unanswered(connection, batches)
+                    await self._send_without_acks(connection, batches)
                 else:
                     await self._send(broker, connection, batches, slots)
                     sent = True
@@ -266,10 +266,10 @@ class Sender:
             begins=self._transaction is not None,
         )
 
-    async def _send_unanswered(self, connection: Connection, batches: list[ProducerBatch]) -> None:
+    async def _send_without_acks(self, connection: Connection, batches: list[ProducerBatch]) -> None:
         try:
             async with asyncio.timeout(self._request_timeout_s):
-                await connection.send_unanswered(self._request(batches), [batch.encoded() for batch in batches])
+                await connection.send_without_response(self._request(batches), [batch.encoded() for batch in batches])
         except (ConnectionLost, TimeoutError) as error:
             self._cluster.drop(connection)
             lost = ConnectionLost(f"{connection.address}: {error or 'too slow'}")

@@ -78,7 +78,7 @@ class TransactionalId:
         if self._unfinished is not None:
             await self._find_out(self._unfinished, timeout_s)
         if self._identity is None or timeout_ms != self._timeout_ms:
-            self._accept(await self._ask(self._init(timeout_ms), timeout_s))
+            self._accept(await self._request(self._init(timeout_ms), timeout_s))
             self._timeout_ms = timeout_ms
         assert self._identity is not None
         self._unfinished = EndTransactionRequest(self.name, *self._identity, False, RAISES_EPOCH)
@@ -118,7 +118,7 @@ class TransactionalId:
             response = await self._end(commits=False, timeout_s=ABORT_S)
             if response.error is ErrorCode.INVALID_PRODUCER_ID_MAPPING:
                 # The coordinator has forgotten the id after a week without use, or another producer has it now.
-                response = await self._ask(self._init(self._timeout_ms), ABORT_S)
+                response = await self._request(self._init(self._timeout_ms), ABORT_S)
             self._accept(response)
             return True
         except Fenced:
@@ -143,17 +143,17 @@ class TransactionalId:
         assert self._identity is not None
         request = EndTransactionRequest(self.name, *self._identity, commits, RAISES_EPOCH)
         self._unfinished = request
-        return await self._ask(request, timeout_s)
+        return await self._request(request, timeout_s)
 
     async def _find_out(self, ended: EndTransactionRequest, timeout_s: float) -> None:
         """Learn the producer's identity after an end without an answer. A transaction that is still open is aborted."""
-        response = await self._ask(self._init(self._timeout_ms), timeout_s)
+        response = await self._request(self._init(self._timeout_ms), timeout_s)
         if response.error is ErrorCode.PRODUCER_FENCED:
             # This end, the timeout or another producer has raised the epoch. The same request can end nothing now, and
             # its answer says which of them it was.
-            response = await self._ask(ended, timeout_s)
+            response = await self._request(ended, timeout_s)
             if ended.commits and response.error is ErrorCode.TRANSACTION_ABORTABLE:
-                response = await self._ask(replace(ended, commits=False), timeout_s)
+                response = await self._request(replace(ended, commits=False), timeout_s)
         self._accept(response)
 
     def _init(self, timeout_ms: int) -> InitTransactionsRequest:
@@ -178,7 +178,7 @@ class TransactionalId:
             hint="Give each process an id of its own. To take this one back, connect again.",
         )
 
-    async def _ask(self, request: TransactionRequest, timeout_s: float) -> TransactionResponse:
+    async def _request(self, request: TransactionRequest, timeout_s: float) -> TransactionResponse:
         """Return the coordinator's decision. Raises the last OttlaError if there is none within ``timeout_s``."""
         clock = self._cluster.clock
         deadline_s = clock.monotonic() + timeout_s

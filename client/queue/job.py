@@ -25,18 +25,18 @@ log = logging.getLogger("ottla.client")
 
 
 class Lock(NamedTuple):
-    """One taking of one job. ``made_ms`` is the birth of the group's progress in the partition.
+    """One taking of one job. ``created_ms`` is the birth of the group's progress in the partition.
 
     Written as text it is ``PARTITION.OFFSET.TAKING.MADE``, with the last part in hexadecimal.
     """
 
     partition: int
     offset: int
-    taking: int
-    made_ms: int
+    acquisition: int
+    created_ms: int
 
     def __str__(self) -> str:
-        return f"{self.partition}.{self.offset}.{self.taking}.{self.made_ms:x}"
+        return f"{self.partition}.{self.offset}.{self.acquisition}.{self.created_ms:x}"
 
     @classmethod
     def parse(cls, text: str) -> "Lock":
@@ -44,9 +44,9 @@ class Lock(NamedTuple):
         parts = text.split(".") if isinstance(text, str) and text.isascii() and len(text) < 100 else []
         if len(parts) != 4 or not all(part.isalnum() for part in parts):
             raise ValueError(f"{text!r:.100} is not the name of a lock, such as 3.17.2.19b4c0f1e2a")
-        partition, offset, taking = (int(part) for part in parts[:3])
-        lock = cls(partition, offset, taking, int(parts[3], 16))
-        if partition >= 1 << 31 or offset >= 1 << 63 or taking >= 1 << 31 or lock.made_ms >= 1 << 63:
+        partition, offset, acquisition = (int(part) for part in parts[:3])
+        lock = cls(partition, offset, acquisition, int(parts[3], 16))
+        if partition >= 1 << 31 or offset >= 1 << 63 or acquisition >= 1 << 31 or lock.created_ms >= 1 << 63:
             raise ValueError(f"{text!r:.100} is not the name of a lock: a number is too large")
         return lock
 
@@ -57,8 +57,10 @@ class Lock(NamedTuple):
 class Retry(Exception):
     """Raise this in a worker to get the job again after ``delay_s``. Without a delay, the group's back-off applies."""
 
-    def __init__(self, why: str = "", *, delay_s: float | None = None) -> None:
-        super().__init__(why)
+    def __init__(self, why: str = "", *, reason: str = "", delay_s: float | None = None) -> None:
+        if why and reason:
+            raise TypeError("Retry got two reasons: why is the former name of reason.")
+        super().__init__(reason or why)
         self.delay_s = delay_s
 
 
@@ -123,9 +125,14 @@ class JobFields(Generic[K, V]):
         return self.record.headers
 
     @property
+    def acquisition(self) -> int:
+        """The number of times that a worker has acquired the job, this time included."""
+        return self.locked.acquisition
+
+    @property
     def taking(self) -> int:
-        """The number of times that a worker got the job, this time included."""
-        return self.locked.taking
+        """The former name of ``acquisition``."""
+        return self.locked.acquisition
 
     @property
     def lock(self) -> str:
@@ -303,12 +310,12 @@ def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s
         for taken in result.jobs
         for offset in range(taken.first, taken.last + 1)
     }
-    partition, made_ms = result.partition, result.made_ms
+    partition, created_ms = result.partition, result.made_ms
     for batch in batches_in(part):
         batch.verify_crc()
         for record in batch.columns().rows(ConsumerRecord, topic, partition):
-            taking, attempt, is_last, together = about[record.offset]
-            lock = Lock(partition, record.offset, taking, made_ms)
+            acquisition, attempt, is_last, together = about[record.offset]
+            lock = Lock(partition, record.offset, acquisition, created_ms)
             yield AcquiredJob(rank, lock, record, attempt, is_last, until_s, together)
 
 

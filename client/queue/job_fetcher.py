@@ -82,7 +82,7 @@ def ranges_of(acknowledgements: Iterable[Acknowledgement]) -> list[Acknowledgeme
         lock, last = acknowledgement.lock, ack_ranges[-1].acknowledgements[-1] if ack_ranges else None
         if (
             last is not None
-            and last.lock == (lock.partition, lock.offset - 1, lock.taking, lock.made_ms)
+            and last.lock == (lock.partition, lock.offset - 1, lock.acquisition, lock.created_ms)
             and (last.how, last.delay_ms, last.reason)
             == (acknowledgement.how, acknowledgement.delay_ms, acknowledgement.reason)
             and not (last.alone or acknowledgement.alone or len(ack_ranges[-1].acknowledgements) >= MERGED_MAX)
@@ -95,8 +95,8 @@ def ranges_of(acknowledgements: Iterable[Acknowledgement]) -> list[Acknowledgeme
             lock.partition,
             offset,
             offset,
-            lock.taking,
-            lock.made_ms,
+            lock.acquisition,
+            lock.created_ms,
             acknowledgement.how,
             acknowledgement.delay_ms,
             acknowledgement.reason,
@@ -120,7 +120,7 @@ class AcknowledgementSender:
         self._known: dict[int, BrokerId | None] = {}  # the partitions' leaders, as of the metadata's change ``_seen``
         self._seen = -1
         self._open: set[Acknowledgement] = set()  # without an answer
-        self._answered = asyncio.Event()
+        self._drained = asyncio.Event()
 
     def acknowledge(
         self,
@@ -140,11 +140,13 @@ class AcknowledgementSender:
         self._acknowledgements.append(acknowledgement)
         self._wake()
 
-    def ask(self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = "") -> "asyncio.Future[None]":
+    def acknowledge_and_wait(
+        self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = ""
+    ) -> "asyncio.Future[None]":
         """Say something of a job. The future ends when it is committed, or raises LockLost or another OttlaError."""
         response: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def tell(error: OttlaError | None) -> None:
+        def on_done(error: OttlaError | None) -> None:
             if response.done():
                 return
             if error is None:
@@ -153,7 +155,7 @@ class AcknowledgementSender:
                 response.set_exception(error)
                 response.exception()  # not everybody waits for it
 
-        self.acknowledge(lock, how, delay_ms=delay_ms, reason=reason, on_done=tell)
+        self.acknowledge(lock, how, delay_ms=delay_ms, reason=reason, on_done=on_done)
         return response
 
     def _handle(
@@ -164,19 +166,19 @@ class AcknowledgementSender:
             if acknowledgement.on_done is not None:
                 acknowledgement.on_done(None if outcome is None else outcome(acknowledgement.lock))
         self._open.difference_update(acknowledgements)
-        self._answered.set()
+        self._drained.set()
 
     @property
-    def unanswered(self) -> list[Lock]:
+    def pending_locks(self) -> list[Lock]:
         """The locks of the jobs whose settlement the cluster has not confirmed."""
         return [acknowledgement.lock for acknowledgement in list(self._open)]
 
-    async def all_answered(self) -> None:
+    async def flush_acknowledgements(self) -> None:
         """Return when every word is answered that was said until now."""
         pending = set(self._open)
         while not pending.isdisjoint(self._open):
-            self._answered.clear()
-            await self._answered.wait()
+            self._drained.clear()
+            await self._drained.wait()
 
     def _leader_of(self, partition: int) -> BrokerId | None:
         """Return the leader of a partition, or None if it is not known."""
@@ -315,7 +317,7 @@ class _Leader:
     source: LeaderAndTopic
     partitions: list[int] = field(default_factory=list)
     has_backlog: bool = True
-    is_asked: bool = False
+    is_fetching: bool = False
     wait_id: int = 0
     watch_id: int = 0
     muted_until_s: float = 0.0
@@ -355,7 +357,7 @@ class JobFetcher:
         self._present: list[_Leader] = []  # those that lead something, as of the metadata's change ``_seen``
         self._leaderless = False  # whether a partition has no known leader
         self._seen = -1
-        self._asked = 0
+        self._requested = 0
         self._returned = asyncio.Event()
         self._scheduled = False
         self._refreshed_s = cluster.clock.monotonic()
@@ -376,10 +378,10 @@ class JobFetcher:
     async def recall(self) -> None:
         """End the requests that wait for jobs. Returns when all requests and settlements have their responses."""
         await asyncio.gather(*map(self._stop_waiting, self._leaders.values()))
-        while self._asked:
+        while self._requested:
             self._returned.clear()
             await self._returned.wait()
-        await self.all_answered()
+        await self.flush_acknowledgements()
 
     def waits(self, rank: int) -> list[tuple[BrokerId, int]]:
         """Return the brokers and ids of the requests that wait for jobs of a topic."""
@@ -392,13 +394,13 @@ class JobFetcher:
         return [
             (leader.source.broker, SettleJobsRequest(self._group, topic_id, (), self._member, tuple(leader.partitions)))
             for leader in list(self._leaders.values())
-            if leader.source.rank == rank and leader.is_asked
+            if leader.source.rank == rank and leader.is_fetching
         ]
 
-    async def all_answered(self) -> None:
+    async def flush_acknowledgements(self) -> None:
         """Return when everything that was said of jobs until now is answered."""
         for ack_sender in self.ack_sender:
-            await ack_sender.all_answered()
+            await ack_sender.flush_acknowledgements()
 
     async def close(self) -> None:
         """End all requests."""
@@ -417,7 +419,7 @@ class JobFetcher:
                 self._tasks.start_once("refresh", self._refresh)
             turn = int(now_s / STAY_S) % max(1, len(self._present))
             present = self._present[turn:] + self._present[:turn]
-            self._ask([leader for leader in present if leader.muted_until_s <= now_s])
+            self._acknowledge_and_wait([leader for leader in present if leader.muted_until_s <= now_s])
         for ack_sender in self.ack_sender:
             ack_sender.flush()
 
@@ -438,14 +440,14 @@ class JobFetcher:
             self._leaders.setdefault(source, _Leader(source)).partitions = partitions
         self._present = [self._leaders[source] for source in found]
 
-    def _ask(self, present: list[_Leader]) -> None:
+    def _acknowledge_and_wait(self, present: list[_Leader]) -> None:
         wanted = self._wanted()
-        want = wanted - self._asked
+        want = wanted - self._requested
         with_backlog = [leader for leader in present if leader.has_backlog]
         if with_backlog:
             first = min(leader.source.rank for leader in with_backlog)
             with_backlog = [leader for leader in with_backlog if leader.source.rank == first]
-            free = [leader for leader in with_backlog if not leader.is_asked]
+            free = [leader for leader in with_backlog if not leader.is_fetching]
             part = -(
                 -wanted // len(with_backlog)
             )  # more would leave few for the next leader, and cost it as much as many
@@ -457,22 +459,22 @@ class JobFetcher:
                         self._tasks.start("stop-waiting", self._stop_waiting(other))
         else:
             self._turn += 1
-            idle = sorted((leader for leader in present if not leader.is_asked), key=lambda leader: leader.source)
+            idle = sorted((leader for leader in present if not leader.is_fetching), key=lambda leader: leader.source)
             turn = self._turn % len(idle) if idle else 0
             for leader, count in _shared(want, idle[turn:] + idle[:turn]):
                 self._begin_take(leader, count, waits=True)
-        if self._asked or want > 0:
+        if self._requested or want > 0:
             for leader in present:
-                if not (leader.is_asked or leader.watch_id or leader.has_backlog):
+                if not (leader.is_fetching or leader.watch_id or leader.has_backlog):
                     leader.watch_id = self._new_wait_id()
                     self._tasks.start("watch-jobs", self._watch(leader))
 
     # --- asking ------------------------------------------------------------------------------------------------------
 
     def _begin_take(self, leader: _Leader, count: int, *, waits: bool) -> None:
-        leader.is_asked = True
+        leader.is_fetching = True
         leader.wait_id = self._new_wait_id() if waits else 0
-        self._asked += count
+        self._requested += count
         turn = self._turn % len(leader.partitions)  # another partition is the first one each time
         self._turn += 1
         partitions = (*leader.partitions[turn:], *leader.partitions[:turn])
@@ -511,9 +513,9 @@ class JobFetcher:
             ack_sender.retry_later(ack_ranges)
             self._mute(leader, error)
         finally:
-            leader.is_asked = False
+            leader.is_fetching = False
             leader.wait_id = 0
-            self._asked -= count
+            self._requested -= count
             self._returned.set()
         if found:
             self._arrived(found)

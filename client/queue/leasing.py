@@ -44,34 +44,34 @@ class LeaseManager:
         topic_id = await self._open(topic, group)
         found: list[AcquiredJob] = []
         failures: list[OttlaError] = []
-        news = asyncio.Event()
+        changed = asyncio.Event()
 
         def arrived(jobs: list[AcquiredJob]) -> None:
             found.extend(jobs)
-            news.set()
+            changed.set()
 
         def failed(error: OttlaError) -> None:
             failures.append(error)
-            news.set()
+            changed.set()
 
-        taking = JobFetcher(
+        fetcher = JobFetcher(
             self._cluster,
             (QueueTopic(topic, topic_id),),
             group,
             self._member,
-            wanted=lambda: 0 if news.is_set() else limit,
+            wanted=lambda: 0 if changed.is_set() else limit,
             arrived=arrived,
             failed=failed,
             lost_group=lambda: failed(self._lost(topic_id, group)),
         )
         try:
-            taking.wake()
+            fetcher.wake()
             with suppress(TimeoutError):
                 async with asyncio.timeout(max(wait_s, WAIT_S_MIN)):
-                    await news.wait()
-            await taking.finish()
+                    await changed.wait()
+            await fetcher.finish()
         finally:
-            await taking.close()
+            await fetcher.close()
         if failures and not found:
             raise failures[0]
         return found
@@ -127,7 +127,7 @@ class _Sending:
         pending = [
             (
                 acknowledgement.lock,
-                self._ack_sender.ask(
+                self._ack_sender.acknowledge_and_wait(
                     *acknowledgement[:2], delay_ms=acknowledgement.delay_ms, reason=acknowledgement.reason
                 ),
             )

@@ -86,7 +86,7 @@ class Queue(Generic[K, V]):
         self._has_waited = False  # whether the grace period of a stop was there for them
         self._suspects: set[Job[K, V]] = set()  # the jobs here that limit how many this worker may have
         self._drains_to: int | None = None  # nothing is taken while more jobs run
-        self._drain_until_s = self._patient_until_s = 0.0
+        self._drain_until_s = self._drain_deadline_s = 0.0
         self._recalling: asyncio.Task[None] | None = None
         self._runners: set[Runner] = set()
         self.outcomes = Outcomes()  # of all calls of ``run``
@@ -176,7 +176,7 @@ class Queue(Generic[K, V]):
             if not getattr(error, "retriable", True):
                 self._fail(error)  # type: ignore[arg-type]
         if self._fetcher is not None:
-            self._fetcher.taking.wake()
+            self._fetcher.job_fetcher.wake()
 
     # --- taking ------------------------------------------------------------------------------------------------------
 
@@ -219,15 +219,15 @@ class Queue(Generic[K, V]):
         for rank, lock, record, attempt, is_last, until_s, together in found:
             job: Job[K, V] = Job(self, record, lock, attempt, is_last, until_s, rank, together)
             try:
-                made = decoded(self._decoding, record)
+                result = decoded(self._decoding, record)
             except UndecodableRecord as error:
                 log.warning("A job is rejected: %s", error)
                 self._acknowledge(job, REJECT, None, str(error))
                 continue
-            if made is None:  # the user wants to skip such records
+            if result is None:  # the user wants to skip such records
                 self._acknowledge(job, ACK)
                 continue
-            job.record = made
+            job.record = result
             self._ready.append(job)
             if together:
                 self._suspects.add(job)
@@ -236,7 +236,7 @@ class Queue(Generic[K, V]):
             self._give_back_ready()
         elif self._suspects:
             self._isolate()
-        self._hand_out()
+        self._dispatch()
 
     def _isolate(self) -> None:
         """Keep only as many jobs as the suspects allow, so that a job which kills this worker takes few with it.
@@ -252,7 +252,7 @@ class Queue(Generic[K, V]):
             count = len(self._in_progress) + len(self._ready) + 1
             fits = count <= min(limit, job.together or inf) and len(self._ready) < len(self._waiting)
             if job.together and not (fits or self._ready or running):
-                fits = now_s < self._patient_until_s
+                fits = now_s < self._drain_deadline_s
                 if not fits and self._drains_to is None:
                     self._drains_to, self._drain_until_s = job.together - 1, now_s + DRAIN_S
             if fits:
@@ -261,7 +261,7 @@ class Queue(Generic[K, V]):
             else:
                 self._acknowledge(job, GIVE_BACK)
 
-    def _hand_out(self) -> None:
+    def _dispatch(self) -> None:
         now_s = self._cluster.clock.monotonic()
         while self._ready and self._waiting and not 0 < self._ready[0].together <= len(self._in_progress):
             waiting = self._waiting.popleft()
@@ -300,8 +300,8 @@ class Queue(Generic[K, V]):
             return ready
         waiting: asyncio.Future[Job[K, V] | None] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiting)
-        self._hand_out()
-        self._fetcher.taking.wake()
+        self._dispatch()
+        self._fetcher.job_fetcher.wake()
         try:
             job = await waiting
             if job is not None and job.together:
@@ -355,7 +355,7 @@ class Queue(Generic[K, V]):
         self._suspects.discard(job)
         if self._drains_to is not None and len(self._in_progress) <= self._drains_to:
             self._drains_to = None
-        asyncio.get_running_loop().call_soon(self._hand_out)
+        asyncio.get_running_loop().call_soon(self._dispatch)
 
     def _acknowledge(
         self,
@@ -368,7 +368,7 @@ class Queue(Generic[K, V]):
         assert self._fetcher is not None
         if how != RENEW:
             self._settled(job, how)
-        self._fetcher.taking.ack_sender[job.rank].acknowledge(
+        self._fetcher.job_fetcher.ack_sender[job.rank].acknowledge(
             job.locked, how, delay_ms=delay_ms, reason=reason, on_done=on_done
         )
 
@@ -376,7 +376,9 @@ class Queue(Generic[K, V]):
         assert self._fetcher is not None
         if how != RENEW:
             self._settled(job, how)
-        await self._fetcher.taking.ack_sender[job.rank].ask(job.locked, how, delay_ms=delay_ms, reason=reason)
+        await self._fetcher.job_fetcher.ack_sender[job.rank].acknowledge_and_wait(
+            job.locked, how, delay_ms=delay_ms, reason=reason
+        )
 
     async def _renew_forever(self) -> None:
         """Renew the locks of all jobs that this worker has, each after a third of its time."""
@@ -414,8 +416,8 @@ class Queue(Generic[K, V]):
         """Take jobs again if the running ones are long. Otherwise every worker would wait for its longest job."""
         if self._drains_to is not None and now_s > self._drain_until_s:
             assert self._fetcher is not None
-            self._drains_to, self._patient_until_s = None, now_s + DRAIN_S
-            self._fetcher.taking.wake()
+            self._drains_to, self._drain_deadline_s = None, now_s + DRAIN_S
+            self._fetcher.job_fetcher.wake()
 
     def _renew(self, job: Job[K, V]) -> None:
         self._acknowledge(job, RENEW, on_done=partial(self._renewed, job))
@@ -465,7 +467,7 @@ class Queue(Generic[K, V]):
         with stopped_by_sigterm(stop) if stop_on_sigterm else nullcontext():
             self._runners.add(runner)
             try:
-                await runner.run(self._fetcher.taking.all_answered)
+                await runner.run(self._fetcher.job_fetcher.flush_acknowledgements)
             finally:
                 self._runners.discard(runner)
             self._has_waited = self._stopped

@@ -292,7 +292,7 @@ class Runner:
 
     async def _call_once(self, job: AnyJob) -> Exception | None:
         """Call the handler, unless it is still at an earlier delivery of this job and succeeds. Returns its error."""
-        running, name = self._source.running, (job.topic, job.partition, job.offset, job.locked.made_ms)
+        running, name = self._source.running, (job.topic, job.partition, job.offset, job.locked.created_ms)
         while (earlier := running.get(name)) is not None:
             log.warning("%r waits for an earlier attempt, whose handler still runs.", job)
             if await asyncio.shield(earlier):

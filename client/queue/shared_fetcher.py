@@ -34,7 +34,7 @@ log = logging.getLogger("ottla.client")
 # A thread asks the loop regularly to run a callback. While it does not, the thread renews the locks over connections of
 # its own, and ends the requests that wait for jobs: the loop would not read their responses before the locks end.
 
-LOOK_S = 0.1
+CHECK_INTERVAL_S = 0.1
 BLOCKED_S = 1.0
 """The loop counts as blocked if it has not run for this long, or for a quarter of a lock."""
 LOG_INTERVAL_S = 60.0
@@ -76,14 +76,14 @@ class LockRenewalThread(threading.Thread):
                 return [held for held in self._held() if held.locks or held.waits or held.renewals]
 
     def run(self) -> None:
-        while not self.ended.wait(LOOK_S):
+        while not self.ended.wait(CHECK_INTERVAL_S):
             self._has_run.clear()
             try:
                 self._loop.call_soon_threadsafe(self._has_run.set)
             except RuntimeError:  # the loop is closed
                 return
             began_s = time.monotonic()
-            while not self._has_run.wait(LOOK_S) and not self.ended.is_set() and self._loop.is_running():
+            while not self._has_run.wait(CHECK_INTERVAL_S) and not self.ended.is_set() and self._loop.is_running():
                 locks_s = [held.lock_s for held in self._snapshot() if held.locks]
                 if locks_s and time.monotonic() - began_s > min(BLOCKED_S, min(locks_s) / 4):
                     self._name_blocker(time.monotonic() - began_s)
@@ -95,8 +95,8 @@ class LockRenewalThread(threading.Thread):
         self._logged_s = time.monotonic()
         frames = traceback.extract_stack(sys._current_frames().get(self._loop_thread))
         own = [index for index, frame in enumerate(frames) if frame.name == "_completed"]
-        places = frames[own[-1] + 1 :] if own else []
-        names = [f"{frame.name} ({frame.filename}:{frame.lineno})" for frame in (places or frames[-1:])]
+        locations = frames[own[-1] + 1 :] if own else []
+        names = [f"{frame.name} ({frame.filename}:{frame.lineno})" for frame in (locations or frames[-1:])]
         log.warning(
             "%s has blocked the event loop for %.1f s%s. Another thread renews the locks, but no other job goes on. "
             "Write the handler with def instead of async def, or use asyncio.to_thread.",
@@ -113,7 +113,11 @@ class LockRenewalThread(threading.Thread):
                 results = await asyncio.gather(*(_renew(cluster, held) for held in found), return_exceptions=True)
                 for error in filter(None, results):
                     log.warning("Locks could not be renewed while the event loop is blocked: %r", error)
-                pause_s = min((held.lock_s / 3 for held in found), default=LOOK_S) if not any(results) else LOOK_S
+                pause_s = (
+                    min((held.lock_s / 3 for held in found), default=CHECK_INTERVAL_S)
+                    if not any(results)
+                    else CHECK_INTERVAL_S
+                )
                 self._has_run.wait(min(pause_s, BLOCKED_S))  # this loop has nothing else to do
         finally:
             await cluster.close()
@@ -168,7 +172,7 @@ class SharedFetcher:
         self._group = group
         self._clock = cluster.clock
         self.lock_s = 30.0  # of the jobs that came last
-        self.taking = JobFetcher(
+        self.job_fetcher = JobFetcher(
             cluster,
             topics,
             group,
@@ -191,22 +195,26 @@ class SharedFetcher:
             self._ended()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s or CLOSE_S):
-                await (self.taking.finish() if is_last else self.taking.all_answered())
+                await (self.job_fetcher.finish() if is_last else self.job_fetcher.flush_acknowledgements())
         if is_last:
-            await self.taking.close()
+            await self.job_fetcher.close()
 
     async def recall(self, timeout_s: float = CLOSE_S) -> None:
         """Return when the cluster counts no job as held that the workers have given back, or do not know of yet."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await (self.taking.recall() if len(self._workers) == 1 else self.taking.all_answered())
+                await (
+                    self.job_fetcher.recall() if len(self._workers) == 1 else self.job_fetcher.flush_acknowledgements()
+                )
 
     def held(self) -> Iterator[HeldLocks]:
         """Yield what the watchdog must keep. It calls this from its own thread."""
         jobs = [job for worker in list(self._workers) for job in worker.jobs()]
         for rank, topic in enumerate(self._topics):
-            locks = {job.locked for job in jobs if job.rank == rank}.union(self.taking.ack_sender[rank].unanswered)
-            waits, renewals = self.taking.waits(rank), self.taking.pending_renewals(rank)
+            locks = {job.locked for job in jobs if job.rank == rank}.union(
+                self.job_fetcher.ack_sender[rank].pending_locks
+            )
+            waits, renewals = self.job_fetcher.waits(rank), self.job_fetcher.pending_renewals(rank)
             yield HeldLocks(topic.name, self._group, list(locks), self.lock_s, waits, renewals)
 
     def _wanted(self) -> int:
@@ -230,7 +238,7 @@ class SharedFetcher:
                     worker.arrived(jobs[begin : begin + count])
                     begin = min(begin + count, len(jobs))
         for job in jobs[begin:]:
-            self.taking.ack_sender[job.rank].acknowledge(job.lock, GIVE_BACK)
+            self.job_fetcher.ack_sender[job.rank].acknowledge(job.lock, GIVE_BACK)
 
     def _fail(self, error: OttlaError) -> None:
         for worker in list(self._workers):

@@ -23,7 +23,7 @@ If the second argument is True, it takes only a value that would be shown again 
 chooses its type.
 """
 _TIME = Annotated[time, msgspec.Meta(tz=False)], "a time such as 18:00:00"
-_MOMENT = Annotated[datetime, msgspec.Meta(tz=True)], "a time with its zone, such as 2026-12-24T18:00:00Z"
+_TIMESTAMP = Annotated[datetime, msgspec.Meta(tz=True)], "a time with its zone, such as 2026-12-24T18:00:00Z"
 _LOCAL = Annotated[datetime, msgspec.Meta(tz=False)], "a time without a zone, such as 2026-12-24T18:00:00"
 _TEXTS: dict[str, tuple[Any, str]] = {
     "bytes": (bytes, "bytes in Base64"),
@@ -34,8 +34,8 @@ _TEXTS: dict[str, tuple[Any, str]] = {
     "long-local-timestamp-micros": _LOCAL,
     "long-local-timestamp-millis": _LOCAL,
     "long-time-micros": _TIME,
-    "long-timestamp-micros": _MOMENT,
-    "long-timestamp-millis": _MOMENT,
+    "long-timestamp-micros": _TIMESTAMP,
+    "long-timestamp-millis": _TIMESTAMP,
     "string-uuid": (UUID, "a UUID"),
 }
 """The types that are text in JSON, by their type in Avro, and perhaps their logical type."""
@@ -43,12 +43,12 @@ _JSON_ENCODER = msgspec.json.Encoder(decimal_format="number")
 
 
 class SchemaMismatch(ValueError):
-    """A value does not fit its schema. ``what`` says why, and ``place`` is its field."""
+    """A value does not fit its schema. ``what`` says why, and ``path`` is its field."""
 
-    def __init__(self, what: str, place: str = "") -> None:
-        super().__init__(f"{place or 'the value'} {what}")
+    def __init__(self, what: str, path: str = "") -> None:
+        super().__init__(f"{path or 'the value'} {what}")
         self.what = what
-        self.place = place
+        self.place = path
 
     def inside(self, outer: object) -> "SchemaMismatch":
         """Return the same error for the record or list around the value, in which ``outer`` is its place."""
@@ -72,14 +72,14 @@ def scalar(schema: dict[str, Any]) -> Convert:
 
     def convert(given: Any, exact: bool) -> Any:
         try:
-            made = msgspec.convert(given, type_)
+            converted = msgspec.convert(given, type_)
         except msgspec.ValidationError:
             raise wrong(given, expected) from None
-        if type_ is bytes and size not in (None, len(made)):
-            raise SchemaMismatch(f"has {len(made)} bytes and must have {size}")
-        if exact and msgspec.to_builtins(made) != given:
+        if type_ is bytes and size not in (None, len(converted)):
+            raise SchemaMismatch(f"has {len(converted)} bytes and must have {size}")
+        if exact and msgspec.to_builtins(converted) != given:
             raise wrong(given, expected)
-        return made
+        return converted
 
     return convert
 
@@ -102,15 +102,19 @@ def default_scalar(schema: dict[str, Any]) -> Convert:
 def _decimal(precision: int, scale: int) -> Convert:
     def convert(given: Any, exact: bool) -> Any:
         try:
-            made = msgspec.convert(given, Decimal)
+            converted = msgspec.convert(given, Decimal)
         except msgspec.ValidationError:
             raise wrong(given, 'a decimal such as "19.90"') from None
-        _, digits, exponent = made.as_tuple()
-        if not isinstance(exponent, int) or exponent < -scale or (exact and (exponent > -scale or str(made) != given)):
+        _, digits, exponent = converted.as_tuple()
+        if (
+            not isinstance(exponent, int)
+            or exponent < -scale
+            or (exact and (exponent > -scale or str(converted) != given))
+        ):
             raise wrong(given, f"a decimal with {scale} digits behind the point")
         if any(digits) and len(digits) + exponent + scale > precision:
             raise wrong(given, f"a decimal with {precision} digits at most")
-        return made
+        return converted
 
     return convert
 
@@ -146,15 +150,15 @@ def _floating(layout: str) -> Convert:
         if type(given) not in (Decimal, float, int) or (exact and type(given) is int):
             raise wrong(given, "a number")
         try:
-            made = float(given)
-            (stored,) = struct.unpack(layout, struct.pack(layout, made))
+            converted = float(given)
+            (stored,) = struct.unpack(layout, struct.pack(layout, converted))
         except OverflowError:
-            made = stored = math.inf
-        if math.isinf(made):
+            converted = stored = math.inf
+        if math.isinf(converted):
             raise wrong(given, "a smaller number")
-        if exact and stored != made:
+        if exact and stored != converted:
             raise wrong(given, "a number with fewer digits")
-        return made
+        return converted
 
     return convert
 
@@ -198,7 +202,7 @@ class _Types:
 
     def __init__(self, named: dict[str, Any], *, of_defaults: bool = False) -> None:
         self._named = named
-        self._made: dict[str, Convert] = {}
+        self._converters: dict[str, Convert] = {}
         self._of_defaults = of_defaults
         self._defaults = self if of_defaults else _Types(named, of_defaults=True)
         self._scalar = default_scalar if of_defaults else scalar
@@ -216,13 +220,13 @@ class _Types:
         return _map(self.of(schema["values"])) if schema["type"] == "map" else self._scalar(schema)
 
     def _of_name(self, name: str) -> Convert:
-        if name not in self._made:
+        if name not in self._converters:
             schema = self._named[name]
             if schema["type"] == "enum":
-                self._made[name] = _enum(schema["symbols"])
+                self._converters[name] = _enum(schema["symbols"])
             else:
-                self._made[name] = self._scalar(schema) if schema["type"] == "fixed" else self._record(schema)
-        return self._made[name]
+                self._converters[name] = self._scalar(schema) if schema["type"] == "fixed" else self._record(schema)
+        return self._converters[name]
 
     def _record(self, schema: dict[str, Any]) -> Convert:
         fields = {each["name"]: self.of(each["type"]) for each in schema["fields"]}
@@ -238,13 +242,13 @@ class _Types:
             for name in given:
                 if name not in fields:
                     raise SchemaMismatch(f"is not in the schema, which has {', '.join(fields) or 'no fields'}", name)
-            made = {name: _inside(name, fields[name], value, exact) for name, value in given.items()}
+            converted = {name: _inside(name, fields[name], value, exact) for name, value in given.items()}
             for name in fields.keys() - given.keys():
                 if exact or name not in defaults:
                     raise SchemaMismatch("is missing", name)
                 of_default, default = defaults[name]
-                made[name] = of_default(default, False)
-            return made
+                converted[name] = of_default(default, False)
+            return converted
 
         return convert
 
@@ -275,18 +279,18 @@ def _name_of(schema: Any) -> str:
     return schema if isinstance(schema, str) else str(schema.get("name", schema["type"]))
 
 
-def _inside(place: object, convert: Convert, given: Any, exact: bool) -> Any:
+def _inside(path: object, convert: Convert, given: Any, exact: bool) -> Any:
     try:
         return convert(given, exact)
     except SchemaMismatch as misfit:
-        raise misfit.inside(place) from None
+        raise misfit.inside(path) from None
 
 
 def _array(of_item: Convert) -> Convert:
     def convert(given: Any, exact: bool) -> Any:
         if type(given) is not list:
             raise wrong(given, "a list")
-        return [_inside(place, of_item, item, exact) for place, item in enumerate(given)]
+        return [_inside(path, of_item, item, exact) for path, item in enumerate(given)]
 
     return convert
 

@@ -209,8 +209,8 @@ class BoundCodec(ClusterCodec[T]):
         """Decode a key or value whose schema was learnt. Raises ValueError."""
         schema_id = id_in(data)
         if schema_id is None:
-            looks = "; it looks like plain JSON" if data[:1] in (b"{", b"[", b'"') else ""
-            raise ValueError(f"it has no schema id{looks}")
+            guess = "; it looks like plain JSON" if data[:1] in (b"{", b"[", b'"') else ""
+            raise ValueError(f"it has no schema id{guess}")
         written = self._registry.schema(schema_id)
         if written is None:
             raise ValueError(f"its schema {schema_id} is not in the registry")
@@ -229,7 +229,7 @@ class SchemaTopicCodec(Generic[T]):
         self._register = register
         self._schema = form.schema
         self._prefix = b""
-        self._asking: asyncio.Future[None] | None = None
+        self._id_lookup: asyncio.Future[None] | None = None
 
     def encode(self, value: T, /) -> bytes:
         """Encode a key or value. Without an id, the result is an Unframed. Raises TypeError or ValueError."""
@@ -254,15 +254,15 @@ class SchemaTopicCodec(Generic[T]):
     async def _know_id(self) -> None:
         """Ask for the id once, however many records wait for it. Raises OttlaError."""
         while not self._prefix:
-            if self._asking is None:
-                self._asking = asyncio.ensure_future(self._ask())
+            if self._id_lookup is None:
+                self._id_lookup = asyncio.ensure_future(self._look_up_id())
             try:
-                await asyncio.shield(self._asking)
+                await asyncio.shield(self._id_lookup)
             finally:
-                if self._asking is not None and self._asking.done():
-                    self._asking = None
+                if self._id_lookup is not None and self._id_lookup.done():
+                    self._id_lookup = None
 
-    async def _ask(self) -> None:
+    async def _look_up_id(self) -> None:
         form = self._form
         if self._schema is None:
             schema_id, newest = await self._registry.newest(self._subject)
@@ -281,6 +281,6 @@ class SchemaTopicCodec(Generic[T]):
 
 def _unframed(content: bytes, framed: Callable[[], Awaitable[bytes]]) -> Unframed:
     """Return content that has room for its prefix, so that it has its final size."""
-    made = Unframed(bytes(PREFIX_SIZE) + content)
-    made.framed = framed
-    return made
+    unframed = Unframed(bytes(PREFIX_SIZE) + content)
+    unframed.framed = framed
+    return unframed

@@ -34,7 +34,7 @@ class ProtobufFormat(RecordFormatCodec[Any]):
         self._file: FileDescriptor = descriptor.file
         self.name = descriptor.full_name
         self.schema = b64encode(self._file.serialized_pb).decode()
-        self._place = _place(descriptor)
+        self._message_indexes = _message_indexes(descriptor)
 
     async def references(self, registry: SchemaCache) -> tuple[Reference, ...]:
         return await _references(registry, self._file)
@@ -43,7 +43,7 @@ class ProtobufFormat(RecordFormatCodec[Any]):
         if not isinstance(value, self._record):
             raise TypeError(f"{value!r:.100} is not of type {self._record.__name__}")
         try:
-            return self._place + bytes(value.SerializeToString())
+            return self._message_indexes + bytes(value.SerializeToString())
         except EncodeError as error:
             raise ValueError(str(error)) from error
 
@@ -67,7 +67,7 @@ async def _references(registry: SchemaCache, file: FileDescriptor) -> tuple[Refe
     return tuple(found)
 
 
-def _place(message: Descriptor) -> bytes:
+def _message_indexes(message: Descriptor) -> bytes:
     """Return which message of its file this is: the number of indexes, and each index. One byte 0 is the first one."""
     indexes: list[int] = []
     each: Descriptor | None = message

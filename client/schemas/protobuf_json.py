@@ -52,11 +52,11 @@ def _fields(kind: Any) -> tuple[dict[str, Any], list[str]]:
 
 def _message(content: bytes, written: KnownSchema) -> Any:
     count, at = decode_varint(content, 0)
-    place = []
+    message_indexes = []
     for _ in range(count):
         index, at = decode_varint(content, at)
-        place.append(index)
-    return _class_of(written, tuple(place) or (0,)).FromString(content[at:])
+        message_indexes.append(index)
+    return _class_of(written, tuple(message_indexes) or (0,)).FromString(content[at:])
 
 
 def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
@@ -73,13 +73,13 @@ def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
 
 
 @lru_cache(maxsize=100)
-def _class_of(written: KnownSchema, place: tuple[int, ...]) -> Any:
+def _class_of(written: KnownSchema, message_indexes: tuple[int, ...]) -> Any:
     pool = descriptor_pool.DescriptorPool()
     for name, text in (*written.others, ("", written.text)):
         proto = FileDescriptorProto.FromString(b64decode(text))
         proto.name = name or proto.name
         file = _add(pool, proto)
-    first, *inner = place
+    first, *inner = message_indexes
     found = list(file.message_types_by_name.values())[first]
     for index in inner:
         found = found.nested_types[index]

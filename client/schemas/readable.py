@@ -92,14 +92,14 @@ def _row(content: bytes, written: KnownSchema) -> JsonRow:
     found = AvroFormat(None, "").decode(content, written)
     if not isinstance(found, dict):
         return JsonRow(msgspec.json.encode(found))
-    data = msgspec.json.encode({name: _with_number_words(value) for name, value in found.items()})
+    data = msgspec.json.encode({name: _with_non_finite_as_text(value) for name, value in found.items()})
     return JsonRow(data, [name for name, value in found.items() if isinstance(value, bytes)])
 
 
-def _with_number_words(value: Any) -> Any:
+def _with_non_finite_as_text(value: Any) -> Any:
     if isinstance(value, float) and not math.isfinite(value):
         return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
-    return list(map(_with_number_words, value)) if isinstance(value, list) else value
+    return list(map(_with_non_finite_as_text, value)) if isinstance(value, list) else value
 
 
 def shown(content: bytes, written: KnownSchema) -> bytes:

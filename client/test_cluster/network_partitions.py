@@ -30,26 +30,26 @@ class SeverableLoop(asyncio.SelectorEventLoop):
         self._clients_severed = False
         self._accepted: set[_Gate] = set()
         self._healed = asyncio.Event()
-        self._gates: set[_Gate] = set()
+        self._links: set[_Gate] = set()
 
     def sever(self, ports: set[int]) -> None:
         """Freeze all connections to these ports. New connection attempts hang."""
         self._severed |= ports
-        for gate in self._gates:
-            gate.set_frozen(gate.port in self._severed)
+        for link in self._links:
+            link.set_frozen(link.port in self._severed)
 
     def sever_clients(self) -> None:
         """Freeze all connections of clients. New ones are accepted, but frozen as well."""
         self._clients_severed = True
-        for gate in self._accepted:
-            self._freeze_client(gate)
+        for link in self._accepted:
+            self._freeze_client(link)
 
     def heal(self) -> None:
         """Unfreeze all connections."""
         self._severed.clear()
         self._clients_severed = False
-        for gate in [*self._gates, *self._accepted]:
-            gate.set_frozen(False)
+        for link in [*self._links, *self._accepted]:
+            link.set_frozen(False)
         self._healed.set()
         self._healed = asyncio.Event()
 
@@ -74,29 +74,29 @@ class SeverableLoop(asyncio.SelectorEventLoop):
 
     async def create_connection(self, protocol_factory: Callable[[], Any], *args: Any, **options: Any) -> Any:
         """Open a connection with a gate between transport and protocol, which can freeze it."""
-        gate = _Gate(protocol_factory(), self._dropped)
-        await super().create_connection(lambda: gate, *args, **options)
-        self._gates.add(gate)
-        gate.set_frozen(gate.port in self._severed)
-        return gate, gate.protocol
+        link = _Gate(protocol_factory(), self._dropped)
+        await super().create_connection(lambda: link, *args, **options)
+        self._links.add(link)
+        link.set_frozen(link.port in self._severed)
+        return link, link.protocol
 
     async def connect_accepted_socket(self, protocol_factory: Callable[[], Any], *args: Any, **options: Any) -> Any:
         """Use an accepted connection, with a gate."""
-        gate = _Gate(protocol_factory(), self._accepted.discard, self._took)
-        return await super().connect_accepted_socket(lambda: gate, *args, **options)
+        link = _Gate(protocol_factory(), self._accepted.discard, self._took)
+        return await super().connect_accepted_socket(lambda: link, *args, **options)
 
-    def _took(self, gate: "_Gate") -> None:
-        self._accepted.add(gate)
-        self._freeze_client(gate)
-        self.call_soon(gate.stay_paused)
+    def _took(self, link: "_Gate") -> None:
+        self._accepted.add(link)
+        self._freeze_client(link)
+        self.call_soon(link.stay_paused)
 
-    def _freeze_client(self, gate: "_Gate") -> None:
-        if self._clients_severed and gate.port not in self._nodes_own:
-            gate.set_frozen(True)
+    def _freeze_client(self, link: "_Gate") -> None:
+        if self._clients_severed and link.port not in self._nodes_own:
+            link.set_frozen(True)
 
-    def _dropped(self, gate: "_Gate") -> None:
-        self._gates.discard(gate)
-        self._nodes_own.discard(gate.own_port)
+    def _dropped(self, link: "_Gate") -> None:
+        self._links.discard(link)
+        self._nodes_own.discard(link.own_port)
 
 
 class _Gate(asyncio.Transport, asyncio.Protocol):
@@ -106,13 +106,13 @@ class _Gate(asyncio.Transport, asyncio.Protocol):
         self,
         protocol: asyncio.Protocol | asyncio.BufferedProtocol,
         on_lost: Callable[["_Gate"], None],
-        on_made: Callable[["_Gate"], None] = lambda gate: None,
+        on_connected: Callable[["_Gate"], None] = lambda link: None,
     ) -> None:
         super().__init__()
         self.protocol = protocol
         self.port = self.own_port = 0  # the remote and the local port
         self._on_lost = on_lost
-        self._on_made = on_made
+        self._on_connected = on_connected
         self._transport = cast("asyncio.Transport", None)
         self._frozen = False
         self._wants_pause = False
@@ -147,7 +147,7 @@ class _Gate(asyncio.Transport, asyncio.Protocol):
         self.port = (transport.get_extra_info("peername") or ("", 0))[1]  # None if already disconnected
         self.own_port = (transport.get_extra_info("sockname") or ("", 0))[1]
         self.protocol.connection_made(self)
-        self._on_made(self)
+        self._on_connected(self)
 
     def data_received(self, data: bytes) -> None:
         if isinstance(self.protocol, asyncio.Protocol):

@@ -154,7 +154,7 @@ class NodeThread:
         """Undo ``pause``."""
         self._going.set()
 
-    def ask_to_end(self) -> Callable[[], None]:
+    def request_stop(self) -> Callable[[], None]:
         """Start to stop the node. Returns a function that waits for its end."""
         thread, loop, end = self._thread, self._loop, self._end
         if thread is None or loop is None or end is None:
@@ -166,7 +166,7 @@ class NodeThread:
         return lambda: thread.join(STOP_TIMEOUT_S)
 
     def until_ended(self) -> None:
-        """Wait for the node's end if it was asked to end. A busy machine may need longer than ``ask_to_end`` waits."""
+        """Wait for the node's end if it was asked to end. A busy machine may need longer than ``request_stop`` waits."""
         if self._is_ending and self._thread is not None:
             self._thread.join()
 

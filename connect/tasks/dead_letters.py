@@ -5,7 +5,7 @@ from typing import Any
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, RecordTooLarge
 from ottla.client.produce.encoding import header_list
-from ottla.client.records import why_no_timestamp
+from ottla.client.records import timestamp_error
 
 from ..model import Bad, Headers, Record
 from ..secrets import hide
@@ -45,7 +45,7 @@ def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Re
         "offset": record.offset,
         "source.unit": _text(bad.unit),
         "source.position": _text(bad.position),
-        "timestamp": None if why_no_timestamp(record.timestamp_ms) else record.timestamp_ms,
+        "timestamp": None if timestamp_error(record.timestamp_ms) else record.timestamp_ms,
         "partitions": partitions,
     }
     extra: Headers = tuple((PREFIX + key, str(value).encode()) for key, value in about.items() if value is not None)

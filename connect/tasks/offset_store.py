@@ -22,7 +22,7 @@ from ottla.client import (
     TopicNotFound,
     Transaction,
 )
-from ottla.client.records import why_no_timestamp
+from ottla.client.records import timestamp_error
 
 from ..model import Bad, Headers, Record, Records
 from .encoding import encoded, headers_error, position_of, position_value, unit_key
@@ -90,7 +90,7 @@ class _Outputs:
 
     def send(self, record: Record) -> None:
         value, key = encoded(record.value), encoded(record.key)
-        if record.timestamp_ms is not None and (reason := why_no_timestamp(record.timestamp_ms)):
+        if record.timestamp_ms is not None and (reason := timestamp_error(record.timestamp_ms)):
             raise Bad(record, f"the timestamp is {record.timestamp_ms!r:.100}, {reason}")
         if record.partition is not None and (type(record.partition) is not int or record.partition < 0):
             raise Bad(record, f"the partition is {record.partition!r:.100}")

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
-from ottla.client.records import why_no_timestamp
+from ottla.client.records import timestamp_error
 
 from ..rows import InputBatch, Rows, TimedBatch
 from ..runtime.watermarks import NEVER, PartitionWatermark
@@ -143,6 +143,6 @@ def milliseconds(given: object) -> int:
         given = round(given)
     if type(given) is not int:
         raise TypeError(f"the event time is {given!r:.100}; it must be a datetime, or milliseconds since 1970")
-    if reason := why_no_timestamp(given):
+    if reason := timestamp_error(given):
         raise ValueError(f"the event time is {given}, {reason}")
     return given

@@ -18,7 +18,7 @@ from ottla.client import Client, OttlaError, RecordTooLarge, TopicNotFound, Tran
 from ottla.client.produce.accumulator import smallest_batch_bytes
 from ottla.client.produce.encoding import content_size, header_list, header_size
 from ottla.client.produce.record_placement import MAX_MESSAGE_BYTES
-from ottla.client.records import TEN_DIGITS, why_no_timestamp
+from ottla.client.records import TEN_DIGITS, timestamp_error
 from ottla.client.serializers import Unframed
 
 from ..rows import Headers, InputBatch, Rows
@@ -82,7 +82,7 @@ class RecordLimits(NamedTuple):
     def accepts_time(self, time_ms: int, now_ms: int) -> bool:
         """Return whether a record may be sent with this timestamp."""
         first_ms, last_ms = self.safe_times(now_ms)
-        return why_no_timestamp(time_ms) is None and first_ms <= time_ms <= last_ms
+        return timestamp_error(time_ms) is None and first_ms <= time_ms <= last_ms
 
     def check_size(self, key: bytes | None, value: bytes | None, headers: Headers) -> None:
         """Check a record as the producer does. Raises RecordTooLarge, and TypeError for what is not bytes."""

@@ -132,7 +132,7 @@ class Shared:
         self.consumer = client.consumer(name, group=name, on_revoked=lambda _: self.revoked.set(), **options)
 
     async def until_taken_back(self) -> None:
-        while not self.consumer._parts._in_transit:
+        while not self.consumer._assigned._in_transit:
             await asyncio.sleep(0.01)
         for _ in range(100):  # whatever does not wait for the transaction happens now
             await asyncio.sleep(0)
@@ -147,7 +147,7 @@ async def test_a_revocation_waits_for_the_end_of_the_block(client: ottla.Client)
         async with client.transaction("share", consumer=first) as tx:
             for _ in range(4):
                 tx.send_nowait("share", (await anext(first)).value)
-            first._parts.handler_is_back()  # It has finished its last record, but not the block.
+            first._assigned.handler_is_back()  # It has finished its last record, but not the block.
             await second.start()
             await shared.until_taken_back()
             assert not shared.revoked.is_set()
@@ -223,8 +223,8 @@ async def test_records_of_a_partition_that_was_lost_before_the_block_abort_it(
         items = consumer if way == "records" else getattr(consumer, way)()
         await anext(items)
         keys = frozenset(consumer.assignment)
-        await getattr(consumer._parts, how)(keys)  # a revocation goes on without a handler that is too slow
-        await consumer._parts.assign(keys)
+        await getattr(consumer._assigned, how)(keys)  # a revocation goes on without a handler that is too slow
+        await consumer._assigned.assign(keys)
         with pytest.raises(ottla.TransactionAborted, match="before the transaction began") as aborted:
             await copy(consumer)
         assert aborted.value.retriable

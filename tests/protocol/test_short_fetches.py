@@ -6,14 +6,14 @@ from hypothesis import given, strategies as st
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.fetch import ReplicaFetchRequest
 from ottla.protocol.frames import (
-    SHORT,
+    COMPACT,
     BadFrame,
     PartitionNumbers,
+    decode_compact_request,
     decode_compact_response,
-    decode_question,
+    encode_compact_request,
     encode_compact_response,
     encode_frame,
-    encode_question,
 )
 
 U32, U64 = st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1)
@@ -21,29 +21,29 @@ U32, U64 = st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1)
 
 @given(st.lists(st.tuples(U32, U64), max_size=5))
 def test_a_question_is_read_as_it_was_written(positions):
-    message = encode_question(positions)
-    assert message[0] >= SHORT
-    assert list(decode_question(message)) == positions
+    message = encode_compact_request(positions)
+    assert message[0] >= COMPACT
+    assert list(decode_compact_request(message)) == positions
 
 
 @given(st.lists(st.tuples(U32, U32, st.binary(max_size=40), U64, U64), max_size=5))
 def test_an_answer_is_read_as_it_was_written(parts):
     news = [(number, epoch, len(data), high, start) for number, epoch, data, high, start in parts]
     message = encode_compact_response(news) + b"".join(part[2] for part in parts)
-    assert message[0] >= SHORT
+    assert message[0] >= COMPACT
     found = decode_compact_response(message)
-    assert list(found.news) == news
+    assert list(found.results) == news
     assert [bytes(each) for each in found.batches] == [part[2] for part in parts]
 
 
 def test_no_frame_is_taken_for_a_short_message():
-    assert encode_frame(1, ReplicaFetchRequest(0, 0))[0] < SHORT
+    assert encode_frame(1, ReplicaFetchRequest(0, 0))[0] < COMPACT
 
 
 @given(st.binary(max_size=80))
 def test_other_bytes_are_refused(message):
     for decode, encoded in (
-        (decode_question, encode_question([(1, 2)])),
+        (decode_compact_request, encode_compact_request([(1, 2)])),
         (decode_compact_response, encode_compact_response([])),
     ):
         if message[:1] != encoded[:1]:

@@ -62,9 +62,9 @@ async def set_mode(context: RestContext, query: NoQuery, body: Mode) -> Done:
     """Set the security mode. Mode "on" is refused if it would refuse clients that are served now."""
     admin = await context.admin()
     if body.mode == "on" and not body.force:
-        await modes.check_nobody_is_refused(admin)
+        await modes.check_no_refusals(admin)
         if not body.plain_text:
-            modes.check_nobody_is_cut_off(node.details for node in (await admin.describe_cluster()).nodes)
+            modes.check_no_plaintext_clients(node.details for node in (await admin.describe_cluster()).nodes)
     await modes.set_mode(admin, body.mode, plain_text=body.plain_text)
     return Done(True)
 

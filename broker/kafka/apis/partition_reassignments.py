@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import (
-    MAX_PLACES,
+    MAX_PARTITION_ENTRIES,
     AlterPartitionReassignmentsRequest,
     ElectLeadersRequest,
     PartitionMove,
@@ -54,7 +54,7 @@ async def alter_partition_reassignments(
                 continue
             replicas = None if requested.replicas is None else tuple(map(BrokerId, requested.replicas))
             moves.append(PartitionMove(topic.name, requested.partition_index, replicas))
-    for some in pieces(moves, MAX_PLACES):
+    for some in pieces(moves, MAX_PARTITION_ENTRIES):
         wanted = AlterPartitionReassignmentsRequest(some)
         await _execute(view, wanted, [(move.topic, move.partition) for move in some], outcome)
     return {
@@ -121,7 +121,7 @@ async def elect_leaders(
             if topic_partition[0] not in view.image.topics
         }
     )
-    for some in pieces(known, MAX_PLACES):
+    for some in pieces(known, MAX_PARTITION_ENTRIES):
         wanted = ElectLeadersRequest(
             tuple(PartitionName(*topic_partition) for topic_partition in some),
             unclean=field(request, "election_type", 0) == _UNCLEAN,
@@ -182,7 +182,7 @@ async def alter_replica_log_dirs(
     }
     topics: dict[str, list[ResponseFields]] = {}
     for some in pieces(
-        [ReplicaDirectory(*topic_partition, path) for topic_partition, path in wanted.items()], MAX_PLACES
+        [ReplicaDirectory(*topic_partition, path) for topic_partition, path in wanted.items()], MAX_PARTITION_ENTRIES
     ):
         try:
             response = await view.call(AlterReplicaLogDirsRequest(some), AlterReplicaLogDirsResponse)

@@ -8,7 +8,7 @@ from ottla.broker.metrics.node_metrics import Metrics
 from ottla.broker.replication.replica_session import FollowerStream, ReplicaSession
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest
-from ottla.protocol.frames import decode_compact_response, decode_response, encode_frame, encode_question
+from ottla.protocol.frames import decode_compact_response, decode_response, encode_compact_request, encode_frame
 from ottla.protocol.nodes import DescribeNodeRequest
 from ottla.wire.frames import CloseCode
 from ottla.wire.stream import StreamEnded
@@ -121,7 +121,7 @@ async def test_a_follower_that_reads_short_answers_gets_them(world):
     world.stream.on_message(encode_frame(1, ReplicaFetchRequest(60_000, BUDGET, (name(0),), short=True)))
     [(number, epoch, size, high_watermark, _)], [data] = decode_compact_response(await world.stream.sent.get())
     assert (number, epoch, size, high_watermark) == (0, 0, len(data), 0)
-    world.stream.on_message(encode_question([(0, 1)]))
+    world.stream.on_message(encode_compact_request([(0, 1)]))
     assert world.stream.sent.empty(), "it waits as long as the last long question said"
     world.append(b"two")
     _, [data] = decode_compact_response(await world.stream.sent.get())
@@ -130,7 +130,7 @@ async def test_a_follower_that_reads_short_answers_gets_them(world):
 
 async def test_a_short_question_that_is_none_is_refused(world):
     world.ask(name(0))
-    world.stream.on_message(encode_question([(0, 1)]) + b"x")
+    world.stream.on_message(encode_compact_request([(0, 1)]) + b"x")
     assert await world.over() == (CloseCode.PROTOCOL_ERROR, b"OTTLA-BAD-FRAME")
 
 

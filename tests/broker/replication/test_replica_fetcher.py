@@ -19,10 +19,10 @@ from ottla.protocol.frames import (
     CompactResponse,
     PartitionNumbers,
     ResponseFrame,
+    decode_compact_request,
     decode_compact_response,
-    decode_question,
+    encode_compact_request,
     encode_compact_response,
-    encode_question,
 )
 from ottla.raft.metadata.commands import FenceBroker
 
@@ -55,7 +55,7 @@ class FakeLink:
     def send_short(self, positions: Sequence[CompactPosition]) -> None:
         self.sent_short += 1
         asked = []
-        for number, offset in decode_question(encode_question(positions)):
+        for number, offset in decode_compact_request(encode_compact_request(positions)):
             before = self.known[self.numbers.key_of(number)]
             asked.append(msgspec.structs.replace(before, fetch_offset=offset))
         self.sent.put_nowait(ReplicaFetchRequest(0, 0, tuple(asked)))

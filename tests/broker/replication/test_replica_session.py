@@ -56,7 +56,7 @@ class Asker:
             FetchResult(
                 TOPIC, numbers[number], ErrorCode.NONE, high, start, size, leader=session_leader, leader_epoch=epoch
             )
-            for number, epoch, size, high, start in found.news
+            for number, epoch, size, high, start in found.results
         ]
         return FetchResponse(tuple(results)), [bytes(each) for each in found.batches]
 

@@ -22,7 +22,7 @@ from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId,
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
-from ottla.protocol.frames import decode_compact_response, decode_question, encode_question
+from ottla.protocol.frames import decode_compact_request, decode_compact_response, encode_compact_request
 from ottla.raft.metadata.commands import (
     AlterPartition,
     Body,
@@ -303,7 +303,7 @@ class World:
             stream.session.receive(ReplicaFetchRequest(0, 1 << 20))
         elif self.short and stream.known == (follower, log.latest_epoch):
             self.counts["short question"] += 1
-            stream.session.receive_short(decode_question(encode_question([(0, log.log_end_offset)])))
+            stream.session.receive_short(decode_compact_request(encode_compact_request([(0, log.log_end_offset)])))
         else:
             asked = follower.next_fetch(log.log_end_offset, log.latest_epoch, 1 << 20)
             stream.session.receive(ReplicaFetchRequest(0, 1 << 20, (asked,)))

@@ -177,7 +177,7 @@ async def test_the_workers_client_certificate_is_not_its_callers(secured: Secure
 async def test_a_running_worker_gets_its_certificate_when_the_cluster_is_secured(
     secured: Secured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worker_port, "LOOK_S", 0.05)
+    monkeypatch.setattr(worker_port, "CHECK_INTERVAL_S", 0.05)
     async with ottla.connect(secured.servers, token=secured.tokens["admin"]) as client:
         await client.admin.set_security_mode("open")
         try:
@@ -194,7 +194,7 @@ async def test_a_running_worker_gets_its_certificate_when_the_cluster_is_secured
 
 
 async def test_a_certificate_of_ones_own_is_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker_port, "LOOK_S", 0.0)
+    monkeypatch.setattr(worker_port, "CHECK_INTERVAL_S", 0.0)
     file, authority = tmp_path / "worker.pem", authority_of(SECRET)
     visitors: Any = SimpleNamespace(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), is_secured=False)
     tls = WorkerTls(visitors, "counts", "127.0.0.1", TlsOptions(str(file)))

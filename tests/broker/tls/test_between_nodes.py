@@ -251,6 +251,6 @@ def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
             with sync.connect(servers, **login) as client:
                 assert len(client.admin.describe_cluster().nodes) == 4
         finally:
-            fourth.ask_to_end()()
+            fourth.request_stop()()
     assert streams
     assert all(stream.server_certificate for stream in streams)

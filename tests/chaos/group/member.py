@@ -220,7 +220,7 @@ class _Member:
                 if name == "record" and value is not None:
                     handed_out(value)
 
-        consumer._hand.__class__ = Heard
+        consumer._unfinished.__class__ = Heard
         coordinator = consumer._commits._coordinator
         ask = self._ask = coordinator.ask
 

@@ -25,7 +25,7 @@ def divided(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
             stranger.until_ready()
             yield running
         finally:
-            stranger.ask_to_end()()
+            stranger.request_stop()()
 
 
 def shown(capfd: pytest.CaptureFixture[str], *command: str) -> str:

@@ -58,7 +58,7 @@ async def test_it_is_raised_at_the_next_record_and_the_member_leaves(which: str,
             await take(consumer, 3)
             REBALANCES[which](cluster)
             if which == "on_lost":
-                await until(lambda: consumer._parts.failure)
+                await until(lambda: consumer._assigned.failure)
             else:
                 seen = len(cluster.groups.heartbeats)
                 await until(lambda: len(cluster.groups.heartbeats) > seen + 3)
@@ -90,7 +90,7 @@ async def test_what_the_handler_works_on_is_finished_and_committed_before_others
             cluster.groups.epoch += 1
             await until(lambda: len(consumer.assignment) == 1)
             cluster.groups.assign()
-            await until(lambda: consumer._parts.failure)
+            await until(lambda: consumer._assigned.failure)
             seen = len(cluster.groups.heartbeats)
             await until(lambda: len(cluster.groups.heartbeats) > seen + 3)
             assert len(cluster.groups.members) == 1  # the handler has record 2, and its time

@@ -40,7 +40,7 @@ async def turns() -> None:
 
 @pytest.fixture
 def stream(monkeypatch) -> FakeStream:
-    monkeypatch.setattr(module, "UNANSWERED_MAX", 2)
+    monkeypatch.setattr(module, "IN_FLIGHT_MAX", 2)
     return FakeStream()
 
 

@@ -191,7 +191,7 @@ async def test_a_bug_that_ends_the_commits_is_told_to_who_reads(monkeypatch: pyt
                 raise OverflowError("int too big to convert")
 
             with monkeypatch.context() as patched:
-                patched.setattr(consumer._parts, "finished", broken)
+                patched.setattr(consumer._assigned, "finished", broken)
                 await until(lambda: consumer._fetcher._ended)
             assert [(await soon(anext(consumer))).offset for _ in range(3)] == [2, 3, 4]  # of the batch that is open
             with pytest.raises(OttlaError, match="automatic commits failed with OverflowError"):

@@ -64,7 +64,7 @@ async def test_a_handler_over_its_limit_falls_behind_in_sight() -> None:
         fill(topic, 0, 5)
         async with in_group(client, max_poll_interval_s=0.02) as consumer:
             await soon(anext(consumer))
-            await until(lambda: consumer._parts._slow)
+            await until(lambda: consumer._assigned._slow)
             fill(topic, 0, 45)
             await until(lambda: lags(consumer, 49))
 

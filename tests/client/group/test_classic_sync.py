@@ -84,7 +84,7 @@ async def test_who_has_asked_for_a_rebalance_soon_learns_of_the_next_one(monkeyp
     member._generation = 1
     beating = asyncio.create_task(member._heartbeats())
     await asyncio.sleep(0)
-    member.hurry()
+    member.heartbeat_soon()
     with pytest.raises(_Rejoin):
         await asyncio.wait_for(beating, 10)
     coordinator.heartbeat = ErrorCode.REBALANCE_IN_PROGRESS
@@ -105,7 +105,7 @@ class Gone:
         self.begun += there
         return there
 
-    async def look(self) -> bool:
+    async def refresh_matches(self) -> bool:
         return True
 
     @staticmethod

@@ -58,7 +58,7 @@ class Members(RuleBasedStateMachine):
         response = self.groups.handle(1, request)
         assert isinstance(response, ConsumerGroupHeartbeatResponse)
         if lost:
-            self.members[name].unanswered(self.now_s, 0.1)
+            self.members[name].heartbeat_failed(self.now_s, 0.1)
         else:
             self.members[name].accept(response, self.now_s, 0.1)
 
@@ -169,7 +169,7 @@ def test_what_has_not_changed_is_not_said_again_and_all_of_it_after_a_loss() -> 
     assert member.due_s == 8.0
     quiet = member.heartbeat()
     assert (quiet.topic_partitions, quiet.subscribed_topic_names) == (None, None)
-    member.unanswered(9.0, 0.5)
+    member.heartbeat_failed(9.0, 0.5)
     assert member.due_s == 9.5
     loud = member.heartbeat()
     assert loud.subscribed_topic_names == TOPICS
@@ -225,9 +225,9 @@ def test_what_is_being_begun_with_is_not_said_to_be_let_go() -> None:
     member.accept(_handle(1, 0, 1), 0.0, 0.1)
     step = member.next_step()
     assert step == Assign(_owned(1))
-    member.hurry(0.0)
+    member.heartbeat_soon(0.0)
     member.heartbeat()
-    member.unanswered(0.0, 0.0)
+    member.heartbeat_failed(0.0, 0.0)
     assert member.heartbeat().topic_partitions == (TopicPartitions(TopicId("id"), (0, 1)),)
 
 

@@ -79,7 +79,7 @@ def test_batches_linger_for_company_and_leave_when_full() -> None:
 def test_a_full_batch_leaves_when_the_next_record_joins_another_partition() -> None:
     accumulator = identified(linger_s=5.0)
     assert add(accumulator, P0, 1)
-    while accumulator.has_room(P0, 1, 1 << 20):  # asked by the sticky partitioner
+    while accumulator.has_capacity(P0, 1, 1 << 20):  # asked by the sticky partitioner
         assert drain(accumulator, 1.0) == []
         add(accumulator, P0, 2)
     assert len(drain(accumulator, 1.0)) == 1

@@ -22,10 +22,10 @@ class FakeTaking:
         self.closed = False
         self.ack_sender = [SimpleNamespace(acknowledge=lambda lock, how: self.given_back.append((lock, how)))]
 
-    async def all_answered(self):
+    async def flush_acknowledgements(self):
         await self.answered.wait()
 
-    finish = all_answered
+    finish = flush_acknowledgements
 
     async def close(self):
         self.closed = True
@@ -58,7 +58,7 @@ def crews():
 
 def join(crews, *workers):
     crew = [crews.join(TOPICS, "workers", each.worker) for each in workers][-1]
-    crew.taking = FakeTaking()
+    crew.job_fetcher = FakeTaking()
     return crew
 
 
@@ -67,7 +67,7 @@ async def test_idle_hands_get_jobs_before_those_that_read_ahead(crews):
     crew = join(crews, busy, idle, resting)
     crew._arrived(jobs(5))
     assert (busy.jobs, idle.jobs, resting.jobs) == ([2, 3, 4], [0, 1], [])
-    assert crew.taking.given_back == []
+    assert crew.job_fetcher.given_back == []
 
 
 async def test_each_worker_has_its_turn_if_there_are_too_few_jobs(crews):
@@ -82,22 +82,22 @@ async def test_jobs_that_nobody_wants_any_more_are_given_back(crews):
     workers = FakeQueue(idle=1), FakeQueue()
     crew = join(crews, *workers)
     crew._arrived(jobs(3))
-    assert crew.taking.given_back == [(1, "give_back"), (2, "give_back")]
+    assert crew.job_fetcher.given_back == [(1, "give_back"), (2, "give_back")]
 
 
 async def test_a_worker_that_leaves_waits_for_its_answers_and_the_last_one_ends_the_requests(crews):
     first, last = FakeQueue(), FakeQueue(idle=1)
     crew = join(crews, first, last)
     for worker in (first, last):
-        crew.taking.answered.clear()
+        crew.job_fetcher.answered.clear()
         leaving = asyncio.create_task(crew.leave(worker.worker))
         await asyncio.sleep(0)
         assert not leaving.done()
-        crew.taking.answered.set()
+        crew.job_fetcher.answered.set()
         await leaving
-        assert crew.taking.closed is (worker is last)
+        assert crew.job_fetcher.closed is (worker is last)
     crew._arrived(jobs(1))  # its answer was on the way
-    assert crew.taking.given_back == [(0, "give_back")]
+    assert crew.job_fetcher.given_back == [(0, "give_back")]
     assert crews.join(TOPICS, "workers", first.worker) is not crew
 
 

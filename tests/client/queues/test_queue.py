@@ -107,7 +107,7 @@ async def test_a_failing_job_is_retried_and_then_buried_with_its_reason(client, 
     async def handler(job):
         if job.value == b"good":
             return
-        attempts.append((job.attempt, job.taking, job.last_attempt))
+        attempts.append((job.attempt, job.acquisition, job.last_attempt))
         if job.last_attempt:
             over.set()
         raise ValueError("cannot be done")
@@ -173,7 +173,7 @@ async def test_a_long_job_keeps_its_lock_and_a_dead_worker_loses_it(client, monk
             await asyncio.wait_for(idle.take(), 3.5)  # three locks' time
         busy._renewing.cancel()  # as if its process had died
         again = await idle.take()
-        assert (again.attempt, again.taking) == (2, 2)
+        assert (again.attempt, again.acquisition) == (2, 2)
         with pytest.raises(ottla.LockLost):
             await job.ack()
         await again.ack()
@@ -253,4 +253,4 @@ def end_when(over, queue):
     assert over.wait(SECONDS_MAX)
     for task in queue._background.call(asyncio.all_tasks):
         if task.get_coro().__name__ == "run":
-            queue._background.tell(task.cancel)
+            queue._background.call_soon(task.cancel)

@@ -176,7 +176,7 @@ async def test_a_job_that_is_delivered_while_the_loop_is_blocked_keeps_its_lock(
     async def handler(job):
         calls.append((job.value, job.attempt))
         if job.value == b"slow":
-            while not queue._fetcher.taking.waits(0):
+            while not queue._fetcher.job_fetcher.waits(0):
                 await asyncio.sleep(0.01)
             await client.admin.describe_queue("unread", "unread")  # so the waiting request has been sent
             sending = threading.Thread(target=send)
