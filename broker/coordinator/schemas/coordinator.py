@@ -85,7 +85,7 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
     ) -> None:
         super().__init__(manager, create_topic, sweep_s=3_600.0)
         self._confirm = confirm
-        self._forward = pass_on
+        self._forward = forward
         self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image))
 
     def _create_context(self, replica: Replica) -> SchemaCoordinatorContext:
