@@ -1,4 +1,27 @@
-"""Loads and unloads the state of an internal topic's partitions as this broker begins and ceases to lead them."""
+"""Runs replicated state machines on the partitions of an internal topic (Kafka's CoordinatorRuntime).
+
+The group, transaction, share and schema coordinators all run on it. A key, such as a group id, hashes to a partition
+of the coordinator's topic, and the leader of that partition is its coordinator. The partition's state is a *shard*,
+which does no I/O. ``CoordinatorContext`` connects one shard to its log for one leader epoch, and ``CoordinatorRuntime``
+has a context for each partition that this broker leads.
+
+| context | when                                                         | a request gets               |
+|---------|--------------------------------------------------------------|------------------------------|
+| none    | another broker leads the partition                           | NOT_COORDINATOR              |
+| loading | from the start of the epoch until the log is replayed        | COORDINATOR_LOAD_IN_PROGRESS |
+| loaded  | until the epoch ends                                         | the shard's decision         |
+| closed  | the epoch has ended or the load failed; it is never reopened | NOT_COORDINATOR              |
+
+For a request or a timeout, the shard returns a ``CoordinatorResult``: records and responses. Invariants:
+
+* The records of a decision are appended as one batch and replayed in the same step of the event loop, so shard and log
+  never differ. If the append fails, nothing is replayed.
+* The shard includes uncommitted records. So a response, also to a read, waits until the high watermark has passed
+  everything that was appended before it. A deposed coordinator acknowledges no write: it cannot commit in its epoch.
+* Nothing is rolled back. A new leader epoch gets a new shard, which replays the log.
+
+A response that is not committed in time becomes COORDINATOR_NOT_AVAILABLE; its records may still be committed later.
+"""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -111,7 +134,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     @staticmethod
     @abstractmethod
     def decode(data: bytes) -> tuple[list[tuple[Any, int]], Offset]:
-        """Decode whole batches. Returns the records to replay with their timestamps, and the offset of the next batch."""
+        """Decode whole batches. Returns the records to replay with their timestamps, and the next batch's offset."""
 
     @abstractmethod
     def refusal(self, request: RequestT, error: ErrorCode, message: str) -> ResponseT:

@@ -1,4 +1,24 @@
-"""Asks the quorum for the ISR changes that leaders want, one at a time per partition."""
+"""Shrinks and expands the ISRs of the partitions that this broker leads (Kafka's AlterPartitionManager, KIP-497).
+
+A leader cannot change its ISR by itself, because the controller elects the next leader from it. A periodic check gets a
+proposal from each ``PartitionLeader`` and submits it to the quorum as an AlterPartition command. That is a
+compare-and-set on the leader epoch and the partition epoch. It names each member with the broker epoch in which it
+fetched, so that a broker that has restarted since then is not added (KIP-903).
+
+| ISR change | meaning                                      | ends when                                     |
+|------------|----------------------------------------------|-----------------------------------------------|
+| none       | ``isr.pending`` is None                      | a check finds a follower to add or to remove  |
+| submitted  | the command is retried, without a time limit | the quorum has accepted or refused it         |
+| decided    | its index in the quorum's log is known       | this broker has applied the metadata up to it |
+
+Invariants:
+
+* A partition has at most one pending change.
+* The committed ISR comes only from the metadata image, never from the command's result.
+* Until the image shows the outcome, the high watermark waits for the members of both the old and the new ISR.
+
+``OfflineReporter`` is the other way in which a broker changes partitions: it reports replicas that it cannot serve.
+"""
 
 import asyncio
 import contextlib

@@ -1,8 +1,26 @@
-"""The follower's side of replication: one task per leader broker fetches for all partitions that follow it.
+"""The follower's side of replication (Kafka's ReplicaFetcherThread and ReplicaFetcherManager).
 
-A fetch acknowledges the data received before, so the follower sends the next one first of all. It may send a second
-request while another waits at the leader. The leader then responses the waiting one at once, so that a new partition
+One ``ReplicaFetcher`` for each leader broker fetches all partitions that follow it, over one stream. The stream is an
+incremental fetch session (KIP-227; the leader's side is replica_session.py): a request names only partitions that have
+changed, in a compact form if only their offsets have. A new stream names all partitions again.
+
+| partition | meaning                                    | next state                                          |
+|-----------|--------------------------------------------|-----------------------------------------------------|
+| to fetch  | the next request names it                  | waiting                                             |
+| waiting   | the leader knows its position              | after an append or truncation: to fetch, or syncing |
+| syncing   | with ``flush=ack``, its log is not durable | to fetch, after the sync                            |
+| paused    | after an error, or by a throttle           | to fetch or syncing, after a delay                  |
+
+A fetch acknowledges the data received before, so it is sent in the same step that appends a response. A second request
+may be sent while one waits at the leader. The leader then completes the waiting one at once, so that a new partition
 does not wait for a long poll.
+
+Invariants:
+
+* At most two requests are outstanding, and responses come in order.
+* The fetch offset is the log's end. With ``flush=ack`` it is sent only when the log is durable up to there.
+* A response is applied in one step, so no role changes in between. Data of another leader epoch is dropped.
+* Damaged batches are not appended. The first time, the stream is replaced; the next fetch reports the damage.
 """
 
 import asyncio
@@ -394,7 +412,7 @@ class ReplicaFetcher:
 
 @dataclass(slots=True)
 class _Named:
-    """A partition in the leader's fetch session: its number, the role in which it was added, and the log's last epoch."""
+    """A partition in the leader's fetch session: its number, its role when added, and the log's last epoch."""
 
     number: int
     replica: Replica

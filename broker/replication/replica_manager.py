@@ -1,11 +1,27 @@
-"""Gives this broker's replicas the roles (leader or follower) that the cluster's metadata assigns to them.
+"""The replicas of this broker, in the roles that the metadata image assigns to them (Kafka's ReplicaManager).
+
+Unlike Kafka's, it does not serve produce and fetch requests: their handlers look up a ``Replica`` here.
+
+| replica  | meaning                                           | next state                                         |
+|----------|---------------------------------------------------|----------------------------------------------------|
+| opening  | its log is opened and recovered in an executor    | its role in the newest image, or offline           |
+| no role  | the broker is unregistered, or there is no leader | leader or follower                                 |
+| leader   | it has a ``PartitionLeader``                      | a new role with each leader epoch, or offline      |
+| follower | a ``ReplicaFetcher`` fetches for it               | a new role with each leader epoch, or offline      |
+| offline  | its log could not be opened, or has failed        | opening, after a full disk or for a damaged log    |
+
+A replica that the image no longer assigns to this broker is removed. Its directory is only renamed here;
+removed_replicas.py deletes it later.
 
 A newer image is applied in one step, unless it changes more than ``ROLES_AT_ONCE`` partitions. The rest of these follow
-in the next turns of the event loop, each in the newest state. Until then, such a partition behaves as if the image had
-come later: a leader that the image deposes acknowledges nothing, and a new leader refuses requests.
+in the next turns of the event loop, each in the newest state. Until then, a leader that the image deposes acknowledges
+nothing, and a new leader refuses requests.
 
-A log is first opened in an executor, because recovery may read much data. Then its replica takes its role from the
-newest image.
+Invariants:
+
+* Roles are taken only while this incarnation is the registered one, so no leader epoch of an earlier run is resumed.
+* A replica takes a new role only for a higher leader epoch.
+* Operations on one directory run in order, since a topic may be recreated while its old log is still being removed.
 """
 
 import asyncio

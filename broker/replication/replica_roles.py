@@ -1,6 +1,26 @@
-"""A partition's leader in one leader epoch: it tracks its followers, the ISR and the high watermark. No I/O.
+"""The replication protocol of one partition: the leader's and the follower's decisions in one leader epoch. No I/O.
 
-Each leader epoch has a new object, so that nothing learned in an older epoch is used in a newer one.
+The counterparts in Kafka are Partition (ISR and high watermark) and the truncation logic of AbstractFetcherThread. Each
+leader epoch has a new object, so that nothing learned in an older epoch is used in a newer one.
+
+A follower's fetch at an offset acknowledges everything below it. ``PartitionLeader`` derives the high watermark from
+these offsets, and proposes ISR changes, which only the quorum can commit. Until it knows the outcome, either set may be
+valid. So it waits for the *maximal* ISR: the committed members and those that it has proposed to add (KIP-497).
+
+| follower    | in the maximal ISR | next state                                                                 |
+|-------------|--------------------|----------------------------------------------------------------------------|
+| out of sync | no                 | joining, if eligible and at the high watermark and the start of this epoch |
+| joining     | yes                | in sync if the quorum commits the change, else out of sync                 |
+| in sync     | yes                | leaving, if not caught up for ``replica.lag.time.max.ms``                  |
+| leaving     | yes                | out of sync if the quorum commits the change, else in sync                 |
+
+Invariants:
+
+* The high watermark never falls in an epoch, and rises only to an offset that every member of the maximal ISR has.
+* It does not rise while the committed ISR has fewer than ``min.insync.replicas`` members (KIP-966).
+* At most one ISR change is pending.
+* ``PartitionFollower`` truncates to where the leader epochs of both logs diverge, never to the high watermark
+  (KIP-101, KIP-279).
 """
 
 from collections.abc import Callable, Iterable

@@ -90,7 +90,8 @@ class UnsafeRecovery:
             raise RecoveryRefused(f"this is cluster {directory.identity.cluster_id}, not {begin.cluster_id}")
         if components.downgrade_guard.level < UNSAFE_RECOVERY_LEVEL:
             raise RecoveryRefused(
-                f"this needs level {UNSAFE_RECOVERY_LEVEL}, but the cluster is at level {components.downgrade_guard.level}"
+                f"this needs level {UNSAFE_RECOVERY_LEVEL}, "
+                f"but the cluster is at level {components.downgrade_guard.level}"
             )
         own = await self._check_loss()
         if self._is_over:

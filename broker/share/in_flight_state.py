@@ -1,16 +1,30 @@
-"""The jobs of one partition for one share group, as the partition's leader hands them out. No I/O.
+"""The state machine of the jobs in one share partition (the in-flight records of Kafka's SharePartition). No I/O.
 
-| event | available | delayed | held by this acquisition | held by another | dying | done | dead |
-|---|---|---|---|---|---|---|---|
-| take | held, acquisition + 1 | | | | | | |
-| ack | refused | refused | done | refused | refused | ok | refused |
-| retry; the lock ends | refused | refused | available or delayed; dying after the last attempt | refused | ... | | |
-| reject | refused | refused | dying | refused | ok | refused | ok |
-| renew | refused | refused | the lock begins anew | refused | refused | refused | refused |
-| give back | refused | refused | available; the acquisition does not count | refused | refused | refused | refused |
+Jobs below ``start``, the share-partition start offset, are finished. Those from ``start`` to ``end`` are in one of
+these states. Kafka calls held *acquired*, done *acknowledged*, dying *archiving*, and dead *archived*.
 
-Each decision changes the state here at once, and the next write to the group's share coordinator has it. The service
-around this sends jobs and responses only when that write is committed.
+| state     | event                        | next state                                              |
+|-----------|------------------------------|---------------------------------------------------------|
+| available | acquire                      | held, with the next acquisition number                  |
+| delayed   | its time comes               | available                                               |
+| held      | ACK                          | done                                                    |
+| held      | RETRY, or the lock expires   | available or delayed; dying after the last attempt      |
+| held      | REJECT                       | dying                                                   |
+| held      | RENEW                        | held, with a new lock                                   |
+| held      | GIVE_BACK                    | available; the acquisition does not count as an attempt |
+| dying     | its dead letter is committed | dead (at once if the group has no dead letter topic)    |
+| dead      | revive                       | available, with all its attempts                        |
+
+A job whose record is removed from the log is done, unless it is dying.
+
+Invariants:
+
+* Only the current acquisition, or the member that has it, can acknowledge a held job. A repeated ACK of a done job, or
+  REJECT of a dying or dead one, succeeds without effect, as does anything but RENEW below ``start``.
+* ``start`` passes only finished jobs, and only ``revive`` lowers it.
+* No job is acquired while ``locks_max`` jobs are held or dying.
+* An event changes this state at once, and ``write`` returns the changes for the share coordinator. ``SharePartition``
+  responds only when they are committed.
 """
 
 from collections import Counter
@@ -322,7 +336,7 @@ class InFlightRecords:
         self._advance()
 
     def count_waiting(self, log_end: Offset) -> int:
-        """Return the number of jobs below ``log_end`` that can be acquired now. Holes in the log further on count too."""
+        """Return the number of jobs below ``log_end`` that can be acquired now. Later gaps in the log count too."""
         return max(0, log_end - self.start - len(self._finished) - self.held - self.delayed - len(self.dying))
 
     # --- acquisition --------------------------------------------------------------------------------------------------

@@ -20,7 +20,7 @@ TRIM_S = 10.0
 
 
 class ConsumedRetention:
-    """Deletes finished jobs in the partitions that this node leads. A group whose state is unknown retains everything."""
+    """Deletes finished jobs in the partitions that this node leads. A group with unknown state retains all."""
 
     def __init__(self, manager: ReplicaManager, queues: SharePartitionManager) -> None:
         self._manager = manager

@@ -1,7 +1,25 @@
-"""The jobs of one partition for one share group, while this broker leads the partition in one leader epoch.
+"""One partition as one share group consumes it, on the partition's leader (Kafka's SharePartition, KIP-932).
 
-Everything that is decided goes to the group's share coordinator in writes, of which one is in flight at a time. Jobs
-and responses leave only when their write is committed there. So a leader that was replaced gives nobody a job.
+Users know a share group as a queue, and its records as jobs. ``InFlightRecords`` has the state of each job and does no
+I/O. This module adds the I/O: it reads the log, runs the timer for locks and delays, completes waiting fetches, and
+writes every change to the share coordinator. An object lives for at most one leader epoch.
+
+| state   | meaning                                              | ends when                                     |
+|---------|------------------------------------------------------|-----------------------------------------------|
+| loading | ReadState is pending, which fences earlier leaders   | the state arrives, or as below                |
+| loaded  | it acquires and acknowledges jobs                    | it is deposed, fenced, reset, deleted or idle |
+| closed  | all that waited has failed; ``closed`` has the error | never: a later request creates a new object   |
+
+A fetch calls ``acquire``, waits for ``committed``, and calls ``begin_locks`` when it responds. An acknowledgement
+changes ``in_flight``, calls ``state_changed``, and waits for ``committed`` too.
+
+Invariants:
+
+* Memory changes first, and is not rolled back. A write is retried until it succeeds or the share partition is closed.
+* At most one write is in flight. All changes made meanwhile share the next one (group commit).
+* Jobs are delivered, and acknowledgements confirmed, only after their write is committed. So a deposed leader does
+  neither. Kafka does not store acquisitions; here locks and attempt counts survive a failover.
+* A dead letter is written only after the job's dying state is committed, and the job is dead only after that.
 """
 
 import asyncio
@@ -313,7 +331,7 @@ class SharePartition:
             await promise
 
     def promise(self) -> "asyncio.Future[None] | None":
-        """Return a future for ``committed``, or None if everything is committed. Raises ApiError, as the future does."""
+        """Return a future for ``committed``, or None if nothing is pending. Raises ApiError, as the future does."""
         if self.closed is not None:
             raise self.closed
         assert self.in_flight is not None

@@ -1,4 +1,4 @@
-"""The share partitions of a broker (Kafka's SharePartitionManager): one for each led partition and group that reads it."""
+"""The share partitions of a broker (Kafka's SharePartitionManager): one for each group and led partition."""
 
 import asyncio
 from collections import Counter

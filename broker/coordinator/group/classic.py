@@ -1,8 +1,27 @@
-"""The classic group protocol: join, sync, heartbeat, leave (KIP-62, KIP-345, KIP-394, KIP-814). No I/O.
+"""The classic group protocol: join, sync, heartbeat and leave (KIP-62, KIP-345, KIP-394, KIP-814). No I/O.
 
-A new generation begins when all members have joined or their time is over. One member is its leader. It gets the list
-of members and sends the assignment with its SyncGroup request. The assignment is written to the log, and then every
-member gets its part.
+This is the classic part of Kafka's GroupMetadataManager. A rebalance is a barrier in two phases. First the JoinGroup
+responses are withheld until all members have joined. Then one member, the leader, computes the assignment and sends it
+with its SyncGroup request. The coordinator writes it to the log, and every member gets its part.
+
+| state               | event                                                       | next state                   |
+|---------------------|-------------------------------------------------------------|------------------------------|
+| Empty               | a member joins                                              | PreparingRebalance           |
+| PreparingRebalance  | all members have joined, or the rebalance timeout expires   | CompletingRebalance or Empty |
+| CompletingRebalance | the leader's assignment is written                          | Stable                       |
+| CompletingRebalance | a member is added or removed, or rejoins with new protocols | PreparingRebalance           |
+| Stable              | the same, or the leader rejoins                             | PreparingRebalance           |
+
+The first rebalance of an empty group waits ``group.initial.rebalance.delay.ms`` for more members. When the join phase
+times out, dynamic members that have not joined are removed; static ones stay until their session expires. A static
+member that returns to a stable group with the same subscription causes no rebalance.
+
+Invariants:
+
+* The generation rises by one at the end of each join phase. Syncs, heartbeats and commits of any other are refused.
+* A member gets an assignment only after the group's record with it is committed.
+* Only Stable and Empty are stored. A failover loses a rebalance in progress, and the members start it again.
+* A session does not expire while the member waits for a JoinGroup or SyncGroup response.
 """
 
 from ottla.protocol.classic_groups import (

@@ -1,8 +1,27 @@
-"""Heartbeats of the consumer protocol (KIP-848): decides the next assignment of each member. No I/O.
+"""The consumer group protocol (KIP-848): assignment by the coordinator, and incremental reconciliation. No I/O.
 
-Decisions return records, and only replaying these changes the group. The coordinator computes a target assignment and
-moves each member there. It first revokes partitions that the member must give up. Another member gets them only when
-the first one has confirmed that it stopped reading them.
+The counterparts in Kafka are GroupMetadataManager, TargetAssignmentBuilder and CurrentAssignmentBuilder. There is no
+rebalance barrier: each member converges by its own heartbeats. Three epochs follow each other:
+
+* The *group epoch* rises when members, subscriptions or subscribed topics change.
+* The *target epoch* is the group epoch for which the target assignment was computed. The next heartbeat updates it.
+* A *member epoch* is the target epoch that the member has reached. It fences the member's heartbeats and commits.
+
+| member     | meaning                                                   | ends when                                   |
+|------------|-----------------------------------------------------------|---------------------------------------------|
+| STABLE     | it has the whole target of its epoch                      | there is a newer target                     |
+| UNREVOKED  | it must give up partitions, and keeps its old epoch       | a heartbeat no longer reports them          |
+| UNRELEASED | it has the new epoch, but others own a part of its target | a heartbeat finds all these partitions free |
+
+The group's state (Empty, Assigning, Reconciling, Stable) is derived from these; see ``state_of``. The shard removes a
+member whose session expires, or that stays UNREVOKED beyond its rebalance timeout. A static member that leaves with
+epoch -2 keeps its partitions for its successor until its session expires.
+
+Invariants:
+
+* A partition has at most one owner. A member gets it only after the previous owner has confirmed the revocation or
+  was removed.
+* Decisions return records, and only replaying these changes the group. Within a decision they are applied to a copy.
 """
 
 import hashlib

@@ -1,7 +1,27 @@
-"""The groups in one partition of `__consumer_offsets`: decides on requests and handles timeouts. No I/O.
+"""The groups in one partition of `__consumer_offsets` (Kafka's GroupCoordinatorShard). No I/O.
 
-Decisions return records, and only replaying these changes the state that is in the log. The rebalance of a classic
-group is not in the log, so decisions change it at once.
+The shard is the state machine that ``coordinator.runtime`` runs for groups. ``GroupTable`` holds the groups and offsets
+and replays their records. This module dispatches each request and timeout by the type of its group, and converts
+groups between types. A join has this effect:
+
+| group            | JoinGroup (classic)        | ConsumerGroupHeartbeat     | StreamsGroupHeartbeat |
+|------------------|----------------------------|----------------------------|-----------------------|
+| none             | creates it                 | creates it                 | creates it            |
+| empty, not share | joins or replaces it       | joins or replaces it       | joins or replaces it  |
+| classic          | classic.py                 | online upgrade, if allowed | refused               |
+| consumer         | migration.py (mixed group) | consumer.py                | refused               |
+| streams          | refused                    | refused                    | streams/protocol.py   |
+| share            | refused                    | refused                    | refused               |
+
+A consumer group in which only classic members are left is downgraded by a timer, if the migration policy allows it.
+
+Invariants:
+
+* A group id has at most one type at a time. Committed offsets belong to the id, and survive a change of type.
+* Decisions return records, and only replaying these changes the state that is in the log. The rebalance of a classic
+  group is not in the log, so decisions change it at once.
+* Timers are not in the log either. After a failover, every member gets a full session timeout.
+* A member's commit is accepted only if its generation or member epoch is valid, which fences zombies.
 """
 
 from collections.abc import Callable

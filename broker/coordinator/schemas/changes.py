@@ -223,7 +223,7 @@ POLICIES = ("STRICT", "LENIENT")
 
 
 def config(table: SchemaTable, method: str, subject: str, request: RegistryRequest) -> RegistryResult:
-    """Handle a request about settings. Without a subject, they are those of the whole registry. Raises RegistryError."""
+    """Handle a request about settings. Without a subject, they are the whole registry's. Raises RegistryError."""
     own = table.own_config(subject)
     if method == "PUT":
         _check_writable(table, subject)

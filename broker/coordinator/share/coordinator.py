@@ -1,5 +1,25 @@
-"""A broker's share coordinator: stores the share state of share groups in those partitions of `__share_group_state`
-that it leads.
+"""The share coordinator: stores the state of share partitions in `__share_group_state` (KIP-932).
+
+A share partition is one partition as one share group consumes it. Its leader delivers the records and keeps their
+states in memory (``broker.share``); this coordinator, often on another broker, makes them durable. It runs on
+``coordinator.runtime``. shard.py makes the decisions, and persister.py is the client.
+
+| operation        | sent by            | effect                                                                  |
+|------------------|--------------------|-------------------------------------------------------------------------|
+| InitializeState  | group coordinator  | creates the state, or replaces one of a lower state epoch               |
+| ReadState        | partition's leader | returns the state, and records the leader epoch; an older one is fenced |
+| WriteState       | partition's leader | stores changes, if state epoch and leader epoch are the recorded ones   |
+| ReadStateSummary | group coordinator  | returns the start offset and the number of finished records             |
+| DeleteState      | group coordinator  | deletes the state, unless it has a higher state epoch                   |
+
+The log holds snapshots and updates. It is not compacted, since updates are deltas. Instead ``sweep`` renews old
+snapshots of states that have changed, and deletes the log below the oldest snapshot that is still needed.
+
+Invariants:
+
+* A state belongs to the leader that read it last, so a deposed leader can neither deliver nor acknowledge.
+* Writes are numbered, and a repeated one changes nothing. So all operations can be retried.
+* A successful result is sent only when the records on which it is based are committed.
 """
 
 from collections.abc import Callable, Coroutine, Iterable

@@ -171,7 +171,8 @@ class ShareCoordinatorShard:
                 return StateResult(ErrorCode.NONE), None
             return state.summary(), StateRecord(operation.key, None)
         if state is None:
-            name = f"{operation.key.group} has no progress in partition {operation.key.partition} of {operation.key.topic_id}"
+            key = operation.key
+            name = f"{key.group} has no progress in partition {key.partition} of {key.topic_id}"
             return StateResult(ErrorCode.GROUP_ID_NOT_FOUND, name), None
         if isinstance(operation, ReadStateSummary):
             return state.summary(), None

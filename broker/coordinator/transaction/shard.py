@@ -1,4 +1,30 @@
-"""The transactional ids in one partition of `__transaction_state`: decides on requests and handles timeouts. No I/O."""
+"""The state machine of the transactional ids in one partition of `__transaction_state`. No I/O.
+
+It makes the decisions of Kafka's TransactionCoordinator, which is the coordinator of a two-phase commit. The PREPARE
+record is the decision. Once it is committed, coordinator.py has a marker written to each partition of the transaction,
+and then writes the COMPLETE record.
+
+| state             | event                                     | next state                         |
+|-------------------|-------------------------------------------|------------------------------------|
+| none              | init                                      | EMPTY, with a new producer id      |
+| EMPTY, COMPLETE_* | init                                      | EMPTY, with the next epoch         |
+| EMPTY, COMPLETE_* | add partitions                            | ONGOING                            |
+| EMPTY, COMPLETE_* | abort, with version 2                     | PREPARE_ABORT, without partitions  |
+| EMPTY, COMPLETE_* | ``transactional.id.expiration.ms`` passes | none                               |
+| ONGOING           | commit or abort                           | PREPARE_COMMIT or PREPARE_ABORT    |
+| ONGOING           | init, or the transaction times out        | PREPARE_ABORT, with the next epoch |
+| PREPARE_*         | all markers are committed                 | COMPLETE_COMMIT or COMPLETE_ABORT  |
+
+With version 2 (KIP-890), every commit and abort raises the epoch too. When the epochs are used up, the transactional id
+gets a new producer id.
+
+Invariants:
+
+* A decision is final: a PREPARE state leads only to its COMPLETE state, also after a failover. The producer's next
+  transaction cannot begin before that.
+* Only the current producer id and epoch change a transaction. Older ones are fenced, except that a retry after a lost
+  response gets that response again. An init without an identity takes the transactional id over.
+"""
 
 from collections.abc import Collection, Iterable
 from typing import NamedTuple, NoReturn
@@ -258,7 +284,7 @@ def _had(known: TransactionMetadata, requester: ProducerIdentity) -> bool:
 
 
 def _is_retry(known: TransactionMetadata, requester: ProducerIdentity) -> bool:
-    """Return whether this is a retry: ``requester`` is the previous identity, whose last response may have been lost."""
+    """Return whether this is a retry: ``requester`` is the previous identity, whose last response may be lost."""
     if known.version != RAISES_EPOCH:
         return False  # the transaction's end has not raised the epoch, so another producer has
     if known.epoch:
