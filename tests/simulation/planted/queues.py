@@ -73,10 +73,10 @@ def _revives_by_renewing(
         how is AcknowledgeType.RENEW
         and job is not None
         and job.stage is RecordState.HELD
-        and named["taking"] is not None
+        and named["acquisition"] is not None
     ):
         jobs._lock(offset, job, now_s)
-        job.acquisition = named["taking"]
+        job.acquisition = named["acquisition"]
         return True
     return _settle(jobs, offset, how, now_s, *rest, **named)
 
