@@ -65,7 +65,7 @@ CHANGE_TIMEOUT_S = 12.0
 class PartitionDescription:
     """A partition's metadata and the extent of its leader's log.
 
-    ``end_offset`` is the high watermark. If the leader did not answer, offsets and size are None, and ``problem`` has
+    ``end_offset`` is the high watermark. If the leader did not respond, offsets and size are None, and ``problem`` has
     the reason.
     """
 
@@ -88,10 +88,10 @@ class TopicDescription:
 
 @dataclass(frozen=True, slots=True)
 class NodeDescription:
-    """A node of the cluster. If it did not answer, ``details`` is None and ``problem`` has the reason.
+    """A node of the cluster. If it did not respond, ``details`` is None and ``problem`` has the reason.
 
-    This is also so if another node answers at its address. If that belongs to another cluster, ``other_cluster`` has
-    the id of this cluster. ``refused`` is true if the node answered, but the client lacks the permission.
+    This is also so if another node responds at its address. If that belongs to another cluster, ``other_cluster`` has
+    the id of this cluster. ``refused`` is true if the node responded, but the client lacks the permission.
     """
 
     endpoint: BrokerEndpoint
@@ -328,7 +328,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         await drain(self._cluster, BrokerId(node), drained=False, validate_only=validate_only)
 
     async def finalize_upgrade(self, *, without: Iterable[int] = ()) -> dict[int, str]:
-        """Raise the cluster's level by one. **No node can go back to the old release afterwards.**
+        """Raise the cluster's feature level by one. **No node can go back to the old release afterwards.**
 
         ``without`` are nodes that never come back; the cluster forgets them. Each other node first saves a copy of the
         metadata. Returns the paths of these files by node. Raises RequestFailed if a node is old or silent.
@@ -401,7 +401,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         dead_letters: str | None = None,
         start: GroupStart | None = None,
     ) -> None:
-        """Change how jobs are handed out to a group's workers. None leaves a setting as it is.
+        """Change how jobs are delivered to a group's workers. None leaves a setting as it is.
 
         A job is tried up to ``attempts`` times. A worker has it for ``lock_s``, which the SDK renews. After a failure
         it pauses: ``retry_s`` has the first and the longest pause. Jobs that are given up go to the topic
@@ -419,7 +419,7 @@ class Admin(GroupAdmin, SecurityAdmin):
         )
 
     async def pause_queue(self, topic: str, group: str, *, paused: bool = True) -> bool:
-        """Hand out no more jobs of a topic to a group, or begin again. Returns False if that was so before."""
+        """Pause or resume the delivery of a topic's jobs to a group. Returns False if that changes nothing."""
         return await pause_queue(self._cluster, topic, group, paused=paused)
 
     async def group_config(self, group: str) -> tuple[ConfigEntry, ...]:
@@ -492,7 +492,7 @@ class Admin(GroupAdmin, SecurityAdmin):
     async def _change(self, request: Request, *, done_already: ErrorCode | None = None) -> None:
         """Send a change to the quorum.
 
-        If an attempt got no response, ``done_already`` from a later one means that the first was carried out.
+        If an attempt got no response, ``done_already`` from a later one means that the first was applied.
         """
         response, unsure = await self._cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=CHANGE_TIMEOUT_S)
         if isinstance(response, TopicChanged):

@@ -97,8 +97,10 @@ def connect(
 
 
 class Client:
-    """A client of one cluster. Use it as a context manager. Entering raises ConnectFailed if no node answers,
-    and AuthenticationFailed if the cluster does not let the client in.
+    """A client of one cluster.
+
+    Use it as a context manager. Entering raises ConnectFailed if no node responds, and AuthenticationFailed if the
+    cluster does not let the client in.
 
     Close producers and consumers before the client. Closing the client also closes consumers that are still open.
     """
@@ -167,7 +169,7 @@ class Client:
         "all". Raises ConfigError.
 
         With a ``consumer`` in a group, its positions are committed together with the records, and only so from then on.
-        After an abort it hands out the same records again.
+        After an abort it returns the same records again.
         """
         check_names((ProducerOptions,), options, TRANSACTION_ARGUMENTS)
         encoding = RecordEncoding(

@@ -32,12 +32,6 @@ from .errors import ConfigError, OttlaError, TopicNotFound
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, V
 
-# --- positions --------------------------------------------------------------------------------------------------------
-# Positions, seeks, pauses and offset lookups of a consumer without a group.
-
-
-# --- consumer ---------------------------------------------------------------------------------------------------------
-
 __all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "check_start", "corrupt"]
 
 
@@ -51,7 +45,7 @@ def check_start(start: str | int) -> None:
 
 
 class Consumer(Generic[K, V]):
-    """A consumer without a group, made by ``Client.consumer``. Use it as a context manager and iterate over it.
+    """A consumer without a group, created by ``Client.consumer``. Use it as a context manager and iterate over it.
 
     It prefetches records in the background, up to ``prefetch_bytes``. Only one task at a time may read from it.
     """
@@ -85,7 +79,7 @@ class Consumer(Generic[K, V]):
             deque()
         )  # passed to another thread, but not shown to the user yet
 
-    # --- life --------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Look up the topic and start to fetch. Idempotent. Raises TopicNotFound, ConnectFailed."""
@@ -286,7 +280,7 @@ class Consumer(Generic[K, V]):
                     self._fetcher.seek(partition, Offset(end))
 
     def limit_memory(self, memory: BatchMemory) -> None:
-        """Ask ``memory`` before each batch is decoded, and keep only one decoded batch. Nodes use this."""
+        """Reserve from ``memory`` before each batch is decoded, and keep only one decoded batch. Nodes use this."""
         self._fetcher.memory = memory
 
     def decode_elsewhere(self) -> Decode | None:
@@ -336,7 +330,7 @@ class Consumer(Generic[K, V]):
     async def seek(self, topic: str, partition: int, offset: int | str) -> None:
         """Continue at an offset, "earliest" or "latest". This also continues a partition that failed.
 
-        Raises OttlaError if the leader does not answer the offset lookup.
+        Raises OttlaError if the leader does not respond the offset lookup.
         """
         self._check_open()
         if topic != self.topic:

@@ -89,7 +89,7 @@ class TransactionAborted(OttlaError):
 
 
 class CommitUnknown(OttlaError):
-    """No coordinator answered the commit in time. The transaction is either committed or aborted as a whole.
+    """No coordinator responded to the commit in time. The transaction is either committed or aborted as a whole.
 
     The next transaction with this id first finds out, and aborts it if it is still open.
     """
@@ -124,11 +124,11 @@ _HINTS = {
     "answers no TLS": "Leave ca out, or let the cluster answer TLS: ottla secure",
     "other names": "Use a name that the certificate has, or add this one to the node's tls.names.",
 }
-"""By a part of the reason why no node answered."""
+"""Hints by a substring of the connection error."""
 
 
 class ConnectFailed(OttlaError):
-    """No node of the cluster answered. ``attempts`` has pairs of address and error text."""
+    """No node of the cluster responded. ``attempts`` has pairs of address and error text."""
 
     code = "OTTLA-CONNECT-FAILED"
     retriable = True

@@ -7,7 +7,7 @@ from .admin import Admin
 from .errors import OttlaError
 
 RECENT_MS = 60_000
-"""Younger records are not looked at. No topic is of use that deletes them."""
+"""Younger records are not checked: a topic that deletes them would be useless."""
 
 
 async def expiry_reason(admin: Admin, topic: str, oldest_ms: int | None, now_ms: int) -> str | None:

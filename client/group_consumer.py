@@ -1,4 +1,7 @@
-"""The consumer in a group, which reads its assigned partitions from the group's committed offsets."""
+"""The consumer in a group, which reads its assigned partitions from the group's committed offsets.
+
+The functions at the end give Connect and Streams access to state that is not part of the public class.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -25,12 +28,6 @@ from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_call
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
 
-# --- positions --------------------------------------------------------------------------------------------------------
-# Positions, seeks, pauses and offset lookups of a consumer in a group.
-
-
-# --- group consumer ---------------------------------------------------------------------------------------------------
-
 TOPIC_PARTITION_OF = itemgetter(0, 1)
 """Returns a record's topic and partition."""
 CANCELLED_COMMIT_S = 2.0
@@ -42,7 +39,9 @@ def _bytes_of(columns: RecordColumns[Any, Any]) -> int:
 
 
 class GroupConsumer(Generic[K, V]):
-    """A consumer in a group, made by ``Client.consumer``. Use it as a context manager and iterate over it, in one task.
+    """A consumer in a group, created by ``Client.consumer``.
+
+    Use it as a context manager and iterate over it, in one task.
 
     A record is finished when the next one is requested, or when the block ends without an exception. Automatic commits
     cover only finished records, so each record is handled at least once. Heartbeats run in their own task, so a
@@ -79,12 +78,12 @@ class GroupConsumer(Generic[K, V]):
         self._fetcher, self._reader = self._assigned.fetcher, self._assigned.reader
         self._unfinished, self._commits = self._assigned.unfinished, self._assigned.commits
         self._membership = self._assigned.membership
-        self._fetcher.goes_on_without = self._goes_on_without
+        self._fetcher.continues_without = self._continues_without
         self._alone = ReaderGuard()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._started = self._closed = self._gone = False
 
-    # --- life --------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Look up the topics and start to join the group. Idempotent.
@@ -99,8 +98,8 @@ class GroupConsumer(Generic[K, V]):
         if self._subscribed.pattern is not None:
             await self._subscribed.refresh_matches()
         else:
-            with suppress(ConnectFailed):  # asked for again below
-                await self._cluster.refresh(self._subscribed.topics)  # a cached topic may have been created anew
+            with suppress(ConnectFailed):  # requested again below
+                await self._cluster.refresh(self._subscribed.topics)  # a cached topic may have been recreated
             for topic in self._subscribed.topics:
                 await self._cluster.topic(topic, timeout_s=self._options.request_timeout_s)
         if self._closed:  # another task may have closed it meanwhile
@@ -110,7 +109,7 @@ class GroupConsumer(Generic[K, V]):
             self._membership.start()
             self._spawn(self._assigned.commit_forever())
 
-    def _goes_on_without(self, topic: str) -> bool:
+    def _continues_without(self, topic: str) -> bool:
         """Return whether there are or may be other topics to read, now that ``topic`` was deleted."""
         others = (name for name in self._subscribed.topics if name != topic)
         if self._subscribed.pattern is None and not any(map(self._cluster.known_topic, others)):
@@ -143,7 +142,7 @@ class GroupConsumer(Generic[K, V]):
         self._unfinished.show_done()
         if not self._closed:
             await self._close(self._group_options.commit_timeout_s)
-            self._assigned.raise_untold()
+            self._assigned.raise_unreported()
 
     async def _close(self, commit_timeout_s: float) -> None:
         if self._closed:
@@ -189,7 +188,7 @@ class GroupConsumer(Generic[K, V]):
         interrupted = kind is not None and not issubclass(kind, Exception)
         await self._close(CANCELLED_COMMIT_S if interrupted else self._group_options.commit_timeout_s)
         if kind is None:
-            self._assigned.raise_untold()
+            self._assigned.raise_unreported()
 
     def _spawn(self, work: Any) -> "asyncio.Task[Any]":
         task: asyncio.Task[Any] = asyncio.create_task(work)
@@ -360,7 +359,7 @@ class GroupConsumer(Generic[K, V]):
         self._unfinished.finish()
 
     def decode_elsewhere(self) -> Decode | None:
-        """Leave decoding to another thread, as ``Reader.decode_elsewhere`` does."""
+        """Leave decoding to another thread, as ``RecordReader.decode_elsewhere`` does."""
         return self._reader.decode_elsewhere()
 
     async def take_lease(self, max_records: int, max_wait: float | None = 0.0) -> Lease:
@@ -405,7 +404,7 @@ class GroupConsumer(Generic[K, V]):
     # --- commits -----------------------------------------------------------------------------------------------------
 
     def take_part(self, fail: Callable[[Exception], object]) -> Consumed:
-        """Take part in a transaction, which then commits or takes back what is handed out. See ``Consumed``."""
+        """Take part in a transaction, which then commits or takes back what is returned. See ``Consumed``."""
         self._check_open()
         return self._assigned.take_part(fail)
 
@@ -639,7 +638,7 @@ def has_unfinished(consumer: GroupConsumer[Any, Any]) -> bool:
 
 
 def is_at_end(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> bool:
-    """Return whether a group consumer has handed out all records of a partition.
+    """Return whether a group consumer has returned all records of a partition.
 
     That is not so if its last fetch has failed, or an open transaction hides records.
     """

@@ -12,9 +12,9 @@ TIMEOUT_S = 5.0
 
 
 async def send_heartbeat(cluster: Cluster, consumer: GroupConsumer[Any, Any]) -> None:
-    """Tell the group that a consumer of another event loop is alive. ``cluster`` belongs to this one.
+    """Send a heartbeat for a consumer of another event loop. ``cluster`` belongs to this one.
 
-    The answer does not matter, since the consumer sees the same one later. Raises OttlaError.
+    The response does not matter, since the consumer sees the same one later. Raises OttlaError.
     """
     who = consumer._membership.identity()
     if consumer.group is not None and who.member_id and who.epoch is not None:

@@ -37,7 +37,7 @@ _SEND = ("topic", "value", "key", "headers")
 
 
 class _Instruments:
-    """The tracer and the metrics, made when they are first used, so that the program can set its providers before."""
+    """The tracer and the metrics, created at their first use, so that the program can set its providers before."""
 
     @functools.cached_property
     def tracer(self) -> trace.Tracer:

@@ -19,7 +19,7 @@ from .records import K, V
 
 
 class PatternConsumer(GroupConsumer[K, V]):
-    """A consumer of all partitions of the topics that match a pattern, made by ``Client.consumer`` without a group.
+    """A consumer of all partitions of the topics that match a pattern, created by ``Client.consumer`` without a group.
 
     It reads topics and partitions that are created later from their beginning. It has the methods of a GroupConsumer,
     but cannot commit.

@@ -36,8 +36,7 @@ from .produce.unflushed import warn_of_unflushed
 from .records import TEN_DIGITS, K, V, timestamp_error
 from .serializers import Unframed, encode_with
 
-# --- send columns -----------------------------------------------------------------------------------------------------
-# Sending many records at once.
+# --- column methods, shared with transactions -------------------------------------------------------------------------
 
 
 class SendsColumns(ABC, Generic[K, V]):
@@ -55,7 +54,7 @@ class SendsColumns(ABC, Generic[K, V]):
         """Send records to one topic, given as one list for each field, and wait until all are acknowledged.
 
         This takes a fraction of the time of single records. The lists have one item for each record, as ``send`` takes
-        it. If the buffer is full, this waits for room first. If a record is invalid, none is sent. After another error
+        it. If the buffer is full, this waits for space first. If a record is invalid, none is sent. After another error
         or a cancellation, some may be stored.
 
         Raises ValueError if the lists differ in length, and the errors of ``send``.
@@ -112,7 +111,7 @@ Encoded = tuple[str, Any, Any, HeadersLike, int | None, int | None]
 
 
 class Producer(SendsColumns[K, V]):
-    """A producer, made by ``Client.producer``. Use it as a context manager, which flushes at the end.
+    """A producer, created by ``Client.producer``. Use it as a context manager, which flushes at the end.
 
     All tasks of one event loop may share it. Each partition gets its records in the order of the calls.
     """
@@ -153,7 +152,7 @@ class Producer(SendsColumns[K, V]):
         self._loop: asyncio.AbstractEventLoop | None = None  # the sender's event loop
         self._closing = False
 
-    # --- life --------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Prepare to send. ``async with`` and the first ``send`` do this automatically."""
@@ -235,7 +234,7 @@ class Producer(SendsColumns[K, V]):
         delay_s: float | timedelta | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordMetadata:
-        """Send one record and wait for its acknowledgement. If the buffer is full, wait for room first.
+        """Send one record and wait for its acknowledgement. If the buffer is full, wait for space first.
 
         A ``value`` of None is a tombstone. ``timestamp_ms`` is in milliseconds since 1970 and defaults to now. If the
         call is cancelled, the record may still be sent. With ``delay_s`` or ``deliver_at``, no worker of a queue gets
@@ -332,7 +331,7 @@ class Producer(SendsColumns[K, V]):
         return self._send_bytes(topic, value, key, headers, partition, timestamp_ms)
 
     def _join_open(self, topic: str, value: bytes) -> RecordFuture | None:
-        """Add a record to the topic's open batch, or return None if that is not possible. The usual, fast path."""
+        """Add a record to the topic's open batch, or return None if that is not possible. The fast path."""
         known = self._topics.get(topic)
         if known is None or (batch := known.open) is None or batch.is_closed:
             return None

@@ -1,4 +1,4 @@
-"""Computes moves of replicas that spread partitions evenly over brokers and racks, without asking a cluster."""
+"""Computes moves of replicas that spread partitions evenly over brokers and racks, without contacting a cluster."""
 
 from ottla.log.model import TopicPartitionKey
 

@@ -49,7 +49,7 @@ class Unframed(bytes):
 
 
 class ClusterCodec(ABC, Generic[T]):
-    """A codec that asks the cluster for schemas. See ``schemas.codec``."""
+    """A codec that fetches schemas from the cluster. See ``schemas.codec``."""
 
     @abstractmethod
     def for_topic(self, topic: str) -> Any:
@@ -57,7 +57,7 @@ class ClusterCodec(ABC, Generic[T]):
 
     @abstractmethod
     async def learn(self, contents: Iterable[bytes | None]) -> bool:
-        """Ask for what ``decode`` needs for these keys or values. Returns whether it must be called for them.
+        """Fetch what ``decode`` needs for these keys or values. Returns whether it must be called for them.
 
         Raises OttlaError.
         """

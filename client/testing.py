@@ -78,7 +78,7 @@ class LocalCluster:
         self._nodes: dict[int, NodeThread] = {}
         self._nodes_own: set[int] = set()  # see SeverableLoop
 
-    # --- life --------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     def __enter__(self) -> Self:
         if self._runs:
@@ -167,7 +167,7 @@ class LocalCluster:
         found.until_ready()
 
     def pause(self, node: int) -> None:
-        """Freeze a node until ``resume``, as SIGSTOP does. Its connections stay open, but it answers nothing."""
+        """Freeze a node until ``resume``, as SIGSTOP does. Its connections stay open, but it does not respond."""
         self._node(node).pause()
 
     def resume(self, node: int) -> None:

@@ -1,4 +1,23 @@
-"""A transaction: records for any partitions, and offsets, that readers get all together or not at all."""
+"""A transaction: records for any partitions, and offsets, that readers get all together or not at all.
+
+The ``async with`` block corresponds to beginTransaction and commitTransaction or abortTransaction of Kafka's producer,
+with the protocol of KIP-890: leaders add their partitions to the transaction at the first write, and each end raises
+the producer epoch. ``TransactionalId`` (produce/transactional_id.py) keeps the producer id and epoch between
+transactions and talks to the coordinator. Each transaction has a ``Producer`` of its own for its records.
+
+    open -- the block ends --> delivering -- all is acknowledged --> committing --> committed, aborted or unknown
+      |                            |
+      +-- error or cancellation ---+--> abort-only -- the block ends --> aborted
+
+Delivering commits the positions of ``consumer`` within the transaction, waits for the sends of other tasks, and
+flushes. The first error makes the transaction abort-only, even if the program catches it: unacknowledged records fail,
+and later calls raise. BufferFull from a ``_nowait`` method does not, since its records never joined the transaction. A
+transaction that has sent nothing ends without a request.
+
+Invariants: A client has at most one open transaction for each transactional id. The commit is requested only after all
+records and offsets are acknowledged. After an abort, ``consumer`` is rewound, and returns the same records again. If
+the outcome of the commit is unknown, its positions are unknown, too, and the consumer fails.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
@@ -28,7 +47,7 @@ T = TypeVar("T")
 
 
 class Transaction(SendsColumns[K, V]):
-    """A transaction, made by ``Client.transaction``. Use it as a context manager.
+    """A transaction, created by ``Client.transaction``. Use it as a context manager.
 
     Leaving the block normally commits it, and an exception or a cancellation aborts it. All tasks of one event loop may
     share it. After a failed ``send`` it can only be aborted, even if the program ignores the error.
@@ -72,7 +91,7 @@ class Transaction(SendsColumns[K, V]):
         self._calls = 0  # of ``send`` and ``commit_offsets`` that have not returned
         self._is_empty = True
 
-    # --- life --------------------------------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         self._loop = self._cluster.check_loop()
@@ -142,7 +161,7 @@ class Transaction(SendsColumns[K, V]):
         """Wait until all records and offsets are acknowledged. Raises the transaction's first error."""
         if self._consumed is not None and opened.failure is None and self._consumed.record_offsets():
             work = self._consumed.commit(self._named(opened), timeout_s=self._options.delivery_timeout_s)
-            await self._see_through(opened, work)
+            await self._await_part(opened, work)
         while self._calls and opened.failure is None:  # other tasks still send, perhaps because the buffer was full
             await producer.flush()
             await asyncio.sleep(0)
@@ -177,7 +196,7 @@ class Transaction(SendsColumns[K, V]):
                 raise fenced from error
             return
         if confirmed and error is failure and isinstance(failure.__cause__, Fenced):
-            raise self._id.timed_out() from error  # a leader cannot tell this from a fenced producer
+            raise self._id.timed_out() from error  # a leader cannot distinguish this from a fenced producer
 
     def _stop(self) -> None:
         """Fail all records that are not acknowledged. Called at the transaction's first error."""
@@ -219,7 +238,7 @@ class Transaction(SendsColumns[K, V]):
         sending = producer.send(
             topic, value, key, headers, partition, timestamp_ms, delay_s=delay_s, deliver_at=deliver_at
         )
-        return await self._see_through(opened, sending)
+        return await self._await_part(opened, sending)
 
     def encoded(
         self,
@@ -254,7 +273,7 @@ class Transaction(SendsColumns[K, V]):
         """Send a record that ``encoded`` has prepared, as ``send`` does."""
         opened, producer = self._running()
         work = producer.send_encoded(topic, value, key, headers, partition, timestamp_ms)
-        return await self._see_through(opened, work)
+        return await self._await_part(opened, work)
 
     def send_nowait(
         self,
@@ -298,7 +317,7 @@ class Transaction(SendsColumns[K, V]):
 
     async def _send_given(self, given: OutgoingColumns) -> None:
         opened, producer = self._running()
-        await self._see_through(opened, producer._send_given(given))
+        await self._await_part(opened, producer._send_given(given))
 
     def _send_given_nowait(self, given: OutgoingColumns) -> "asyncio.Future[None]":
         return self._begun(lambda producer: producer._send_given_nowait(given))
@@ -310,7 +329,7 @@ class Transaction(SendsColumns[K, V]):
     async def send_encoded_columns(self, columns: EncodedColumns) -> None:
         """Send what ``encoded_columns`` has prepared, as ``send_columns`` does."""
         opened, producer = self._running()
-        await self._see_through(opened, producer.send_encoded_columns(columns))
+        await self._await_part(opened, producer.send_encoded_columns(columns))
 
     async def flush(self) -> None:
         """Wait until all records sent so far are acknowledged or failed. Leaving the block does this, too."""
@@ -337,12 +356,12 @@ class Transaction(SendsColumns[K, V]):
             {key: OffsetAndMetadata(offset) for key, offset in given.items()},
             timeout_s=self._options.delivery_timeout_s,
         )
-        await self._see_through(opened, work)
+        await self._await_part(opened, work)
 
     def consumed_up_to(self, offsets: Mapping[tuple[str, int], int]) -> None:
         """Commit the positions of ``consumer`` only up to these offsets, by (topic, partition).
 
-        The records from there on, which the consumer has handed out already, belong to a later transaction. Call this
+        The records from there on, which the consumer has returned already, belong to a later transaction. Call this
         directly before the end of the block, since each call replaces the last one. Raises ConfigError.
         """
         self._running()
@@ -356,7 +375,7 @@ class Transaction(SendsColumns[K, V]):
     def _named(self, opened: CurrentTransaction) -> TransactionOf:
         return TransactionOf(self._id.name, *opened.identity, begins=True)
 
-    async def _see_through(self, opened: CurrentTransaction, work: Coroutine[Any, Any, T]) -> T:
+    async def _await_part(self, opened: CurrentTransaction, work: Coroutine[Any, Any, T]) -> T:
         """Await a part of the transaction. If it fails, the transaction can only be aborted."""
         self._is_empty = False
         self._calls += 1

@@ -72,10 +72,10 @@ class TopicChanged(Message, tag="topic_changed"):
     replication_factor: int = 0
 
 
-# --- where partitions are, and who leads them ------------------------------------------------------------------------
+# --- replica placement and leader elections ---------------------------------------------------------------------------
 
 MAX_PARTITION_ENTRIES = 500
-_Places = msgspec.Meta(max_length=MAX_PARTITION_ENTRIES)
+_PartitionEntries = msgspec.Meta(max_length=MAX_PARTITION_ENTRIES)
 
 
 class PartitionMove(Message):
@@ -93,7 +93,7 @@ class AlterPartitionReassignmentsRequest(Message, tag="alter_partition_reassignm
     being added and removed.
     """
 
-    moves: Annotated[tuple[PartitionMove, ...], _Places]
+    moves: Annotated[tuple[PartitionMove, ...], _PartitionEntries]
     change_id: ChangeId = ""
 
 
@@ -111,7 +111,7 @@ class ElectLeadersRequest(Message, tag="elect_leaders"):
     acknowledged records.
     """
 
-    partitions: Annotated[tuple[PartitionName, ...], _Places]
+    partitions: Annotated[tuple[PartitionName, ...], _PartitionEntries]
     unclean: bool = False
     leader: BrokerId | None = None
     change_id: ChangeId = ""
@@ -149,7 +149,7 @@ class DrainBrokerRequest(Message, tag="drain_broker"):
 
 
 class SaveMetadataRequest(Message, tag="save_metadata"):
-    """Save a copy of the cluster's metadata in the answering node's data directory."""
+    """Save a copy of the cluster's metadata in the receiving node's data directory."""
 
 
 class MetadataSaved(Message, tag="metadata_saved"):
@@ -160,7 +160,7 @@ class MetadataSaved(Message, tag="metadata_saved"):
 
 
 class SetLevelRequest(Message, tag="set_level"):
-    """Raise the cluster's level. Only the controller's node answers, with ConfigsAltered.
+    """Raise the cluster's feature level. Only the controller's node handles it, and responds with ConfigsAltered.
 
     ``without`` are nodes that never come back. They are removed from the cluster.
     """
@@ -177,13 +177,13 @@ class RetireNodeRequest(Message, tag="retire_node"):
 
 
 class DescribeReplicasRequest(Message, tag="describe_replicas"):
-    """Ask leaders for the replication progress of their followers. Only a leader answers."""
+    """Request the replication progress of followers. Only their leader handles it."""
 
     partitions: Annotated[tuple[tuple[TopicId, Int32], ...], Many]
 
 
 class ReplicaProgress(Message):
-    """A replica's progress. ``log_end`` is None if the leader has not heard from it in this epoch."""
+    """A replica's progress. ``log_end`` is None if the leader has had no fetch from it in this epoch."""
 
     broker: BrokerId
     log_end: Offset | None
@@ -250,7 +250,7 @@ class ConfigsAltered(Message, tag="configs_altered"):
 
 
 class DescribeConfigsRequest(Message, tag="describe_configs"):
-    """Ask for the configs of a group, of a topic, or of a broker if both are None.
+    """Request the configs of a group, of a topic, or of a broker if both are None.
 
     Only the broker itself knows the settings it was started with.
     """

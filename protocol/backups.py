@@ -1,6 +1,6 @@
-"""Requests that copy a cluster for a backup.
+"""Requests that copy a cluster for a backup, and restore it.
 
-A node answers them only to super users, and to whoever knows the cluster's secret.
+A node accepts them only from super users, and from clients that know the cluster's secret.
 """
 
 from typing import Annotated
@@ -21,7 +21,9 @@ _Data = Annotated[bytes, msgspec.Meta(max_length=RESTORED_BYTES_MAX)]
 
 
 class RestoreLogRequest(Message, tag="restore_log"):
-    """Append batches to a log that is being restored. They keep their offsets and timestamps. Only its leader answers.
+    """Append batches to a log that is being restored.
+
+    They keep their offsets and timestamps. Only its leader handles it.
 
     The log must end at ``offset``: OFFSET_OUT_OF_RANGE means that it does not. Records below ``start`` cannot be read.
     """
@@ -55,14 +57,14 @@ class QueueRestored(Message, tag="queue_restored"):
     """Response to RestoreQueueRequest."""
 
 
-# --- requests ---------------------------------------------------------------------------------------------------------
+# --- backing up -------------------------------------------------------------------------------------------------------
 
 
 class HoldForBackupRequest(Message, tag="hold_for_backup"):
-    """Have the answering node postpone what would make a backup inconsistent, at most for these times.
+    """Have the receiving node postpone what would make a backup inconsistent, at most for these times.
 
     For ``keep_ms`` it begins no compaction, and deletes no stored progress of queues. For ``commits_ms`` it commits no
-    transaction. The answer comes when all partitions know of the transactions that it has committed before, or after
+    transaction. The response comes when all partitions know of the transactions that it has committed before, or after
     half of this time.
     """
 
@@ -74,7 +76,7 @@ class HeldForBackup(Message, tag="held_for_backup"):
     """The work that the node had postponed from the request before until this one, without a gap.
 
     ``ending`` has the producers whose transactions are committed, but some partition does not know it yet. The node
-    cannot tell if ``knows_all`` is false, for example because it has just become the coordinator of some.
+    cannot determine them if ``knows_all`` is false, for example because it has just become the coordinator of some.
     """
 
     kept: bool
@@ -84,7 +86,7 @@ class HeldForBackup(Message, tag="held_for_backup"):
 
 
 class BackupMadeRequest(Message, tag="backup_made"):
-    """Tell a node that a backup of the whole cluster is complete. Its age is a metric. The response is MadeNoted."""
+    """Notify a node that a backup of the whole cluster is complete. Its age is a metric. The response is MadeNoted."""
 
 
 class MadeNoted(Message, tag="backup_made"):
@@ -92,7 +94,7 @@ class MadeNoted(Message, tag="backup_made"):
 
 
 class ReadMetadataRequest(Message, tag="read_metadata"):
-    """Ask for all metadata, with the keys that check the passwords of users."""
+    """Request all metadata, with the keys that check the passwords of users."""
 
 
 class MetadataRead(Message, tag="metadata_read"):
@@ -103,7 +105,7 @@ class MetadataRead(Message, tag="metadata_read"):
 
 
 class DescribeLogsRequest(Message, tag="describe_logs"):
-    """Ask for the extent of logs. Only their leaders answer."""
+    """Request the extent of logs. Only their leaders handle it."""
 
     partitions: Annotated[tuple[tuple[TopicId, Int32], ...], Many]
 
@@ -136,7 +138,7 @@ class DescribeLogsResponse(Message, tag="describe_logs"):
 
 
 class ReadLogRequest(Message, tag="read_log"):
-    """Read whole batches from the one that contains ``offset``, below ``end``. Any replica answers.
+    """Read whole batches from the one that contains ``offset``, below ``end``. Any replica handles it.
 
     OFFSET_OUT_OF_RANGE means that the log begins later by now.
     """

@@ -19,8 +19,8 @@ class JoinGroupRequest(Message, tag="join_group"):
     """Join a group, or take part in the current rebalance. The response comes when all members have joined.
 
     A dynamic member without ``member_id`` is refused with MEMBER_ID_REQUIRED and gets its id with that response
-    (KIP-394). ``needs_member_id`` False accepts it at once, with an id made for it (JoinGroup 0 to 3). ``protocols``
-    are in order of preference. ``rebalance_timeout_ms`` 0 means the session timeout (JoinGroup 0 has no field for it).
+    (KIP-394). ``needs_member_id`` False accepts it at once, with a generated id (JoinGroup 0 to 3). ``protocols`` are
+    in order of preference. ``rebalance_timeout_ms`` 0 means the session timeout (JoinGroup 0 has no field for it).
 
     ``client_id`` and ``client_host`` are for display. Kafka has the client id in the request's header; the broker that
     receives the request sets ``client_host``.
@@ -76,7 +76,7 @@ class MemberAssignment(Message):
 
 
 class SyncGroupRequest(Message, tag="sync_group"):
-    """Ask for a member's assignment. The group's leader sends the assignments of all members with it.
+    """Request a member's assignment. The group's leader sends the assignments of all members with it.
 
     The response comes when the leader has sent them.
     """
@@ -117,7 +117,7 @@ class HeartbeatResponse(Message, tag="heartbeat"):
     """Response to HeartbeatRequest.
 
     REBALANCE_IN_PROGRESS: join again. ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID: the member has lost
-    its place and must start again.
+    its membership and must start again.
     """
 
     error: ErrorCode

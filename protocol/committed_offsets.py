@@ -85,12 +85,12 @@ class OffsetPartition(Message):
 
 
 class OffsetFetchRequest(Message, tag="offset_fetch"):
-    """Ask for the committed offsets of some partitions, or of all if ``partitions`` is None.
+    """Request the committed offsets of some partitions, or of all if ``partitions`` is None.
 
     A member of the consumer protocol may give its id and epoch, to learn whether it was fenced (STALE_MEMBER_EPOCH,
     UNKNOWN_MEMBER_ID). With ``require_stable``, partitions get UNSTABLE_OFFSET_COMMIT if an open transaction may still
-    change their offset. Without it, transactions count once they are committed. ``with_pending`` adds the
-    offsets of open ones. Kafka clients may commit negative offsets, which count as none without ``with_negative``.
+    change their offset. Without it, transactions count once they are committed. ``with_pending`` adds the offsets of
+    open ones. Kafka clients may commit negative offsets, which count as none without ``with_negative``.
     """
 
     group_id: GroupId
@@ -105,7 +105,7 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
 class FetchedOffset(Message):
     """A partition's committed offset; None if there is none. ``topic_id`` is that of the commit, if it had one.
 
-    ``pending`` is a newer one that counts once its transaction is committed, if the request asks for it.
+    ``pending`` is a newer one that counts once its transaction is committed, if the request requests it.
     """
 
     topic: str

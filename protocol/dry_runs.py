@@ -15,27 +15,27 @@ ALL = "*"
 
 
 class ValidateReassignmentsRequest(AlterPartitionReassignmentsRequest, tag="validate_reassignments"):
-    """Ask which of these moves would be accepted."""
+    """Check which of these moves would be accepted."""
 
 
 class ValidateElectionsRequest(ElectLeadersRequest, tag="validate_elections"):
-    """Ask which of these elections would succeed."""
+    """Check which of these elections would succeed."""
 
 
 class ValidateDrainRequest(DrainBrokerRequest, tag="validate_drain"):
-    """Ask whether a broker could be drained or undrained."""
+    """Check whether a broker could be drained or undrained."""
 
 
 class ValidateDeleteRecordsRequest(DeleteRecordsRequest, tag="validate_delete_records"):
-    """Ask whether these records could be deleted."""
+    """Check whether these records could be deleted."""
 
 
 class ValidateSchemasRequest(SchemasRequest, tag="validate_schemas"):
-    """Ask for the registry's response to a change. A schema with an id is checked as in mode IMPORT."""
+    """Request the registry's response to a change. A schema with an id is checked as in mode IMPORT."""
 
 
 class CheckPermissionRequest(Message, tag="check_permission"):
-    """Ask whether the caller has a permission. Without it, the response is the error of any request that needs it.
+    """Check whether the caller has a permission. Without it, the response is the error of any request that needs it.
 
     For topics, ``ALL`` means each one that exists.
     """

@@ -2,7 +2,7 @@
 
 A feature level is what all members of a cluster understand, like Kafka's ``metadata.version``. During an upgrade, nodes
 use nothing that the older release would not know. The levels of the quorum's commands are beside those, in
-raft/metadata/feature_levels.py. docs/contributing.md says how to add a feature.
+raft/metadata/feature_levels.py. docs/contributing.md explains how to add a feature.
 """
 
 # --- level 2 ---------------------------------------------------------------------------------------------------------
@@ -22,7 +22,7 @@ REPLICA_RETURN_LEVEL = 2
 RETIRE_NODE_LEVEL = 2
 """The cluster can forget a node."""
 VOTER_CHANGES_LEVEL = 2
-"""Older releases vote by the founders, whatever the log says. So the voters stay as they are below this level."""
+"""Older releases use the initial voters, whatever the log contains. So the voters stay as they are below this level."""
 UNSAFE_RECOVERY_LEVEL = 2
 """Older releases would start on the directory and follow the old quorum."""
 

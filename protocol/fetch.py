@@ -39,7 +39,7 @@ class FetchRequest(Message, tag="fetch"):
     min_bytes: Int32
     max_bytes: Int32
     partitions: Annotated[tuple[FetchPartition, ...], Many]
-    # the reader's rack; an in-sync follower there may answer (KIP-392)
+    # the reader's rack; an in-sync follower there may serve the fetch (KIP-392)
     rack: Annotated[str, msgspec.Meta(max_length=255)] = ""
     committed: bool = False  # read no records of open transactions, and name the aborted ones
     skips_empty: bool = False  # leave out batches without records, unless no record follows
@@ -77,7 +77,7 @@ class AbortedRange(Message):
 class FetchResult(Message):
     """The result for one partition; ``size`` bytes of batches follow the header.
 
-    ``aborted`` has the aborted transactions in these batches, by first offset. It is None unless the request asks for
+    ``aborted`` has the aborted transactions in these batches, by first offset. It is None unless the request is for
     committed records only.
 
     If ``diverging`` is set, the follower must first truncate its log to the end of the common epoch.
@@ -100,6 +100,6 @@ class FetchResult(Message):
 
 
 class FetchResponse(Message, tag="fetch"):
-    """Response to a fetch, in the request's order. Followers get only the partitions with news."""
+    """Response to a fetch, in the request's order. Followers get only the partitions with changes."""
 
     partitions: tuple[FetchResult, ...]

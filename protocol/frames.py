@@ -135,17 +135,18 @@ def split_batches(body: memoryview, sizes: Sequence[int]) -> list[memoryview]:
 
 
 # --- compact fetch ----------------------------------------------------------------------------------------------------
-# Short forms of the usual messages between a follower and its leader.
+# Compact encodings of the most frequent messages between a follower and its leader.
 #
-#     question   | 0x81000000 | number: u32, fetch offset: u64 | ...
-#     answer     | 0x82000000 + n | n * (number: u32, leader epoch: u32, size: u32, high watermark: u64, log start: u64)
+#     request    | 0x81000000 | number: u32, fetch offset: u64 | ...
+#     response   | 0x82000000 + n | n * (number: u32, leader epoch: u32, size: u32, high watermark: u64, log start: u64)
 #                | batches ... |
 #
-# A question continues partitions that the follower has named on the same stream. Only their offsets have changed. An
-# answer has partitions without errors. Both ends number the partitions in the order in which they were first named
-# (``PartitionNumbers``). All other messages are frames (frames.py). These begin with a smaller number, their length.
+# A request continues partitions that the follower has named on the same stream, as in an incremental fetch session
+# (KIP-227). Only their offsets have changed. A response has partitions without errors. Both ends number the partitions
+# in the order in which they were first named (``PartitionNumbers``). All other messages are frames, which begin with a
+# smaller number, their length.
 #
-# Integers are big-endian. Clusters at level 1 do not use these forms.
+# Integers are big-endian. Clusters at feature level 1 do not use these encodings.
 
 COMPACT = 0x80
 """The first byte of a compact message is at least this."""
@@ -165,14 +166,14 @@ CompactResult = tuple[int, int, int, Offset, Offset]
 
 
 class CompactResponse(NamedTuple):
-    """An answer's partitions, and the batches of each."""
+    """The partitions of a compact response, and the batches of each."""
 
     results: Sequence[CompactResult]
     batches: Sequence[memoryview]
 
 
 def encode_compact_request(positions: Sequence[CompactPosition]) -> bytes:
-    """Return a question."""
+    """Encode a compact fetch request."""
     if len(positions) == 1:
         number, offset = positions[0]
         return _ONE_POSITION.pack(_REQUEST, number, offset)
@@ -180,7 +181,7 @@ def encode_compact_request(positions: Sequence[CompactPosition]) -> bytes:
 
 
 def decode_compact_request(message: Buffer) -> Iterable[CompactPosition]:
-    """Return the positions in a question. Raises BadFrame."""
+    """Return the positions in a compact fetch request. Raises BadFrame."""
     size = len(message)
     if size == _ONE_POSITION_BYTES:
         head, number, offset = _ONE_POSITION.unpack(message)
@@ -196,19 +197,19 @@ def decode_compact_request(message: Buffer) -> Iterable[CompactPosition]:
 
 
 def encode_compact_response(results: Sequence[CompactResult]) -> bytes:
-    """Return an answer without its batches, which follow."""
+    """Encode a compact response without its batches, which follow."""
     if len(results) == 1:
         return _ONE_RESULT.pack(_ONE_RESPONSE, *results[0])
     return b"".join((_HEAD.pack(_RESPONSE + len(results)), *(_RESULT.pack(*each) for each in results)))
 
 
 def encode_one_response(number: int, epoch: int, high_watermark: Offset, log_start: Offset, batches: bytes) -> bytes:
-    """Return a whole answer for one partition."""
+    """Encode a whole compact response for one partition."""
     return _ONE_RESULT.pack(_ONE_RESPONSE, number, epoch, len(batches), high_watermark, log_start) + batches
 
 
 def decode_compact_response(message: Buffer) -> CompactResponse:
-    """Return an answer. Raises BadFrame."""
+    """Decode a compact response. Raises BadFrame."""
     view = memoryview(message)
     if (rest := len(message) - ONE_RESPONSE_HEAD_BYTES) >= 0:
         fields = _ONE_RESULT.unpack_from(message)
@@ -242,7 +243,7 @@ class PartitionNumbers:
         return number
 
     def forget(self, key: TopicIdPartition) -> None:
-        """Remove a partition that the follower has told the leader to forget."""
+        """Remove a partition that the follower has removed from its fetch session."""
         number = self._numbers.pop(key, None)
         if number is not None:
             del self._keys[number]

@@ -10,7 +10,7 @@ from .message import FEW, GroupId, Message
 
 
 class FindCoordinatorRequest(Message, tag="find_coordinator"):
-    """Ask for the coordinators of groups (KIP-699: many at once). Any broker answers.
+    """Request the coordinators of groups (KIP-699: many at once). Any broker handles it.
 
     If ``transactions`` is true, the ids are transactional ids.
     """
@@ -20,7 +20,7 @@ class FindCoordinatorRequest(Message, tag="find_coordinator"):
 
 
 class Coordinator(Message):
-    """The coordinator of one group. Errors: COORDINATOR_NOT_AVAILABLE (none at the moment), INVALID_GROUP_ID."""
+    """The coordinator of one group. Errors: COORDINATOR_NOT_AVAILABLE (none at present), INVALID_GROUP_ID."""
 
     group_id: str
     error: ErrorCode
@@ -37,7 +37,7 @@ class FindCoordinatorResponse(Message, tag="find_coordinator"):
 
 
 class ConsumerGroupDescribeRequest(Message, tag="consumer_group_describe"):
-    """Ask for the state of groups that use the consumer protocol. Only their coordinator answers."""
+    """Request the state of groups that use the consumer protocol. Only their coordinator handles it."""
 
     group_ids: Annotated[tuple[GroupId, ...], FEW]
 
@@ -89,9 +89,9 @@ class ConsumerGroupDescribeResponse(Message, tag="consumer_group_describe"):
 
 
 class ListGroupsRequest(Message, tag="list_groups"):
-    """Ask for the groups that the answering broker coordinates. An empty filter matches all groups.
+    """Request the groups that the receiving broker coordinates. An empty filter matches all groups.
 
-    For all groups of a cluster, ask every broker.
+    For all groups of a cluster, query every broker.
     """
 
     states: Annotated[tuple[str, ...], FEW] = ()
@@ -124,7 +124,7 @@ class ListGroupsResponse(Message, tag="list_groups"):
 
 
 class DescribeGroupsRequest(Message, tag="describe_groups"):
-    """Ask for the state of groups that use the classic protocol. Only their coordinator answers."""
+    """Request the state of groups that use the classic protocol. Only their coordinator handles it."""
 
     group_ids: Annotated[tuple[GroupId, ...], FEW]
 
@@ -163,7 +163,7 @@ class DescribeGroupsResponse(Message, tag="describe_groups"):
 
 
 class DeleteGroupsRequest(Message, tag="delete_groups"):
-    """Delete groups and their committed offsets. Only their coordinator answers.
+    """Delete groups and their committed offsets. Only their coordinator handles it.
 
     ``validate_only`` returns the same response without deleting anything.
     """

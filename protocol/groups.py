@@ -1,7 +1,7 @@
 """Requests and responses of consumer groups, named after Kafka's.
 
 A response has its failure in its ``error`` field, as in Kafka, because some failures carry data (KIP-394 returns a
-member id with one). An ErrorResponse is sent only for a request that no group could answer.
+member id with one). An ErrorResponse is sent only for a request that no group could handle.
 
 Three protocols share the committed offsets. In the *classic* one a member computes the assignment (JoinGroup,
 SyncGroup, Heartbeat, LeaveGroup). In the *consumer* protocol of KIP-848 the coordinator does (ConsumerGroupHeartbeat),

@@ -1,7 +1,7 @@
-"""Requests of workers to the leaders of partitions: take jobs from a queue, and settle them.
+"""Requests of workers to partition leaders: acquire jobs from a queue, and acknowledge (settle) them.
 
-A job is a record as one share group reads it. Each time that a worker gets it, its ``taking`` is one higher. Together
-with ``made_ms``, the birth of the group's progress, this names one lock for ever. So every process that knows the name
+A job is a record as one share group reads it. The field ``taking`` counts its acquisitions. Together with ``made_ms``,
+the creation time of the share partition's state, it identifies one lock permanently. So every process that knows both
 can settle the job.
 """
 
@@ -16,11 +16,11 @@ from .message import FEW, FetchOffset, GroupId, Int32, Many, MemberId, Message, 
 from .share_groups import START_MAX
 
 DELIVER_AT = "ottla-deliver-at"
-"""A header of a record: the time (ms since 1970, in decimal digits) before which nobody gets it as a job."""
+"""A header of a record: the time (ms since 1970, in decimal digits) before which no worker gets it as a job."""
 DEAD_LETTER_HEADER = "__dlq.errors."
-"""The names of the headers begin so that describe why a job is dead, as in Kafka."""
+"""The prefix of the headers that describe why a job was dead-lettered, as in Kafka."""
 ACQUISITION_HEADER = "ottla-taking"
-"""A header of a dead letter: how often the job was taken, whether that counts as an attempt or not."""
+"""A header of a dead letter: how often the job was acquired, whether that counts as an attempt or not."""
 JOBS_MAX = 10_000
 """The most jobs that a request can take or settle."""
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -29,10 +29,10 @@ How = Annotated[str, msgspec.Meta(pattern="^(ack|retry|reject|renew|give_back)$"
 
 
 class SettledJobs(Message):
-    """A worker's word about neighbouring jobs that were taken equally often.
+    """A worker's acknowledgement of consecutive jobs with the same acquisition count.
 
-    ``how`` is "ack", "retry" (after ``delay_ms``, or the group's usual delay), "reject" (to the dead letters, with a
-    reason), "renew" (the lock begins anew) or "give_back" (the taking does not count).
+    ``how`` is "ack", "retry" (after ``delay_ms``, or the group's default delay), "reject" (to the dead letters, with a
+    reason), "renew" (the lock's timeout restarts) or "give_back" (the acquisition does not count as an attempt).
     """
 
     partition: Int32
@@ -46,7 +46,7 @@ class SettledJobs(Message):
 
 
 class SettleJobsRequest(Message, tag="settle_jobs"):
-    """Settle jobs of partitions that the asked broker leads.
+    """Settle jobs of partitions that the receiving broker leads.
 
     All locks of ``member_id`` in ``renewed_partitions`` are renewed, too. That includes those in a response which the
     worker has not read yet, because its event loop is blocked. A broker of level 2 ignores both fields.
@@ -70,10 +70,10 @@ class SettleJobsResponse(Message, tag="settle_jobs"):
 
 
 class TakeJobsRequest(Message, tag="take_jobs"):
-    """Settle jobs, and take up to ``count`` others from partitions that the asked broker leads.
+    """Settle jobs, and take up to ``count`` others from partitions that the receiving broker leads.
 
-    If nothing is settled, the response may wait for jobs, at most ``max_wait_ms``. With a ``count`` of 0 it only says
-    which partitions have some. StopWaitingRequest ends the wait with this ``wait_id``, a random number.
+    If nothing is settled, the response may wait for jobs, at most ``max_wait_ms``. With a ``count`` of 0 it only
+    reports which partitions have some. StopWaitingRequest ends the wait with this ``wait_id``, a random number.
     """
 
     group_id: GroupId
@@ -88,7 +88,7 @@ class TakeJobsRequest(Message, tag="take_jobs"):
 
 
 class TakenJobs(Message):
-    """Neighbouring jobs that the worker has now. ``attempt`` begins at 1, and ``is_last`` marks the last one.
+    """Consecutive jobs that the worker has acquired. ``attempt`` begins at 1, and ``is_last`` marks the last one.
 
     If these jobs may have killed a worker, ``together`` is the most jobs that this one should have at once with them.
     """
@@ -126,7 +126,7 @@ class TakeJobsResponse(Message, tag="take_jobs"):
 
 
 class StopWaitingRequest(Message, tag="stop_waiting"):
-    """End the wait of a TakeJobsRequest, which is then answered with what it has."""
+    """End the long poll of a TakeJobsRequest, whose response is then sent at once."""
 
     wait_id: Int64
 
@@ -136,7 +136,7 @@ class WaitingStopped(Message, tag="stop_waiting"):
 
 
 class DescribeJobsRequest(Message, tag="describe_jobs"):
-    """Ask for a group's progress in partitions that the asked broker leads."""
+    """Request a group's progress in partitions that the receiving broker leads."""
 
     group_id: GroupId
     topic_id: TopicId
@@ -209,10 +209,10 @@ JobResponse = TakeJobsResponse | SettleJobsResponse | WaitingStopped | DescribeJ
 
 
 class OpenQueueRequest(Message, tag="open_queue"):
-    """Ask the coordinator to make a share group ready for workers that are not its members.
+    """Have the coordinator prepare a share group for workers that are not its members.
 
-    It creates the group if there is none, and the group's progress in all partitions of these topics. ``start`` is
-    where the group begins to read a topic that is new for it; see ``share_starts``. None: as its config says, or
+    It creates the group if there is none, and the group's state in all partitions of these topics. ``start`` is where
+    the group begins to read a topic that is new for it; see share_groups.py. None means the group's config, or
     "earliest" if that is not set. A repeated request changes nothing.
     """
 

@@ -75,7 +75,7 @@ def documents(text: str) -> Iterator[JsonDocument]:
 
 
 def _after_element(text: str, position: int) -> tuple[bool, int]:
-    """Return whether the array goes on, and where the text does."""
+    """Return whether the array continues, and the next position in the text."""
     if (mark := text[position : position + 1]) not in (",", "]"):
         raise ValueError(f"line {text.count(chr(10), 0, position) + 1}: the array has no comma or ] after an element")
     return mark == ",", _skip(text, position + 1)
@@ -101,7 +101,7 @@ def _end(text: str, position: int) -> int:
 
 
 # --- json fields ------------------------------------------------------------------------------------------------------
-# Reads fields of JSON as programs and spreadsheets write them, and says in plain words why a field is wrong.
+# Reads fields of JSON as programs and spreadsheets write them, and explains why a field is wrong.
 
 _TYPES = {
     "array": "a list",

@@ -1,4 +1,4 @@
-"""The names of the two ends of a log, as users write them. Kafka's users expect other words than Ottla's commands."""
+"""The names of the two ends of a log, as users write them. Kafka's users expect other names than Ottla's commands."""
 
 from typing import TypeVar
 
@@ -10,7 +10,7 @@ _ENDS = {"start": EARLIEST, "earliest": EARLIEST, "end": LATEST, "latest": LATES
 
 
 def with_plain_end(position: T) -> T | str:
-    """Return "earliest" for "start" and "earliest", "latest" for "end" and "latest", and any other place unchanged.
+    """Return "earliest" for "start" and "earliest", "latest" for "end" and "latest", and any other position unchanged.
 
     The letter case does not matter.
     """

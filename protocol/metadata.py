@@ -11,7 +11,7 @@ from .message import FetchOffset, Many, Message, Name
 
 
 class MetadataRequest(Message, tag="metadata"):
-    """Ask for brokers, topics and partition leaders. ``topics`` None means all topics.
+    """Request brokers, topics and partition leaders. ``topics`` None means all topics.
 
     A missing topic is created if both ``allow_auto_create`` and the broker's ``auto.create.topics.enable`` are true.
     The response waits, up to a limit, until the node knows ``min_metadata_index``. With ``current`` it waits until the
@@ -42,7 +42,7 @@ class BrokerEndpoint(Message):
 
 
 class PartitionMetadata(Message):
-    """The state of one partition in the metadata of the answering node."""
+    """The state of one partition in the metadata of the receiving node."""
 
     partition: int
     leader: BrokerId | None

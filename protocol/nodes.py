@@ -1,4 +1,4 @@
-"""The request with which a node describes itself: its state, its figures and its certificate."""
+"""Requests with which a node describes itself: its state, its metrics, its certificate and its clients."""
 
 from typing import Annotated
 
@@ -10,11 +10,11 @@ from .message import Message, Name
 
 
 class DescribeNodeRequest(Message, tag="describe_node"):
-    """Ask for the state of the answering node."""
+    """Request the state of the receiving node."""
 
 
 class KafkaMetricsRequest(Message, tag="kafka_metrics"):
-    """Ask for the figures of the answering node, under the names that dashboards for Kafka use.
+    """Request the metrics of the receiving node, under the names that dashboards for Kafka use.
 
     With ``sums``, it sums offsets, sizes and lags by topic, and leaves out what is not about topics.
     """
@@ -29,7 +29,7 @@ class KafkaMetricsResponse(Message, tag="kafka_metrics"):
 
 
 class HistoryRequest(Message, tag="history"):
-    """Ask the answering node for its figures of the last ``steps``: those of a topic, or its own."""
+    """Request the receiving node's metrics of the last ``steps``: those of a topic, or its own."""
 
     topic: Name = ""
     steps: Annotated[int, msgspec.Meta(ge=1, le=180)] = 180
@@ -70,11 +70,11 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
 class DescribeNodeResponse(Message, tag="describe_node"):
     """The state of a node: its role, its view of the quorum, its partitions and its disk.
 
-    ``room_bytes`` fit on its fullest disk before the reserve is touched. They may be negative; None means unknown.
-    ``levels`` are the lowest and the highest level that its release knows, and ``cluster_level`` is the present one. If
-    it is ``sealed``, no release that does not know this level starts on its data directory. ``open_level`` is the level
-    whose features the node can use; it rises to the cluster's when all nodes are sealed. ``tls`` is None for releases
-    without TLS.
+    ``room_bytes`` is the free space of its fullest disk above the reserve. It may be negative; None means unknown.
+    ``levels`` are the lowest and the highest feature level that its release supports, and ``cluster_level`` is the
+    current one. ``sealed`` means that the downgrade guard is set: no release without this level starts on its data
+    directory. ``open_level`` is the level whose features the node can use; it rises to the cluster's when all nodes
+    have set the guard. ``tls`` is None for releases without TLS.
     """
 
     node_id: BrokerId
@@ -110,7 +110,8 @@ class ConnectedClient(msgspec.Struct, array_like=True, frozen=True):
 
     ``client_id`` and ``software`` are how the client calls itself, as far as it does. The bytes are those since the
     connection was opened; None: the system does not count them. ``throttled_ms`` is for how long the client's next
-    answer waits because of a quota. ``requests`` are those since the connection was opened; None: they are not counted.
+    response waits because of a quota. ``requests`` are those since the connection was opened; None: they are not
+    counted.
     """
 
     port: str
@@ -146,7 +147,7 @@ class ReportingClient(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ClientMetricsRequest(Message, tag="client_metrics"):
-    """Ask for the clients that report their metrics to the answering node. Only ``instance`` comes with metrics."""
+    """Request the clients that report their metrics to the receiving node. Only ``instance`` comes with metrics."""
 
     instance: Name = ""
 
@@ -158,7 +159,7 @@ class ClientMetricsResponse(Message, tag="client_metrics"):
 
 
 class ListClientsRequest(Message, tag="list_clients"):
-    """Ask for the clients that are connected to the answering node."""
+    """Request the clients that are connected to the receiving node."""
 
 
 class ListClientsResponse(Message, tag="list_clients"):

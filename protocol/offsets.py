@@ -26,7 +26,7 @@ class OffsetQuery(Message):
 
 
 class ListOffsetsRequest(Message, tag="list_offsets"):
-    """Ask for offsets by position or time. Only a leader answers.
+    """Request offsets by position or time. Only a leader handles it.
 
     If ``committed`` is true, the log ends at the last stable offset for this request.
     """
@@ -68,7 +68,7 @@ class DeleteRecordsPartition(Message):
 
 
 class DeleteRecordsRequest(Message, tag="delete_records"):
-    """Raise the log start offset of partitions. Only a leader answers, once all live replicas have done the same."""
+    """Raise the log start offset of partitions. Only a leader handles it, once all live replicas have done the same."""
 
     timeout_ms: Int32
     partitions: Annotated[tuple[DeleteRecordsPartition, ...], Many]

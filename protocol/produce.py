@@ -61,9 +61,9 @@ class ProduceResponse(Message, tag="produce"):
 
 
 class InitProducerIdRequest(Message, tag="init_producer_id"):
-    """Ask for a new producer id (KIP-98).
+    """Request a new producer id (KIP-98).
 
-    An idempotent producer that gives up on a batch also asks for one, because its sequence must start again.
+    An idempotent producer that gives up on a batch also requests one, because its sequence must start again.
     """
 
 

@@ -25,9 +25,9 @@ class EpochQuery(Message):
 
 
 class OffsetForLeaderEpochRequest(Message, tag="offset_for_leader_epoch"):
-    """Ask where leader epochs ended (KIP-101, KIP-320), to find where a log diverges from the leader's.
+    """Look up where leader epochs ended (KIP-101, KIP-320), to find where a log diverges from the leader's.
 
-    Only a leader answers.
+    Only a leader handles it.
     """
 
     partitions: Annotated[tuple[EpochQuery, ...], Many]
@@ -55,7 +55,7 @@ class OffsetForLeaderEpochResponse(Message, tag="offset_for_leader_epoch"):
 
 
 class DescribeProducersRequest(Message, tag="describe_producers"):
-    """Ask for the idempotent producers that partitions remember (KIP-664). Any replica answers."""
+    """Request the idempotent producers that partitions remember (KIP-664). Any replica handles it."""
 
     partitions: Annotated[tuple[tuple[TopicId, Int32], ...], Many]
 
@@ -88,7 +88,7 @@ class DescribeProducersResponse(Message, tag="describe_producers"):
 
 
 class DescribeLogDirsRequest(Message, tag="describe_log_dirs"):
-    """Ask for the log directories of the answering broker (KIP-113)."""
+    """Request the log directories of the receiving broker (KIP-113)."""
 
 
 class LogOnDisk(Message):
@@ -134,7 +134,7 @@ class ReplicaDirectory(Message):
 
 
 class AlterReplicaLogDirsRequest(Message, tag="alter_replica_log_dirs"):
-    """Move replicas of the answering broker between its log directories (KIP-113). It needs a cluster of level 2.
+    """Move replicas of the receiving broker between its log directories (KIP-113). It needs a cluster of level 2.
 
     The response comes before the moves are done. ``validate_only`` only checks them.
     """

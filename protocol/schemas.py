@@ -1,4 +1,4 @@
-"""Requests to the schema registry. They carry its HTTP requests, so that every node can answer them."""
+"""Requests to the schema registry. They carry its HTTP requests, so that every node can handle them."""
 
 import msgspec
 
@@ -7,7 +7,7 @@ from .message import Message
 DEFAULT_CONTEXT = "."
 """A context is a set of subjects. ``:.staging:orders`` is the subject ``orders`` in the context ``.staging``."""
 OWNERS = "owners"
-"""Before the path of an id, a GUID or a version: asks for the list of its ``SchemaOwner``s (level 3). Only nodes need
+"""Before the path of an id, a GUID or a version: requests the list of its ``SchemaOwner``s (level 3). Only nodes need
 it.
 """
 

@@ -48,7 +48,7 @@ class ShareGroupHeartbeatResponse(Message, tag="share_group_heartbeat"):
 
 
 class ShareGroupDescribeRequest(Message, tag="share_group_describe"):
-    """Ask for the state of share groups. Only their coordinator answers."""
+    """Request the state of share groups. Only their coordinator handles it."""
 
     group_ids: Annotated[tuple[GroupId, ...], FEW]
 
@@ -100,7 +100,7 @@ class ShareGroupDescribeResponse(Message, tag="share_group_describe"):
 
 
 class DescribeShareOffsetsRequest(Message, tag="describe_share_offsets"):
-    """Ask how far a group is in some partitions, or in all with progress if ``partitions`` is None."""
+    """Request a group's progress in some partitions, or in all with progress if ``partitions`` is None."""
 
     group_id: GroupId
     partitions: Annotated[tuple[OffsetPartition, ...], Many] | None = None
@@ -110,7 +110,7 @@ class ShareOffset(Message):
     """The progress in one partition.
 
     ``start`` is the first unfinished record, or None if the group has no progress there. ``end`` is the end of the
-    partition, and ``lag`` the number of unfinished records; both are None if the leader does not answer. Error:
+    partition, and ``lag`` the number of unfinished records; both are None if the leader does not respond. Error:
     UNKNOWN_TOPIC_OR_PARTITION.
     """
 
@@ -133,7 +133,7 @@ class DescribeShareOffsetsResponse(Message, tag="describe_share_offsets"):
 
 
 class ShareStart(Message):
-    """Where a group shall begin anew in a partition."""
+    """The new start offset of a group in a partition."""
 
     topic: Name
     partition: Int32
@@ -141,7 +141,7 @@ class ShareStart(Message):
 
 
 class AlterShareOffsetsRequest(Message, tag="alter_share_offsets"):
-    """Let a group begin anew in some partitions. It must have no members; other workers continue from there.
+    """Reset a group's start offsets in some partitions. It must have no members; other workers continue from there.
 
     ``validate_only`` returns the same response without changing anything.
     """
@@ -189,7 +189,7 @@ class DeleteShareOffsetsResponse(Message, tag="delete_share_offsets"):
 
 
 # --- share starts -----------------------------------------------------------------------------------------------------
-# Where a share group begins to read a topic, as Kafka's config ``share.auto.offset.reset`` says it.
+# Where a share group begins to read a topic, as Kafka's config ``share.auto.offset.reset`` defines it.
 #
 # The value is "earliest", "latest", or "by_duration:" and a duration of ISO 8601, such as "by_duration:PT1H": the first
 # record of the last hour. The metadata quorum decides by these rules, so released ones never change.

@@ -73,7 +73,7 @@ class Topology(Message):
 
 
 class Endpoint(Message):
-    """The address at which an instance answers queries of its state."""
+    """The address at which an instance serves queries of its state."""
 
     host: Text
     port: Int32
@@ -139,7 +139,7 @@ class StreamsGroupHeartbeatResponse(Message, tag="streams_group_heartbeat"):
     """Response to StreamsGroupHeartbeatRequest.
 
     The three kinds of tasks are all None if the assignment is unchanged. ``endpoints`` is None if the member has the
-    present ones. ``missing_topics`` are internal topics that the answering node has to create.
+    present ones. ``missing_topics`` are internal topics that the receiving node has to create.
 
     Errors: FENCED_MEMBER_EPOCH, UNKNOWN_MEMBER_ID (the member has lost all tasks and must join again at epoch 0),
     UNRELEASED_INSTANCE_ID, FENCED_INSTANCE_ID, INVALID_REQUEST, STREAMS_INVALID_TOPOLOGY, GROUP_MAX_SIZE_REACHED,
@@ -162,7 +162,7 @@ class StreamsGroupHeartbeatResponse(Message, tag="streams_group_heartbeat"):
 
 
 class StreamsGroupDescribeRequest(Message, tag="streams_group_describe"):
-    """Ask for the state of groups that use the streams protocol. Only their coordinator answers."""
+    """Request the state of groups that use the streams protocol. Only their coordinator handles it."""
 
     group_ids: Annotated[tuple[GroupId, ...], FEW]
 

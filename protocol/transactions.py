@@ -25,8 +25,8 @@ class InitTransactionsRequest(Message, tag="init_transactions"):
 class AddToTransactionRequest(Message, tag="add_to_transaction"):
     """Add partitions to the producer's transaction, which this begins if needed.
 
-    If ``verifies`` is true, nothing is added: the response says which partitions are in the transaction. ``version`` is
-    2 if the end of the transaction raises the producer's epoch (KIP-890).
+    If ``verifies`` is true, nothing is added: the response reports which partitions are in the transaction. ``version``
+    is 2 if the end of the transaction raises the producer's epoch (KIP-890).
     """
 
     transactional_id: Name
@@ -61,7 +61,7 @@ class TransactionResponse(Message, tag="transaction"):
 
 
 class ListTransactionsRequest(Message, tag="list_transactions"):
-    """Ask for the transactional ids that the answering broker coordinates."""
+    """Request the transactional ids that the receiving broker coordinates."""
 
 
 OPEN_STATES = ("Ongoing", "PrepareCommit", "PrepareAbort")
@@ -99,13 +99,13 @@ TransactionRequest = InitTransactionsRequest | AddToTransactionRequest | EndTran
 # --- hanging transactions ---------------------------------------------------------------------------------------------
 # Requests about hanging transactions (KIP-664), and their responses.
 #
-# A transaction hangs if it is open in a partition, but no coordinator knows it. Nobody ends it then, and readers of
+# A transaction hangs if it is open in a partition, but no coordinator knows it. It then never ends, and readers of
 # committed records stop in front of it. An unclean election can cause this, because it may lose the end of a
 # transaction.
 
 
 class ListHangingRequest(Message, tag="list_hanging"):
-    """Ask for the hanging transactions in the partitions that the answering broker leads."""
+    """Request the hanging transactions in the partitions that the receiving broker leads."""
 
 
 class HangingTransaction(Message):

@@ -55,7 +55,7 @@ def amount(text: str, measure: Measure, per: int = 1) -> int | None:
 def plain_setting(name: str, value: str) -> str:
     """Return the value of a setting as Kafka's plain number if it has a unit, and any other value as it is.
 
-    The setting's name says what it measures. Raises ValueError, also for numbers such as ``1h30m`` and ``604,800``.
+    The setting's name determines the unit. Raises ValueError, also for numbers such as ``1h30m`` and ``604,800``.
     """
     parts = re.split("[._]", name)
     if parts[-1] in ("ms", "minutes"):

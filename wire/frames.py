@@ -1,7 +1,8 @@
 """WebSocket frames (RFC 6455, section 5): bytes in, messages out, without sockets or an event loop.
 
 A ``FrameReader`` provides the buffer for the next bytes, so that a large payload is received directly in its final
-place. Small payloads are copied out of a buffer that all readers of an event loop share; it is empty between two calls.
+buffer. Small payloads are copied out of a buffer that all readers of an event loop share; it is empty between two
+calls.
 """
 
 import enum
@@ -117,7 +118,7 @@ class MessageMemory(Protocol):
     """The reservation of one connection."""
 
     is_waiting: bool
-    """Whether the reservation was asked for but is not granted yet. Meanwhile the connection must not be read."""
+    """Whether the reservation was requested but is not granted yet. Meanwhile the connection must not be read."""
 
     @property
     def budget(self) -> Budget:
@@ -265,7 +266,7 @@ class FrameReader:
         self.paused = False
         self.is_idle = True  # no message is incomplete, waiting or being decoded, and there is no pause
 
-    # --- where bytes go ----------------------------------------------------------------------------------------------
+    # --- receive buffers ----------------------------------------------------------------------------------------------
 
     def buffer(self) -> memoryview:
         """Return the buffer for the next bytes. Call ``received`` when they are in it."""
@@ -323,7 +324,7 @@ class FrameReader:
     def whole_message(self, size: int) -> Payload | None:
         """Return the message in ``buffer`` if that is exactly one short binary message; ``take`` is then not called.
 
-        This is the usual case and the fast path. If it returns None, call ``received``.
+        This is the fast path. If it returns None, call ``received``.
         """
         if not self.is_idle:
             return None
@@ -397,7 +398,7 @@ class FrameReader:
     def _cut(self, data: memoryview, *, stays: bool) -> None:
         """Process every complete frame in ``data`` and keep the rest.
 
-        ``stays`` is true if nobody overwrites ``data``, so that the rest need not be copied.
+        ``stays`` is true if ``data`` is not overwritten later, so that the rest need not be copied.
         """
         at, end = 0, len(data)
         while not self.paused and end - at >= 2:

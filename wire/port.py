@@ -1,12 +1,11 @@
-"""A listening port that speaks plain text, and also TLS from the moment at which there is a certificate.
+"""A listening port that accepts plain text, and also TLS as soon as there is a certificate.
 
 The first byte of a connection decides: 0x16 begins a TLS handshake. HTTP begins with a letter, and a Kafka request with
 its length, whose first byte is smaller. The byte stays in the socket, so that both kinds are read as from any port.
+Without a certificate, the first byte is not inspected.
 
-Until TLS is possible, nothing is looked at.
-
-The port accepts connections itself. An event loop's own server forgets a connection that it accepts in the moment in
-which it is closed: nobody answers the client, and nobody hangs up.
+The port accepts connections itself. An event loop's own server leaks a connection that it accepts while it is being
+closed: the client gets no response, and is not disconnected.
 """
 
 import asyncio
@@ -31,17 +30,18 @@ BACKLOG = 1024
 ACCEPTED_AT_ONCE = 16
 HANDSHAKES_AT_ONCE = 16
 UNPROVED_MAX = 12
-"""When clients have all their files, so many further connections may be open, because they could be those of nodes."""
+"""At the clients' limit of file descriptors, this many further connections may be open: they could be those of nodes.
+"""
 PROOF_S = 0.5
-"""One that has sent something gets so long before it is closed for the next one, which waits in the system."""
+"""How long such a connection may stay after it has sent data, before it is closed for the next one in the backlog."""
 ALERT_S = 1.0
 """How long a client may take to read why its handshake has failed."""
 RETRY_S = 1.0
-"""Without a free file descriptor, connections wait so long in the system."""
+"""Without a free file descriptor, connections wait this long in the listen backlog."""
 
 
 class PortLimits:
-    """What a port reports to the limits of its process, and asks them. This base class sets no limits."""
+    """The connection limits of a process, which a port updates and consults. This base class sets no limits."""
 
     refusal = b""
     """The bytes that a connection gets before it is closed for lack of file descriptors."""
@@ -157,7 +157,7 @@ class Port:
         asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
     def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
-        """Look at the first bytes of all connections from now on, and answer TLS. No connection is lost.
+        """Inspect the first byte of all connections from now on, and accept TLS. No connection is lost.
 
         ``context`` returns the newest TLS context.
         """
@@ -207,7 +207,7 @@ class Port:
         loop.call_later(seconds, self._accept_again, listening)
 
     def _close_unproved(self) -> bool:
-        """Make room for another unproved connection. Returns False if all may still be those of nodes."""
+        """Free a slot for another unproved connection. Returns False if all may still be those of nodes."""
         for sock, each in list(self._unproved.items()):
             if each.transport is not None and self._limits.is_of_node(each.transport):
                 del self._unproved[sock]
@@ -269,7 +269,7 @@ class Port:
             asyncio.get_running_loop().call_soon(self._next_handshake)
 
     def _next_handshake(self) -> None:
-        """Begin a few handshakes in each pass of the event loop. A crowd of clients then delays nobody for long."""
+        """Begin a few handshakes in each pass of the event loop. A burst of clients then does not stall other work."""
         for _ in range(min(len(self._hellos), HANDSHAKES_AT_ONCE)):
             self._begin(self._hellos.popleft(), self._context())
         if self._hellos:
@@ -290,7 +290,7 @@ class Port:
     def _begin(self, sock: socket.socket, context: ssl.SSLContext | None) -> None:
         if sock.fileno() < 0:  # it was closed while it waited for its turn
             return
-        # Only handshakes are cancelled. uvloop would close a plain connection without telling its protocol.
+        # Only handshakes are cancelled. uvloop would close a plain connection without notifying its protocol.
         if len(self._opening) >= self._waiting_max:
             for oldest in islice((task for task, has_tls in self._opening.items() if has_tls), 1):
                 oldest.cancel()

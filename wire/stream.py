@@ -1,7 +1,7 @@
 """A WebSocket for binary messages, after the handshake.
 
 aiohttp does the HTTP part; then this protocol replaces aiohttp's on the transport. A message is passed on in the call
-that received its last byte, so a receiver that answers at once needs no task, no future and no pass of the event loop.
+that received its last byte, so a receiver that responds at once needs no task, no future and no pass of the event loop.
 """
 
 import asyncio
@@ -33,13 +33,13 @@ from .tls import server_certificate
 from .zero_copy import MessagePart, PartWriter
 
 # --- keepalive --------------------------------------------------------------------------------------------------------
-# Detection of peers that no longer answer.
+# Detection of peers that no longer respond.
 
 
 class Keepalive:
     """Pings a peer that was silent for ``interval_s``, and calls ``give_up`` after ``pong_wait_s`` more.
 
-    ``give_up`` returns False if the peer's answer could not have been received; the peer then gets more time. Set
+    ``give_up`` returns False if the peer's response could not have been received; the peer then gets more time. Set
     ``received_at_s`` to the event loop's time whenever something is received; this costs only an assignment.
     """
 
@@ -61,7 +61,7 @@ class Keepalive:
         self._timer.cancel()
 
     def pong_received(self) -> None:
-        """Note a pong. The timer need not wake the process any more to look for it."""
+        """Note a pong. The timer need not wake the process any more to check for it."""
         if self._pinged_at_s is not None:
             self.stop()
             self._timer = self._loop.call_later(self._interval_s, self._check)
@@ -83,7 +83,7 @@ class Keepalive:
 # --- stream -----------------------------------------------------------------------------------------------------------
 
 CLOSE_WAIT_S = 1.0
-"""Seconds that a peer may take to answer a close frame."""
+"""Seconds that a peer may take to respond to a close frame."""
 QUEUE_MESSAGES_MAX = 16
 """Number of messages that may wait for ``receive_bytes`` before the stream stops reading."""
 BACKLOG_BYTES = 64 << 10
@@ -101,7 +101,7 @@ class StreamEnded(ConnectionError):
 
 
 class HttpProtocol(Protocol):
-    """aiohttp's protocol object of the connection. It must still be told when the connection is lost."""
+    """aiohttp's protocol object of the connection. It must still be notified when the connection is lost."""
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Called when the connection is lost."""
@@ -122,7 +122,7 @@ def _buffers_of(loop: asyncio.AbstractEventLoop) -> tuple[bytearray, SpareBuffer
 class WebSocketStream(asyncio.BufferedProtocol):
     """One end of a WebSocket. Messages go to the caller of ``receive_bytes``, or to the callback given to ``deliver``.
 
-    A peer that was silent for ``ping_interval_s`` is pinged; if it does not answer within ``pong_wait_s``, the stream
+    A peer that was silent for ``ping_interval_s`` is pinged; if it does not respond within ``pong_wait_s``, the stream
     ends. ``mask`` is the source of masking keys on the client side; a server sends unmasked frames. ``on_lost`` is
     called when the connection is lost.
     """
@@ -234,7 +234,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
         self._parts.pause()
 
     def resume_writing(self) -> None:
-        """Called by the transport when its write buffer has room again."""
+        """Called by the transport when its write buffer has drained."""
         self._parts.resume()
 
     def _update_writable(self) -> None:
@@ -318,7 +318,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
         if self._keepalive is not None:
             self._keepalive.received_at_s = self._loop.time()
         reader = self._reader
-        if self._plain and reader.is_idle:  # the usual cases, which need none of the steps below
+        if self._plain and reader.is_idle:  # the fast path, which needs none of the steps below
             if (message := reader.whole_message(nbytes)) is not None:
                 assert self._on_message is not None
                 self._on_message(message)
@@ -388,7 +388,7 @@ class WebSocketStream(asyncio.BufferedProtocol):
         if len(self._queue) >= QUEUE_MESSAGES_MAX:
             self._reader.pause()
 
-    # --- the end -----------------------------------------------------------------------------------------------------
+    # --- closing ------------------------------------------------------------------------------------------------------
 
     def _handle_close_frame(self, payload: Payload) -> None:
         self._close_received = True

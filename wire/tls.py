@@ -1,4 +1,4 @@
-"""The parts of TLS connections that both sides share."""
+"""TLS: the contexts and certificate checks that both sides share, and a server transport with bounded buffers."""
 
 import asyncio
 import contextlib
@@ -17,7 +17,7 @@ from ottla.log.environment.file_piece import FileRegion
 log = logging.getLogger(__name__)
 
 WORKER_URI = "urn:ottla-worker:"
-"""So begin the names of workers in certificates of a cluster's own CA. The cluster's id and the group follow."""
+"""The prefix of the names of workers in certificates of a cluster's own CA. The cluster's id and the group follow."""
 _APPLICATION_VERIFICATION = 50
 """OpenSSL's code for a certificate that the application refuses."""
 
@@ -67,7 +67,7 @@ def has_tls(transport: asyncio.BaseTransport) -> bool:
 def server_certificate(transport: asyncio.BaseTransport) -> bytes:
     """Return the SHA-256 of the server's certificate as this side sees it, or b"" for a connection without TLS.
 
-    Both sides compare it, to notice somebody between them.
+    Both sides compare it, to detect a man in the middle.
     """
     context = transport.get_extra_info("sslcontext")
     if context is None:
@@ -261,7 +261,7 @@ class TlsTransport(asyncio.Transport):
         return False
 
     def write(self, data: bytes | bytearray | memoryview | FileRegion) -> None:
-        """Send data, or keep it until the socket has room."""
+        """Send data, or keep it until the socket is writable."""
         self.writelines((data,))
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview | FileRegion]) -> None:
@@ -279,7 +279,7 @@ class TlsTransport(asyncio.Transport):
             self._protocol.pause_writing()
 
     def _flush(self) -> None:
-        """Send data while the socket has room."""
+        """Send data while the socket is writable."""
         corks = _CORK is not None and self._unsent_bytes > RECORD_BYTES  # otherwise each record is a TCP segment
         try:
             if corks:
@@ -357,7 +357,7 @@ class TlsTransport(asyncio.Transport):
         self._shutdown_task.add_done_callback(lambda _: self._lose(None))
 
     async def _exchange_alerts(self) -> None:
-        """TCP stays open until the client answers, because some clients drop unread data at its end."""
+        """TCP stays open until the client responds, because some clients drop unread data at its end."""
         try:
             async with asyncio.timeout(SHUTDOWN_TIMEOUT_S):
                 await _when_ready(self._sock, self._sock.unwrap)

@@ -29,7 +29,7 @@ class Getter(Protocol):
 class UpgradeRefused(ConnectionError):
     """The server did not accept the WebSocket. ``status`` is its HTTP status.
 
-    ``explained`` is whether the server said why in the header ``Ottla-Problem``. The message is then its reason.
+    ``explained`` is whether the server gave a reason in the header ``Ottla-Problem``. The message is then its reason.
     """
 
     def __init__(self, status: int, message: str, *, explained: bool = False) -> None:
@@ -49,7 +49,7 @@ class _Early:
         return False, b""
 
     def feed_eof(self) -> None:
-        """Ignore the end of data, because the WebSocketStream is told as well."""
+        """Ignore the end of data, because the WebSocketStream is notified as well."""
 
 
 def _proof_of(key: str) -> str:
@@ -109,7 +109,7 @@ async def open_stream(
     pong_wait_s: float | None = None,
     more_headers: Mapping[str, str] | None = None,
 ) -> WebSocketStream:
-    """Open a WebSocket to ``url``. Raises UpgradeRefused, or aiohttp's errors if no server answers."""
+    """Open a WebSocket to ``url``. Raises UpgradeRefused, or aiohttp's errors if no server responds."""
     key = base64.b64encode(rng.token_bytes(KEY_BYTES)).decode()
     headers = {
         hdrs.UPGRADE: "websocket",

@@ -1,8 +1,8 @@
 """Sends parts of a message to a connection. Pieces of files go from the page cache into the socket without a copy.
 
 A piece cannot wait in the buffer of an event loop's transport. If the socket is full, the piece and all later parts
-wait in a backlog. A few of their bytes are given to the transport, whose flow control then reports when the socket has
-room again. So a slow reader costs almost no memory. A TlsTransport keeps pieces itself.
+wait in a backlog. A few of their bytes are given to the transport, whose flow control then reports when the socket is
+writable again. So a slow reader costs almost no memory. A TlsTransport keeps pieces itself.
 """
 
 import asyncio
@@ -71,7 +71,7 @@ class PartWriter:
         self._is_paused = self.is_full = True
 
     def resume(self) -> None:
-        """Note that the transport's buffer has room again."""
+        """Note that the transport's buffer has drained."""
         self._is_paused = False
         if self._limits is not None:
             asyncio.get_running_loop().call_soon(self._write_backlog)  # not now: the transport is still writing
@@ -119,7 +119,7 @@ class PartWriter:
             transport.abort()
 
     def _await_writable(self, left: list[MessagePart]) -> bool:
-        """Make ``left`` the backlog. Returns False if the socket has room after all. Raises OSError."""
+        """Make ``left`` the backlog. Returns False if the socket is writable after all. Raises OSError."""
         transport = self._transport
         if self._limits is None:
             self._limits = transport.get_write_buffer_limits()
@@ -141,7 +141,7 @@ class PartWriter:
         return bool(self._backlog)
 
     def _send(self, parts: list[MessagePart]) -> list[MessagePart]:
-        """Send parts past the transport while the socket has room. Returns what is left. Raises OSError."""
+        """Send parts past the transport while the socket is writable. Returns what is left. Raises OSError."""
         if not self._is_known:
             self._socket, self._is_known = _socket_of(self._transport), True
         sock = self._socket

@@ -1,4 +1,4 @@
-"""Reads what people write about permissions: ``billing`` may ``consume`` ``orders`` and ``logs-*``."""
+"""Parses permissions as users write them: ``billing`` may ``consume`` ``orders`` and ``logs-*``."""
 
 import re
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Changes consumer groups: resets and deletes their offsets, and deletes groups."""
+"""Administration of groups: lists and describes them, resets and deletes their offsets, and deletes them."""
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -53,9 +53,6 @@ from .group_requests import check_group, check_response, send_to_coordinator
 from .offset_targets import OffsetTarget, SetTo, changes, check_to, check_topic_partition, partitions_of
 from .share_groups import describe_share_group, remove_progress, reset_share_offsets, share_progress
 
-# --- group views ------------------------------------------------------------------------------------------------------
-# Lists and describes consumer groups.
-
 LIST_TIMEOUT_S = 15.0
 LIST_ATTEMPT_S = 3.0
 ENDS_TIMEOUT_S = 8.0
@@ -91,13 +88,11 @@ def no_group(group: str) -> RequestFailed:
     return RequestFailed(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group}.")
 
 
-# --- group admin ------------------------------------------------------------------------------------------------------
-
 T = TypeVar("T")
 
 
 class GroupAdmin:
-    """The part of ``Admin`` for consumer groups."""
+    """The operations of ``Admin`` on groups and their offsets."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -107,7 +102,7 @@ class GroupAdmin:
     async def list_groups(self) -> GroupList:
         """List the groups of all live brokers.
 
-        If a broker does not answer, it is in ``unanswered`` and its groups are missing. Raises ConnectFailed.
+        If a broker does not respond, it is in ``unanswered`` and its groups are missing. Raises ConnectFailed.
         """
         await self._cluster.refresh()
         brokers = [broker.broker_id for broker in self._cluster.brokers.values() if not broker.fenced]
@@ -280,13 +275,13 @@ class GroupAdmin:
     async def _offsets(
         self, topic_partitions: Iterable[TopicPartitionKey], position: str
     ) -> dict[TopicPartitionKey, Offset | None]:
-        """Return the high watermarks or log starts of these partitions, or None if the leader does not answer."""
+        """Return the high watermarks or log starts of these partitions, or None if the leader does not respond."""
         topics: dict[str, list[int]] = {}
         for topic, number in topic_partitions:
             topics.setdefault(topic, []).append(number)
         found: dict[TopicPartitionKey, Offset | None] = {}
-        with suppress(OttlaError):  # the cache may do
-            await self._cluster.refresh(topics)  # a cached topic may have been created anew
+        with suppress(OttlaError):  # the cached metadata may suffice
+            await self._cluster.refresh(topics)  # a cached topic may have been recreated
         for topic, numbers in topics.items():
             try:
                 topic_id = (await self._cluster.topic(topic)).topic_id
@@ -305,14 +300,13 @@ class GroupAdmin:
     ) -> tuple[OffsetChange, ...]:
         """Reset the committed offsets of a group without members. Either all offsets change or none.
 
-        A share group begins anew there, and its records are handed out again.
+        A share group restarts at the new offsets, and its records are delivered again.
 
         The group need not exist yet. ``to`` is one of:
 
         * "earliest" or "latest";
-        * a time: a ``datetime`` with a time zone, a ``timedelta`` before now, "@2026-11-01T00:00Z" or "@-1h" (units:
-        ms,
-          s, m, h, d, w). Each partition is set to its first record at or after that time, or else to its end;
+        * a time: a ``datetime`` with a time zone, a ``timedelta`` before now, "@2026-11-01T00:00Z" or "@-1h"
+          (units: ms, s, m, h, d, w). Each partition is set to its first record at or after that time, or to its end;
         * a mapping from ``(topic, partition)`` to an offset, "earliest" or "latest".
 
         ``topics`` selects all partitions of these topics. None selects those with a committed offset. With
@@ -321,7 +315,7 @@ class GroupAdmin:
 
         Raises TopicNotFound; ConfigError; RequestFailed with OFFSET_OUT_OF_RANGE, NON_EMPTY_GROUP, or
         GROUP_ID_NOT_FOUND if neither topics nor committed offsets exist; and OttlaError if a partition's leader does
-        not answer.
+        not respond.
         """
         check_group(group)
         requested = check_to(to, self._cluster.clock.now_ms())

@@ -13,7 +13,7 @@ from ottla.protocol.message import CONSUMER
 class GroupList:
     """The groups of a cluster, sorted by name.
 
-    ``unanswered`` has the brokers that did not answer, with the reason. Groups that they coordinate may be missing.
+    ``unanswered`` has the brokers that did not respond, with the reason. Groups that they coordinate may be missing.
     """
 
     groups: tuple[ListedGroup, ...]
@@ -26,9 +26,9 @@ class GroupPartition:
 
     * ``committed``: the offset of the next record to read, or None without a commit. In a share group, it is the first
       unfinished record.
-    * ``end``: the high watermark, or None if the leader did not answer.
+    * ``end``: the high watermark, or None if the leader did not respond.
     * ``lag``: the number of records between them that were not deleted; without a commit, all records of the partition.
-      None if the leader did not answer. In a share group, finished ones do not count.
+      None if the leader did not respond. In a share group, finished ones do not count.
     * ``member``: the id of the member that the partition is assigned to, or None.
     * ``pending``: a newer offset that counts once its transaction is committed, or None.
     """

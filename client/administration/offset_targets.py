@@ -106,7 +106,7 @@ async def changes(
     """Resolve targets to offset changes, sorted by partition, each with the topic's id.
 
     Raises TopicNotFound, RequestFailed with OFFSET_OUT_OF_RANGE for offsets outside the log, or OttlaError if a leader
-    does not answer.
+    does not respond.
     """
     by_topic: dict[str, dict[int, OffsetTarget]] = {}
     for (topic, number), target in sorted(targets.items()):

@@ -1,4 +1,4 @@
-"""Asks the cluster whether this client has a permission, before a change that takes several requests."""
+"""Checks that this client has a permission, before a change that takes several requests."""
 
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest, PermissionGranted
 from ottla.protocol.error_codes import ErrorCode

@@ -32,7 +32,7 @@ class QueuePartition(NamedTuple):
 
     ``waiting`` ones can be taken now, ``held`` ones are with workers, ``delayed`` ones are for later, and ``dying``
     ones have no dead letter yet. ``oldest_ms`` is the time of the first unfinished job (milliseconds since 1970).
-    ``error`` says why the others are not known.
+    ``error`` is the reason if the other fields are unknown.
     """
 
     partition: int
@@ -172,7 +172,7 @@ async def set_queue(
     dead_letters: str | None,
     start: GroupStart | None,
 ) -> None:
-    """Change how the jobs of a group are handed out. Raises ConfigError."""
+    """Change how the jobs of a group are delivered. Raises ConfigError."""
     changes: dict[str, object] = {}
     if attempts is not None:
         changes["share.delivery.count.limit"] = attempts
@@ -192,7 +192,7 @@ async def set_queue(
 
 
 async def pause_queue(cluster: Cluster, topic: str, group: str, *, paused: bool) -> bool:
-    """Add a topic to those of which a group gets no jobs, or remove it. Returns whether that changes anything."""
+    """Add a topic to a group's paused topics, or remove it. Returns whether that changes anything."""
     await cluster.current_topic(topic)
     configs = {entry.name: entry.value for entry in await describe_configs(cluster, group=group)}
     before = [name for name in configs[PAUSED].split(",") if name]
@@ -209,8 +209,7 @@ def _ms(name: str, seconds: object) -> int:
     return int(seconds * 1000)
 
 
-# --- queue documents --------------------------------------------------------------------------------------------------
-# Queues as documents, for the command line and HTTP.
+# --- JSON documents, for the command line and HTTP --------------------------------------------------------------------
 
 
 def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Moves partitions, elects leaders, drains brokers, and reports the progress of replicas."""
+"""Partition reassignment, leader elections, draining of brokers, log directories, and the end of an upgrade."""
 
 import asyncio
 import os
@@ -67,7 +67,7 @@ class ReplicaState:
     """The state of one replica, from the partition's leader.
 
     ``lag`` is the number of records that it lacks, ``lag_bytes`` their approximate size. Both are None if the leader
-    has not heard of the replica or did not answer.
+    has had no fetch from the replica or did not respond.
     """
 
     broker: BrokerId
@@ -186,7 +186,7 @@ def failure_of(failure: PartitionFailure) -> RequestFailed:
 # --- log directories --------------------------------------------------------------------------------------------------
 # Describes the log directories of a node, and moves its replicas between them.
 
-Answer = TypeVar("Answer")
+ResponseT = TypeVar("ResponseT")
 TargetDirectories = Mapping[tuple[str, int], str | os.PathLike[str] | None]
 
 
@@ -226,7 +226,9 @@ def _checked(topic: str, partition: int, directory: object) -> ReplicaDirectory:
     raise ConfigError(f"the directory is {directory!r:.100}.", hint="Give a path of the node's log.dirs, or None.")
 
 
-async def _send(cluster: Cluster, node: BrokerId, request: Request, reply: type[Answer], timeout_s: float) -> Answer:
+async def _send(
+    cluster: Cluster, node: BrokerId, request: Request, reply: type[ResponseT], timeout_s: float
+) -> ResponseT:
     if node not in cluster.brokers:
         await cluster.refresh()
     if node not in cluster.brokers:
@@ -239,11 +241,11 @@ async def _send(cluster: Cluster, node: BrokerId, request: Request, reply: type[
 
 
 # --- upgrade ----------------------------------------------------------------------------------------------------------
-# Finishes the upgrade of a cluster, and removes nodes that are gone for good.
+# Finalizes the upgrade of a cluster, and removes nodes that are permanently gone.
 
 
 async def set_level(cluster: Cluster, level: int, without: Collection[BrokerId]) -> dict[int, str]:
-    """Save a copy of the metadata on all other nodes, then raise the cluster's level. Returns the files by node."""
+    """Save a copy of the metadata on all other nodes, then raise the feature level. Returns the files by node."""
     members = [broker for broker in cluster.brokers if broker not in without]
     copies = await asyncio.gather(*(_save(cluster, broker) for broker in members))
     await _change_cluster(cluster, SetLevelRequest(level, tuple(without)))

@@ -16,7 +16,7 @@ TIMEOUT_S = 10.0
 class RefusalList(NamedTuple):
     """The permissions that clients lack, by client.
 
-    ``left_out`` requests were refused for other reasons, which the nodes do not remember. If a node did not answer, it
+    ``left_out`` requests were refused for other reasons, which the nodes do not remember. If a node did not respond, it
     is in ``unanswered``, and its refusals are missing.
     """
 
@@ -26,7 +26,7 @@ class RefusalList(NamedTuple):
 
 
 async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
-    """Ask all live nodes. Raises ConnectFailed."""
+    """Collect the refusals of all live nodes. Raises ConnectFailed."""
     await cluster.refresh()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     responses = await asyncio.gather(*(_list(cluster, broker, forget) for broker in brokers))
@@ -47,7 +47,7 @@ async def list_refusals(cluster: Cluster, *, forget: bool) -> RefusalList:
 
 
 async def _list(cluster: Cluster, broker: BrokerId, forget: bool) -> ListRefusalsResponse | str:
-    """Return a node's answer, or why there is none."""
+    """Return a node's response, or the reason for its absence."""
     try:
         connection = await cluster.connection(broker, "main")
         response = (await connection.request(ListRefusalsRequest(forget), timeout_s=TIMEOUT_S)).message

@@ -1,4 +1,4 @@
-"""Requests to the schema registry, which every node answers."""
+"""Requests to the schema registry, which any node handles."""
 
 import asyncio
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Changes users and permissions."""
+"""Administration of users, tokens, ACLs, quotas and the security mode."""
 
 import hashlib
 import math
@@ -59,7 +59,7 @@ from .configs import CHANGE_TIMEOUT_S, TIMEOUT_S, refusal
 from .refusals import RefusalList, list_refusals
 
 # --- quotas -----------------------------------------------------------------------------------------------------------
-# Quotas as people write them: ``produce``, ``consume``, ``requests``, ``mutations`` and ``connections``.
+# Quotas by their short names: ``produce``, ``consume``, ``requests``, ``mutations`` and ``connections``.
 
 NAMES = {
     "produce": "producer_byte_rate",
@@ -77,8 +77,8 @@ EACH = "*"
 class Quota(NamedTuple):
     """The quotas for a user, a client id, both, or an IP address. ``*`` is each one without a quota of its own.
 
-    ``limits`` has bytes a second for ``produce`` and ``consume``, per cent of a processor core for ``requests``,
-    partitions a second for ``mutations``, and ``connections`` a second.
+    ``limits`` has bytes a second for ``produce`` and ``consume``, per cent of a CPU core for ``requests``, partitions a
+    second for ``mutations``, and ``connections`` a second.
     """
 
     user: str | None
@@ -133,7 +133,7 @@ class AclDecision(NamedTuple):
 
 
 def id_of_token(token: str) -> str:
-    """Return the id of a token that ``add_token`` has made."""
+    """Return the id of a token that ``add_token`` has created."""
     return token_id_of(hashlib.sha256(urlsafe_b64decode(token + "=")).digest())
 
 
@@ -204,7 +204,7 @@ class SecurityAdmin:
         In mode "on", clients on other machines need TLS, unless ``plain_text`` is allowed.
 
         Raises RequestFailed if there is no super user, if the nodes do not prove a secret to each other, or if they
-        cannot answer TLS.
+        cannot accept TLS.
         """
         request = SetModeRequest(mode, new_id(self._cluster.rng), plain_text)
         # A second attempt could fail because the first one has succeeded, and the client must log in now.
@@ -213,14 +213,14 @@ class SecurityAdmin:
     async def list_refusals(self, *, forget: bool = False) -> RefusalList:
         """List what the nodes have served in mode "trial", but would refuse in mode "on".
 
-        With ``forget``, they forget it, and the list begins anew. Raises ConnectFailed.
+        With ``forget``, the nodes clear their lists. Raises ConnectFailed.
         """
         return await list_refusals(self._cluster, forget=forget)
 
     async def add_token(self, user: str, *, expires_s: float) -> str:
         """Return a new token, with which programs can log in as a user for ``expires_s`` seconds.
 
-        Nobody can find out the token later. Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
+        The token cannot be retrieved later. Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
         """
         rng, now_ms = self._cluster.rng, self._cluster.clock.now_ms()
         raw = rng.token_bytes(TOKEN_BYTES)

@@ -15,11 +15,11 @@ from ..errors import OttlaError, RequestFailed
 from .security_admin import SecurityAdmin
 
 # --- remedies ---------------------------------------------------------------------------------------------------------
-# Finds the commands that let in a client which the cluster would refuse in mode ``on``.
+# Suggests the commands that admit a client which the cluster would refuse in mode ``on``.
 
 ANONYMOUS = "User:ANONYMOUS"
 _CONSUME, _PRODUCE = frozenset({"read", "describe"}), frozenset({"write", "create", "describe"})
-"""The operations that these words of ``ottla acl grant`` cover."""
+"""The operations that these shorthands of ``ottla acl grant`` cover."""
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]*")
 _NUMBER = re.compile(r"[-_.]?\d+$")
 _SDK = re.compile(r"Ottla \S+ (.+?)(?:\.py)?$")
@@ -27,7 +27,7 @@ _SDK = re.compile(r"Ottla \S+ (.+?)(?:\.py)?$")
 _SOFTWARE = frozenset(
     {"rdkafka", "kafka-python", "aiokafka", "kafkajs", "producer", "consumer", "Ottla", "HTTP", "curl", "ottla"}
 )
-"""Names by which programs call themselves that were given no other."""
+"""Default client ids, which name only the client's software."""
 
 
 class UnauthorizedClient(NamedTuple):
@@ -39,7 +39,7 @@ class UnauthorizedClient(NamedTuple):
 
 
 def by_client(refusals: Iterable[Refusal]) -> dict[UnauthorizedClient, list[Refusal]]:
-    """Return what each client lacks. The commands that secure the cluster are no clients that have still to move."""
+    """Return the missing permissions by client. The commands that secure the cluster are left out."""
     found: defaultdict[UnauthorizedClient, list[Refusal]] = defaultdict(list)
     for each in refusals:
         if each.principal == ANONYMOUS and each.program.endswith(" ottla secure"):
@@ -130,7 +130,7 @@ async def set_mode(admin: SecurityAdmin, mode: Mode, *, plain_text: bool = False
 
 
 async def check_no_refusals(admin: SecurityAdmin) -> None:
-    """Raise OttlaError if mode ``on`` would refuse clients, or if nobody can know that."""
+    """Raise OttlaError if mode ``on`` would refuse clients, or if that cannot be determined."""
     mode = await admin.security_mode()
     if mode == "open" and any(user.is_super for user in await admin.list_users()):
         raise OttlaError(
@@ -167,7 +167,7 @@ def check_no_plaintext_clients(nodes: Iterable[DescribeNodeResponse | None]) -> 
 
 
 def plain_clients(nodes: Iterable[DescribeNodeResponse | None]) -> list[str]:
-    """Return the connected clients on other machines that do not use TLS. None is a node that did not answer."""
+    """Return the connected clients on other machines that do not use TLS. None is a node that did not respond."""
     reported = [node.tls for node in nodes if node is not None and node.tls is not None]
     found = {each for tls in reported for each in tls.plain_clients}
     return [f"{each.principal.removeprefix('User:')} at {each.host} ({_program(each)})" for each in sorted(found)]

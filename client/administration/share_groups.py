@@ -74,7 +74,7 @@ async def share_progress(cluster: Cluster, group: str) -> dict[TopicPartitionKey
 async def reset_share_offsets(
     cluster: Cluster, group: str, changes: Iterable[OffsetChange], *, validate_only: bool
 ) -> None:
-    """Let a share group without members begin anew in some partitions. Raises RequestFailed."""
+    """Reset the start offsets of a share group without members in some partitions. Raises RequestFailed."""
     starts = tuple(ShareStart(change.topic, change.partition, change.after) for change in changes)
     request = AlterShareOffsetsRequest(group, starts, validate_only)
     response = await send_to_coordinator(cluster, group, request, AlterShareOffsetsResponse)

@@ -1,4 +1,4 @@
-"""Lists the transactions of all brokers."""
+"""Lists the transactions of all brokers, and finds and aborts hanging transactions (KIP-664)."""
 
 import asyncio
 from typing import Any, NamedTuple
@@ -27,14 +27,14 @@ from .group_descriptions import without_coordinator
 
 
 class TransactionList(NamedTuple):
-    """All transactional ids, by name. If a broker did not answer, it is in ``unanswered`` and its ids are missing."""
+    """All transactional ids, by name. If a broker did not respond, it is in ``unanswered`` and its ids are missing."""
 
     transactions: tuple[ListedTransaction, ...]
     unanswered: dict[BrokerId, str]
 
 
 async def list_transactions(cluster: Cluster) -> TransactionList:
-    """Ask all live brokers. Raises ConnectFailed."""
+    """Collect the transactions of all live brokers. Raises ConnectFailed."""
     await cluster.refresh()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     responses = await asyncio.gather(*(_list(cluster, broker) for broker in brokers))
@@ -69,7 +69,7 @@ ATTEMPT_S = 8.0
 class HangingTransactionList(NamedTuple):
     """All hanging transactions, by partition.
 
-    If a broker did not answer, it is in ``unanswered``, and those in the partitions that it leads are missing.
+    If a broker did not respond, it is in ``unanswered``, and those in the partitions that it leads are missing.
     """
 
     transactions: tuple[HangingTransaction, ...]
@@ -77,7 +77,7 @@ class HangingTransactionList(NamedTuple):
 
 
 async def list_hanging(cluster: Cluster) -> HangingTransactionList:
-    """Ask all live brokers. Raises ConnectFailed."""
+    """Collect the hanging transactions of all live brokers. Raises ConnectFailed."""
     await cluster.refresh()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
     responses = await asyncio.gather(*(_list_hanging(cluster, broker) for broker in brokers))
@@ -90,7 +90,7 @@ async def list_hanging(cluster: Cluster) -> HangingTransactionList:
 
 
 async def _list_hanging(cluster: Cluster, broker: BrokerId) -> tuple[tuple[HangingTransaction, ...], str]:
-    """Return the hanging transactions of a broker's partitions, or the reason if it cannot tell."""
+    """Return the hanging transactions of a broker's partitions, or the reason if it cannot determine them."""
     attempt, deadline_s = 0, cluster.clock.monotonic() + LIST_TIMEOUT_S
     while True:
         try:
@@ -132,8 +132,7 @@ async def abort_hanging(
     return reply
 
 
-# --- transaction documents --------------------------------------------------------------------------------------------
-# Transactions as JSON documents. The command line and HTTP share them.
+# --- JSON documents, for the command line and HTTP --------------------------------------------------------------------
 
 
 def transaction_row(listed: ListedTransaction, now_ms: int) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The consumer without a group of the blocking SDK (sync.py)."""
+"""The consumers of the blocking SDK (sync.py), with and without a group."""
 
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
@@ -166,14 +166,13 @@ class Consumer(BlockingWrapper, Generic[K, V]):
 
 
 # --- group consumer ---------------------------------------------------------------------------------------------------
-# The group consumer of the blocking SDK (sync.py).
 
 
 class GroupConsumer(BlockingWrapper, Generic[K, V]):
     """The blocking version of ``ottla.client.GroupConsumer``.
 
-    Its callbacks run in a thread of their own and may use the consumer. They may not ask for records or call ``close``,
-    since both would wait for the callback itself.
+    Its callbacks run in a thread of their own and may use the consumer. They may not poll for records or call
+    ``close``, since both would wait for the callback itself.
     """
 
     def __init__(

@@ -26,7 +26,7 @@ class Job(_job.JobFields[K, V]):
 
     @property
     def settled(self) -> bool:
-        """Whether this worker has said what becomes of the job."""
+        """Whether this worker has acknowledged, retried or rejected the job."""
         return self._inner.settled
 
     ack = blocking(_job.Job.ack)

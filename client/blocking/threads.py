@@ -278,7 +278,7 @@ def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Co
 
 
 def forwarded(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    """Make a version of a synchronous method that runs in the event loop's thread, for a subclass of BlockingWrapper."""
+    """Wrap a synchronous method so that it runs in the event loop's thread, for a subclass of BlockingWrapper."""
     name = method.__name__
 
     def call(self: Any, *args: P.args, **kwargs: P.kwargs) -> T:

@@ -1,4 +1,4 @@
-"""The base class of the blocking SDK's objects."""
+"""The base class of the blocking SDK's objects, and its admin client."""
 
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -77,8 +77,7 @@ class BlockingWrapper:
             self._background.clean_up(iterator.aclose)  # type: ignore[attr-defined]
 
 
-# --- admin ------------------------------------------------------------------------------------------------------------
-# The admin client of the blocking SDK (sync.py).
+# --- admin client -----------------------------------------------------------------------------------------------------
 
 
 class Admin(BlockingWrapper):

@@ -1,4 +1,4 @@
-"""How a client reaches its cluster: with which login, and with or without TLS."""
+"""The connection options of a client: its bootstrap servers, its credentials and TLS."""
 
 import os
 import ssl
@@ -30,7 +30,7 @@ def reach(
     cert: str | Path | None = None,
     key: str | Path | None = None,
 ) -> ConnectOptions:
-    """Return what these arguments say, or else the environment, or else a login that `ottla login` has kept.
+    """Return credentials and TLS settings from the arguments, or else the environment, or else `ottla login`.
 
     Raises ConfigError.
     """

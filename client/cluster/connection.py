@@ -34,8 +34,8 @@ from ..version import VERSION
 from .login import Login, LoginTimeout, cause_of
 from .tls import tls_problem
 
-# --- program ----------------------------------------------------------------------------------------------------------
-# How this program calls itself, so that people tell its connections from those of others on the same machine.
+# --- client name ------------------------------------------------------------------------------------------------------
+# The name under which this program connects, which distinguishes it from others on the same machine.
 
 NAME_MAX = 100
 
@@ -64,18 +64,19 @@ PING_INTERVAL_S = PONG_WAIT_S = 5.0
 """After 5 s of silence the SDK pings a node, and gives the connection up after another 5 s. A host that lost power
 resets no connection, and some requests may take a minute, so the request timeout alone would notice too late."""
 SDK_HEADER = "Ottla-Client"
-"""Tells a node that this client knows status 401 and the error codes of permissions. Its value is the version
-and the program's name."""
+"""Signals to a node that this client knows status 401 and the error codes of permissions. Its value is the version and
+the program's name.
+"""
 LOGIN_HINT = "Give user and password, or a token."
 IN_FLIGHT_MAX = 1_000
-"""Unanswered requests per stream. Further requests wait until one of these is answered."""
+"""The maximum of in-flight requests per stream. Further requests wait for a response to one of these."""
 
 
 Dial = Callable[[Address], Awaitable[WebSocketStream | None]]
 
 
 class ConnectionLost(OttlaError):
-    """The connection to a node broke. Its unanswered requests may or may not have been carried out."""
+    """The connection to a node broke. Its in-flight requests may or may not have been applied."""
 
     code = "OTTLA-CONNECTION-LOST"
     retriable = True
@@ -95,7 +96,7 @@ class ReceivedResponse(NamedTuple):
 
 
 class Connection:
-    """An open stream to one node, made by ``open``. A lost connection is never reopened."""
+    """An open stream to one node, created by ``open``. A lost connection is never reopened."""
 
     def __init__(self, stream: WebSocketStream, address: str) -> None:
         self.address = address
@@ -103,7 +104,7 @@ class Connection:
         self._number = 0
         self._waiting: dict[int, asyncio.Future[ReceivedResponse]] = {}
         self._loop = asyncio.get_running_loop()
-        self._blocked = 0  # requests that wait for room
+        self._blocked = 0  # requests that wait for capacity
         self._turn = asyncio.Lock()  # keeps their order
         self._has_capacity = asyncio.Event()
         self._lost: ConnectionLost | None = None
@@ -123,7 +124,7 @@ class Connection:
     ) -> "Connection":
         """Connect to a node. Raises ConnectionLost with the reason, which is LoginRefused if the login fails.
 
-        ``dial`` opens the stream in another way. If it returns None, the usual one is right. ``scheme`` is "https" if
+        ``dial`` opens the stream in another way. If it returns None, the default way is used. ``scheme`` is "https" if
         the session uses TLS.
         """
         address = Address(host, port)
@@ -203,7 +204,7 @@ class Connection:
         return future
 
     async def _wait_for_capacity(self) -> None:
-        """Wait until earlier requests have been sent, and fewer than IN_FLIGHT_MAX are unanswered."""
+        """Wait until earlier requests have been sent, and fewer than IN_FLIGHT_MAX are in flight."""
         self._blocked += 1
         try:
             async with self._turn:
@@ -228,7 +229,7 @@ class Connection:
         return number, future
 
     async def send_without_response(self, message: Request, batches: Sequence[Buffer] = ()) -> None:
-        """Send a request that gets no answer (acks=0). Raises ConnectionLost."""
+        """Send a request that gets no response (acks=0). Raises ConnectionLost."""
         if self._lost is not None:
             raise self._lost
         self._number += 1

@@ -61,7 +61,7 @@ class ConnectionPool:
         return connection is not None and connection.usable
 
     def failed(self, address: Address) -> None:
-        """Remember for FAILURE_REMEMBERED_S that the node did not answer."""
+        """Remember for FAILURE_REMEMBERED_S that the node did not respond."""
         self._failed_s[address] = self._clock.monotonic()
 
     def failed_lately(self, address: Address) -> bool:
@@ -149,8 +149,8 @@ def retrieve(task: "asyncio.Task[Any]") -> None:
         task.exception()
 
 
-# --- outage -----------------------------------------------------------------------------------------------------------
-# Logs that no node of the cluster answers, and that one does again. Producers and consumers retry silently.
+# --- outages ----------------------------------------------------------------------------------------------------------
+# Logs when no node is reachable, and when one is again. Producers and consumers retry silently.
 
 TIMEOUT_S = 2.0
 """An outage is logged once attempts have failed for this long. A restart or failover is shorter."""
@@ -165,7 +165,7 @@ class Outage:
         self._logged = False
 
     def goes_on(self, error: ConnectFailed) -> None:
-        """Note that no node answered. A single failure is not logged, because its caller may raise it."""
+        """Note that no node responded. A single failure is not logged, because its caller may raise it."""
         now_s = self._clock.monotonic()
         if self._since_s is None:
             self._since_s = now_s
@@ -174,7 +174,7 @@ class Outage:
             log.warning("%s: %s The client keeps trying.", error.code, error.args[0])
 
     def is_over(self) -> None:
-        """Note that a node answered."""
+        """Note that a node responded."""
         if self._logged and self._since_s is not None:
             log.warning("The cluster answers again, after %.0f s.", self._clock.monotonic() - self._since_s)
         self._since_s, self._logged = None, False

@@ -23,7 +23,7 @@ ResponseT = TypeVar("ResponseT")
 
 
 class CoordinatorConnection:
-    """Sends requests to a coordinator. Its broker, which ``find`` asks for, is cached until it moves or fails."""
+    """Sends requests to a coordinator. Its broker is looked up with ``find``, and cached until it moves or fails."""
 
     def __init__(self, cluster: Cluster, find: FindCoordinatorRequest) -> None:
         self.cluster = cluster
@@ -58,7 +58,7 @@ class CoordinatorConnection:
     async def retry_forever(
         self, request: GroupRequest | TransactionRequest, response_type: type[ResponseT], *, timeout_s: float
     ) -> ResponseT:
-        """Call ``ask`` until the coordinator answers, without a limit on the attempts.
+        """Call ``ask`` until the coordinator responds, without a limit on the attempts.
 
         ``timeout_s`` applies to each attempt. Raises errors that are not retriable.
         """
@@ -97,7 +97,7 @@ class CoordinatorConnection:
     def _is_there(self, broker: BrokerId) -> bool:
         """Return whether the cached metadata list the broker as alive.
 
-        If a broker hangs, the metadata may already say so before a request to it times out.
+        If a broker hangs, the metadata may already show that before a request to it times out.
         """
         known = self.cluster.brokers.get(broker)
         return known is not None and not known.fenced

@@ -1,4 +1,4 @@
-"""How a client proves who it is: with a token, or with a user's password by SCRAM (RFC 5802).
+"""Client authentication: with a token, or with a user's password by SCRAM (RFC 5802).
 
 With a password, two requests to a node return a token for the next minutes. The password does not leave this process.
 """
@@ -26,7 +26,7 @@ from .tls import tls_problem
 
 LOGIN_PATH = "/v1/login"
 LOGIN_S = 10.0
-"""A node answers a wrong password late."""
+"""A node delays its response to a wrong password."""
 RENEWED_S = 300.0
 """After this time, a client with a password gets another token, before the old one expires."""
 NONCE_BYTES = 18
@@ -107,7 +107,7 @@ def _read(environment: Mapping[str, str], variable: str) -> str | None:
 
 
 class LoginTimeout(OttlaError):
-    """A node did not answer a login. Another one may."""
+    """A node did not respond to a login. Another one may."""
 
     code = "OTTLA-CONNECTION-LOST"
     retriable = True
@@ -145,7 +145,7 @@ class Login:
 
 
 async def _called(function: TokenFunction) -> str:
-    """Call the function in a thread, since it may ask a server. Raises LoginTimeout, so that it is called again later."""
+    """Call the function in a thread, since it may block. Raises LoginTimeout, so that it is called again later."""
     try:
         token = await asyncio.to_thread(function)
         return _checked(await token if inspect.isawaitable(token) else token)

@@ -24,8 +24,8 @@ from .connection import Connection, ConnectionLost, Dial, LoginRefused, Received
 from .connection_pool import ConnectionPool, ConnectionPurpose, Outage, retrieve
 from .login import Login
 
-# --- known topics -----------------------------------------------------------------------------------------------------
-# The topics and partition leaders that a client knows. They never get older, in whatever order answers come.
+# --- topic cache ------------------------------------------------------------------------------------------------------
+# The topics and partition leaders that a client knows. They never regress, in whatever order responses arrive.
 
 TOPICS_MAX = 5_000
 """The number of topics whose metadata is cached and refreshed. The least recently requested are dropped first."""
@@ -39,12 +39,12 @@ class Leader(NamedTuple):
 
 
 class TopicCache:
-    """Topics by name, each as of the newest answer that described it."""
+    """Topics by name, each as of the newest response that described it."""
 
     def __init__(self) -> None:
         self._topics: dict[str, TopicMetadata] = {}
         self._leaders: dict[TopicIdPartition, tuple[Leader | None, LeaderEpoch]] = {}
-        # Metadata index of the newest answer about each name, missing topics included. Names that were dropped from
+        # Metadata index of the newest response about each name, missing topics included. Names that were dropped from
         # here count as known at ``_dropped_index``.
         self._indexes: dict[str, int] = {}
         self._dropped_index = 0
@@ -73,7 +73,7 @@ class TopicCache:
         return None if found is None else found[0]
 
     def learn_leader(self, key: TopicIdPartition, leader: Leader | None, epoch: LeaderEpoch) -> bool:
-        """Note a leader. Returns False if that is no news."""
+        """Record a leader. Returns False if it is not newer than the cached one."""
         known = self._leaders.get(key)
         if known is not None and (known[1] > epoch or (known[1] == epoch and known[0] == leader)):
             return False
@@ -81,7 +81,7 @@ class TopicCache:
         return True
 
     def learn(self, topic: TopicMetadata, metadata_index: int) -> None:
-        """Take a topic from an answer of this metadata index, unless a newer answer has described it already."""
+        """Take a topic from a response of this metadata index, unless a newer response has described it already."""
         name = topic.name
         if metadata_index < self._indexes.get(name, self._dropped_index):
             return
@@ -123,9 +123,10 @@ METADATA_TIMEOUT_S = 2.5
 CREATE_TIMEOUT_S = 12.0
 """The timeout of metadata requests that may create a topic. They wait for the quorum."""
 REQUEST_TIMEOUT_S = 5.0
-"""The timeout for one node, if any node can answer the request and repeating it is harmless.
+"""The timeout for one node, if any node can handle the request and repeating it is harmless.
 
-It is longer than a controller failover, but short enough to give up a node that lost power."""
+It is longer than a controller failover, but short enough to give up a node that lost power.
+"""
 NOT_FOUND_TIMEOUT_S = 1.0
 """How long to retry an unknown topic. Not every node may know a topic that another client has just created."""
 TOPIC_NAME_MAX = 1024
@@ -133,9 +134,9 @@ TOPIC_NAME_MAX = 1024
 
 
 class NodeResponse(NamedTuple):
-    """The response to a request that any node could answer.
+    """The response to a request that any node could handle.
 
-    ``unsure`` says that an earlier attempt got no response, but may have been carried out.
+    ``unsure`` is true if an earlier attempt got no response, but may have been applied.
     """
 
     response: Response
@@ -147,11 +148,11 @@ class _Refresh(NamedTuple):
 
     names: frozenset[str]
     auto_create: bool
-    metadata_index: int  # the answer is not older
+    metadata_index: int  # the response is not older
     task: asyncio.Task[None]
 
     def serves(self, names: frozenset[str], auto_create: bool, metadata_index: int) -> bool:
-        """Return whether its answer will do for these topics."""
+        """Return whether its response covers these topics."""
         if self.task.done() or self.metadata_index < metadata_index:
             return False
         return names <= self.names and (self.auto_create or not auto_create)
@@ -178,7 +179,7 @@ class Cluster:
         self.clock: Clock = clock or SystemClock()
         self.rng: RandomSource = rng or SystemRandomSource()
         self.metadata_index = 0
-        self.changes = 0  # rises with each change of brokers, topics or leaders; for those that keep what follows
+        self.changes = 0  # rises with each change of brokers, topics or leaders; invalidates derived caches
         self.brokers: dict[BrokerId, BrokerEndpoint] = {}
         self.latest: MetadataResponse | None = None
         self._servers = tuple(servers)
@@ -229,7 +230,7 @@ class Cluster:
         """Note the metadata index of a change, so that all later requests reflect that change."""
         self.metadata_index = max(self.metadata_index, metadata_index)
 
-    # --- metadata ----------------------------------------------------------------------------------------------------
+    # --- refreshing ---------------------------------------------------------------------------------------------------
 
     async def topic(self, name: str, *, auto_create: bool = False, timeout_s: float = 30.0) -> TopicMetadata:
         """Return a topic's metadata, from the cache or a node. ``auto_create`` lets the node create the topic.
@@ -256,14 +257,14 @@ class Cluster:
             attempt += 1
 
     async def current_topic(self, name: str, *, timeout_s: float = 30.0) -> TopicMetadata:
-        """Return a topic's metadata as ``topic`` does, but ask a node even if the topic is cached.
+        """Return a topic's metadata as ``topic`` does, but query a node even if the topic is cached.
 
         The topic may have been deleted and created again, and the cached id is then of no use. Raises what ``topic``
         raises.
         """
         self.check_loop()
         if self._topics.find(name) is not None:
-            with suppress(ConnectFailed):  # while no node answers, the cache is as good
+            with suppress(ConnectFailed):  # while no node responds, the cache is as good
                 await self._refresh(frozenset((name,)), False)
         return await self.topic(name, timeout_s=timeout_s)
 
@@ -335,9 +336,9 @@ class Cluster:
         raise failed
 
     def _leave_for_any(self, named: Address) -> None:
-        """Move from the node that was named to one that is chosen by chance.
+        """Switch from the bootstrap node to a random one.
 
-        If all clients name the same node, it would otherwise have a connection from each of them for ever.
+        If all clients bootstrap from the same node, it would otherwise keep a connection from each of them.
         """
         nodes = [Address(broker.host, broker.port) for broker in self.brokers.values() if not broker.fenced]
         chosen = nodes[self.rng.randbelow(len(nodes))] if len(nodes) > 1 else named
@@ -345,7 +346,7 @@ class Cluster:
             self._moving = asyncio.create_task(self._streams.move(named, chosen), name="leave-named-node")
 
     def _apply(self, response: MetadataResponse) -> None:
-        """Take what is new from an answer. Others may have brought newer parts of it while this one was on its way."""
+        """Apply the new parts of a response. Other responses may have brought newer ones while it was in flight."""
         index = response.metadata_index
         self.saw_index(index)
         if self.latest is None or index >= self.latest.metadata_index:
@@ -364,7 +365,7 @@ class Cluster:
 
         Raises ConnectFailed, or the last retriable error, after ``timeout_s``. If no node was ever reached, it raises
         ConnectFailed after the first round. ``attempt_s`` limits the time for one node. Give changes a longer limit: a
-        node may still carry out an abandoned request, and then undo what other clients changed meanwhile.
+        node may still apply an abandoned request, and then undo what other clients changed meanwhile.
         """
         self.check_loop()
         deadline_s = self.clock.monotonic() + timeout_s
@@ -425,7 +426,7 @@ class Cluster:
         return response
 
     def _is_foreign(self, cluster_id: str) -> bool:
-        """Return whether this is not the cluster that answered first, whose offsets mean nothing to another one."""
+        """Return whether this is not the cluster that responded first, whose offsets mean nothing to another one."""
         known = "" if self.latest is None else self.latest.cluster_id
         return bool(known and cluster_id) and cluster_id != known
 
@@ -461,13 +462,13 @@ class Cluster:
         return await self._streams.authorization(address)
 
     def suspect(self, broker: BrokerId) -> None:
-        """Note that this broker did not answer, so that requests go to other nodes first for a while."""
+        """Note that this broker did not respond, so that requests go to other nodes first for a while."""
         endpoint = self.brokers.get(broker)
         if endpoint is not None:
             self._streams.failed(Address(endpoint.host, endpoint.port))
 
     def drop(self, connection: Connection) -> None:
-        """Close a connection that does not answer. Its open requests fail with ConnectionLost at once."""
+        """Close a connection that does not respond. Its open requests fail with ConnectionLost at once."""
         self._streams.drop(connection)
 
     async def close(self) -> None:
@@ -499,7 +500,7 @@ def check_topic_name(name: str) -> None:
 
 
 class _NotConnected(ConnectionLost):
-    """No connection could be opened, so the request was certainly not carried out."""
+    """No connection could be opened, so the request was certainly not applied."""
 
 
 def _is_unknown(response: ErrorResponse) -> bool:
@@ -538,7 +539,7 @@ async def response_from_leader(
     due_s: float,
     timeout_s: float,
 ) -> ReceivedResponse:
-    """Return the response to a request that is being written. A healthy leader answers within ``due_s``.
+    """Return the response to a request that is being written. A healthy leader responds within ``due_s``.
 
     Raises ConnectionLost after ``timeout_s``, or as soon as the silent broker leads none of ``targets`` any more. The
     connection is then closed, so that all other requests on it fail at once, too.

@@ -1,4 +1,4 @@
-"""The background tasks of a producer or consumer."""
+"""The background tasks of a producer or consumer, and wrappers for user callbacks."""
 
 import asyncio
 import functools

@@ -1,4 +1,4 @@
-"""TLS for connections to nodes: whom a client trusts, and what is wrong if a node is not trusted."""
+"""TLS for connections to nodes: the CAs that a client trusts, and explanations of failed verifications."""
 
 import os
 import ssl

@@ -1,4 +1,4 @@
-"""Finds out who sends requests to a program's own HTTP port. Any login of the cluster is good there, too."""
+"""Authenticates requests to a program's own HTTP port. Any login of the cluster is valid there, too."""
 
 import asyncio
 import hashlib
@@ -40,14 +40,14 @@ class HttpCaller(NamedTuple):
 
 
 class HttpAuthenticator:
-    """Asks the nodes about the callers of this program. An answer counts for a second."""
+    """Has the nodes authenticate the callers of this program. A result is cached for a second."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._known: dict[_Key, tuple[float, HttpCaller]] = {}
         self._lookup_locks: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
         self._mode = ""  # the last one that is known
-        self.is_tls_required = False  # by the last answer: the cluster refuses plain text from other machines
+        self.is_tls_required = False  # by the last response: the cluster refuses plain text from other machines
 
     @property
     def tls(self) -> ssl.SSLContext | None:
@@ -73,14 +73,14 @@ class HttpAuthenticator:
 
         ``authorization`` is the HTTP header of its request, and ``host`` its IP address. In mode ``trial``, everybody
         may unless ``is_strict``. Raises AuthenticationFailed, NotAuthorized, OTTLA-TLS-REQUIRED, and ConnectFailed if
-        no node answers.
+        no node responds.
         """
         is_private = has_tls or is_loopback(host)
         if _is_password(authorization) and not is_private:
             reason = "a password is accepted only from this machine, or over TLS."
             raise AuthenticationFailed(reason, hint="Use https.")
         key = hashlib.sha256((authorization or "").encode(errors="replace")).digest(), host, operation, resource
-        async with self._lookup_locks.setdefault(key, asyncio.Lock()):  # requests of one caller share a question
+        async with self._lookup_locks.setdefault(key, asyncio.Lock()):  # requests of one caller share a lookup
             clock = asyncio.get_running_loop().time
             until_s, caller = self._known.get(key, (0.0, None))
             if caller is None or clock() >= until_s:
@@ -103,12 +103,12 @@ class HttpAuthenticator:
     async def headers(self) -> dict[str, str]:
         """Return the headers with which this program logs in at the ports of others like it."""
         for broker in list(self._cluster.brokers.values()):
-            with suppress(OttlaError):  # another node may answer
+            with suppress(OttlaError):  # another node may respond
                 return await self._cluster.authorization(Address(broker.host, broker.port))
         return {}
 
     async def mode(self) -> str:
-        """Return the cluster's mode. Raises AuthenticationFailed, and ConnectFailed if no node answers."""
+        """Return the cluster's mode. Raises AuthenticationFailed, and ConnectFailed if no node responds."""
         return (await self._session(await self.headers(), {})).mode
 
     async def request(

@@ -1,8 +1,8 @@
 """The HTTP port of a worker of Connect or of a streams application: its TLS, and requests that lose their permission.
 
-Like a node's port, it answers TLS and plain text. Unless files are given, the worker makes a key and has a node certify
-it as soon as the cluster's mode is not ``open``. The certificate names the worker's group in a URI. By this, workers of
-one group recognize each other, so they send their tokens to nobody else.
+Like a node's port, it accepts TLS and plain text. Unless files are given, the worker generates a key and has a node
+certify it as soon as the cluster's mode is not ``open``. The certificate names the worker's group in a URI. By this,
+workers of one group recognize each other, and send their tokens only to each other.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ log = logging.getLogger("ottla.worker_port")
 CERTIFICATES_PATH = "/v1/worker-certificates"
 ISSUE = aiohttp.ClientTimeout(total=30.0, connect=5.0)
 CHECK_INTERVAL_S = 10.0
-"""Interval in which a worker without a certificate asks for the mode, and one with files looks at them."""
+"""Interval in which a worker without a certificate polls the mode, and one with files checks them for changes."""
 RENEW_S = 3_600.0
 """A certificate lasts a day. Renewing it early outlasts outages, and follows a new secret of the cluster soon."""
 WILDCARDS = ("", "0.0.0.0", "::")
@@ -162,7 +162,7 @@ def _new_key() -> tuple[str, str]:
 def _server_context(cert: str, key: str | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.load_cert_chain(cert, key, password=lambda: b"")  # it would ask at the terminal
+    context.load_cert_chain(cert, key, password=lambda: b"")  # it would prompt at the terminal
     return context
 
 
@@ -200,7 +200,7 @@ async def while_authorized(
 ) -> web.StreamResponse:
     """Handle a request that only reads, and call ``authorize`` again while it waits or streams. Raises its refusal.
 
-    While no node answers, the last decision stands: no new records reach the worker then.
+    While no node responds, the last decision stands: no new records reach the worker then.
     """
     refusals: list[OttlaError] = []
 

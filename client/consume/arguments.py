@@ -146,7 +146,10 @@ def check_function(name: str, function: Any) -> None:
 
 
 class Subscribed:
-    """The subscribed topics. ``topics`` has their names; with a pattern it is empty until the first ``refresh_matches``."""
+    """The subscribed topics.
+
+    ``topics`` has their names; with a pattern it is empty until the first ``refresh_matches``.
+    """
 
     def __init__(self, cluster: Cluster, topics: tuple[str, ...], pattern: str | None = None) -> None:
         self._cluster = cluster
@@ -166,7 +169,7 @@ class Subscribed:
         return self._noted is not None and self._noted != self._state()
 
     def note(self) -> None:
-        """Remember the topics and partition counts that the caller now uses, for ``refresh_matches`` to compare with."""
+        """Remember the current topics and partition counts, for ``refresh_matches`` to compare with."""
         self._noted = self._state()
 
     def _state(self) -> list[tuple[str, TopicId | None, int]]:

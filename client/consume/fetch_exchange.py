@@ -18,8 +18,8 @@ from ..cluster.metadata import Cluster, begin, response_from_leader
 from ..errors import CorruptBatchError, OttlaError, error_for
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState
 
-# --- read ahead -------------------------------------------------------------------------------------------------------
-# The buffer of fetched batches that a consumer has not read yet.
+# --- fetch buffer -----------------------------------------------------------------------------------------------------
+# The fetched batches that a consumer has not read yet.
 
 PrefetchItem = FetchedBatch | FetchFailure
 
@@ -101,7 +101,7 @@ OUT_OF_RANGE_HINT = "Seek to another offset, set auto_offset_reset, or move the 
 class FetchTarget(NamedTuple):
     """The broker to fetch from.
 
-    ``rack`` is the consumer's rack if a follower may answer or the leader may name one, otherwise "".
+    ``rack`` is the consumer's rack if a follower may serve the fetch or the leader may name one, otherwise "".
     """
 
     broker: BrokerId
@@ -236,7 +236,7 @@ class FetchExchange:
                 partition.fetched(batch)
         except CorruptBatch as error:
             failure = CorruptBatchError(
-                f"{partition.key}: the batch at offset {where} is damaged: {error}.", hint="Seek past it to go on."
+                f"{partition.key}: the batch at offset {where} is damaged: {error}.", hint="Seek past it to continue."
             )
             partition.failure = failure  # the batches before it are returned first
             self._read_ahead.add(FetchFailure(partition, partition.generation, failure))

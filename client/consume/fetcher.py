@@ -1,8 +1,22 @@
-"""The consumers' prefetcher. It fetches partitions from their leaders in the background, up to a limit in bytes.
+"""The consumers' prefetcher. It fetches partitions in the background, up to a limit in bytes.
 
-A Fetch request to a leader covers all of its partitions that have buffer space and no request under way. A partition
-whose buffer is full is left out. Once its records are read, a separate request fetches it, beside the long poll of the
-other partitions.
+``Fetcher`` corresponds to Kafka's class of the same name, and ``PartitionState`` to an entry of its SubscriptionState.
+Every change schedules ``_step``, which starts the requests that are possible now. Responses go into a ``FetchBuffer``
+(fetch_exchange.py), from which ``next`` returns batches. A partition is in one of these states:
+
+- Resetting: its position is "earliest" or "latest", and ListOffsets has to resolve it.
+- Fetchable: the next Fetch request to its leader covers it, or one to the follower that the leader named (KIP-392).
+- In flight: it is part of a request, which may be a long poll.
+- Full: it has ``partition_bytes`` buffered. Once its records are read, a separate request fetches it, beside the long
+  poll of the other partitions.
+- Muted: it backs off after a retriable error.
+- Paused by the user, or held by the SDK. These are independent, and both drop its buffered batches.
+- Failed: reading raises its error until the consumer seeks.
+
+Invariants: A seek, a pause, a failure or a removal raises the partition's ``generation``, and responses to requests of
+an older generation are ignored. A partition has at most one fetch of its current generation in flight, so its batches
+are buffered in offset order. A fetch requests no more than ``prefetch_bytes`` minus the buffered and the requested
+bytes, and at most an equal share for each broker, so that a long poll at one broker does not starve the others.
 """
 
 import asyncio
@@ -67,7 +81,7 @@ class Fetcher:
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._refreshed_s = self._ends_s = cluster.clock.monotonic()
-        self.goes_on_without: Callable[[str], bool] = lambda topic: False  # whether reading survives its deletion
+        self.continues_without: Callable[[str], bool] = lambda topic: False  # whether reading survives its deletion
         self.closed = False
         self._ended: OttlaError | None = None
         self.has_reported = False  # whether a caller has seen the error that ended it
@@ -212,7 +226,7 @@ class Fetcher:
         self._schedule()
 
     def pause(self, partitions: Collection[PartitionState], *, held_back: bool = False) -> None:
-        """Stop fetching these partitions, and drop their buffered batches to make room for others.
+        """Stop fetching these partitions, and drop their buffered batches to free the buffer for others.
 
         ``held_back`` marks pauses of the SDK, which are independent of the user's.
         """
@@ -334,7 +348,7 @@ class Fetcher:
             and partition.failure is None
             and partition.muted_until_s != math.inf
         ]
-        if gone and self.goes_on_without(topic):
+        if gone and self.continues_without(topic):
             log.warning("The topic %s was deleted. The consumer goes on with the others.", topic)
             for partition in gone:
                 partition.muted_until_s = math.inf
@@ -398,7 +412,7 @@ class Fetcher:
     def _begin_fetch(self, source: FetchTarget, partitions: list[PartitionState]) -> None:
         options = self._options
         free_bytes = options.prefetch_bytes - self.read_ahead.buffered_bytes - self._requested_bytes
-        # A long poll at one broker must leave room for the others.
+        # A long poll at one broker must leave buffer space for the others.
         share = max(1, options.prefetch_bytes // max(1, len(self._cluster.brokers)))
         max_bytes = min(options.fetch_bytes, len(partitions) * options.partition_bytes, share, free_bytes)
         if max_bytes <= 0:

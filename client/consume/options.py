@@ -9,7 +9,7 @@ from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicIdParti
 from ..errors import ConfigError, OttlaError
 from .arguments import check_flag, check_number, check_whole
 
-# --- read epochs ------------------------------------------------------------------------------------------------------
+# --- leader epochs ----------------------------------------------------------------------------------------------------
 # The leader epochs of the records that a consumer has read from a partition.
 #
 # A commit and a fetch both name the leader epoch of the last record before their offset. If the leader's log has
@@ -228,7 +228,7 @@ class PartitionState:
         self.restart_at = self._position  # where to read again if the user's transaction is aborted
         self.handout: CurrentBatch | None = None
         self.fetch_offset = self._position
-        self.fetch_until: Offset | None = None  # nobody wants the records from here on, for now
+        self.fetch_until: Offset | None = None  # records from here on are not needed, for now
         self.last_epoch: LeaderEpoch | None = None  # of the record before ``fetch_offset``
         self.trail = ReadEpochs()
         self.generation = 0
@@ -319,7 +319,7 @@ class PartitionState:
         self.replica, self.replica_until_s = replica, until_s
 
     def back_to_leader(self, banned_until_s: float) -> None:
-        """Read from the leader, and ask it for no follower until the monotonic time ``banned_until_s``."""
+        """Read from the leader, and request no preferred read replica until the monotonic time ``banned_until_s``."""
         self.replica, self.replica_banned_until_s = None, banned_until_s
 
     def rewind(self) -> None:

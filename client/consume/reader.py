@@ -101,7 +101,7 @@ class BatchIterator:
 def _rows_from(
     start: int, partition: PartitionState, columns: DecodedColumns, left: Iterator[int]
 ) -> Iterator[ConsumerRecord[Any, Any]]:
-    """Iterate over the records from index ``start`` on. The columns are copied only if somebody iterates."""
+    """Iterate over the records from index ``start`` on. The columns are copied only when the iteration begins."""
     yield from columns.part(start).rows(ConsumerRecord, partition.topic, partition.number, offsets=left)
 
 
@@ -140,7 +140,7 @@ class Decoding(NamedTuple):
         return isinstance(self.key, ClusterCodec) or isinstance(self.value, ClusterCodec)
 
     async def learn(self, keys: Iterable[bytes | None], values: Iterable[bytes | None]) -> bool:
-        """Ask the cluster for the schemas of records. Returns whether they must be decoded. Raises OttlaError."""
+        """Fetch the schemas of records. Returns whether they must be decoded. Raises OttlaError."""
         needed = bool(self.interceptors)
         for codec, contents in ((self.key, keys), (self.value, values)):
             if codec is not None:
@@ -268,7 +268,7 @@ class RecordReader:
     async def turn(self) -> None:
         """Open the next batch. Waits for it without a timeout. Raises as ``Fetcher.next`` and ``open`` do.
 
-        Before a batch with schemas is read, this asks for them. If that fails, the next call tries again.
+        Before a batch with schemas is read, this fetches them. If that fails, the next call tries again.
         """
         if not self._unlearnt:
             self.free_batch()
@@ -288,7 +288,7 @@ class RecordReader:
             opened.partition.settle()
 
     async def learn(self) -> None:
-        """Ask for the schemas of the current batch, if they are not known yet. Raises OttlaError."""
+        """Fetch the schemas of the current batch, if they are not known yet. Raises OttlaError."""
         if self._unlearnt and self._opened is not None:
             self._is_bare = not await self._decoding.learn(*self._opened.contents) or self._plain
         self._unlearnt = False
@@ -400,7 +400,7 @@ def corrupt(
     after = "NEXT" if next_offset is None else next_offset
     return CorruptBatchError(
         f"{topic}-{partition}: the batch at offset {offset} cannot be read: {reason}.",
-        hint=f"To go on without it, seek to offset {after}, or skip such batches: skip_unreadable=True in "
+        hint=f"To continue without it, seek to offset {after}, or skip such batches: skip_unreadable=True in "
         "the SDK and over HTTP, ottla consume --skip-unreadable. To move a group: "
         f"ottla group seek GROUP --to {topic}:{partition}:{after}",
     )

@@ -1,6 +1,6 @@
 """A guard that lets only one task at a time read from a consumer.
 
-Asking for the next record marks the previous one as finished, which only the task that handles it may do.
+Requesting the next record marks the previous one as finished, which only the task that handles it may do.
 """
 
 import asyncio

@@ -50,9 +50,9 @@ HEARTBEAT_S_MAX = 1.0
 """The longest heartbeat interval. Heartbeats are how a member learns of a rebalance (decision 0015)."""
 EXPECTANT_HEARTBEAT_S = 0.1
 EXPECTANT_S = 5.0
-"""After a member has asked for a rebalance, another one follows when the others have given up what it shall get.
+"""After a member has requested a rebalance, a second one follows when the others have revoked its future partitions.
 
-It sends more heartbeats for so long, since nobody works on those partitions until it joins again.
+It sends more frequent heartbeats for this long, since those partitions have no owner until it joins again.
 """
 NOTHING: PartitionNames = frozenset()
 
@@ -82,7 +82,7 @@ class ClassicSubscription:
 
 
 class _Rejoin(Exception):
-    """The member must join again. ``lost`` says that the group removed it, so its partitions are lost."""
+    """The member must join again. ``lost`` is true if the group removed it, so its partitions are lost."""
 
     def __init__(self, *, lost: bool = False) -> None:
         super().__init__()
@@ -283,7 +283,7 @@ class ClassicMembership:
         return any(getattr(assignor, method, bool)() for assignor in self._about.assignors)
 
     async def _topics_changed(self) -> bool:
-        """Return whether subscribed topics or partition counts have changed. Asks at most every METADATA_AGE_S."""
+        """Return whether subscribed topics or partition counts have changed. Checks at most every METADATA_AGE_S."""
         now_s = self._cluster.clock.monotonic()
         if now_s - self._checked_s < METADATA_AGE_S:
             return False
@@ -380,7 +380,7 @@ class ClassicMembership:
         found = ((topic, self._cluster.known_topic(topic)) for topic in topics)
         return {topic: len(known.partitions) for topic, known in found if known is not None and known.topic_id}
 
-    # --- answers -----------------------------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------------------------------
 
     def _check(self, error: ErrorCode, message: str) -> None:
         """Raise _Rejoin if the member must join again, or OttlaError for fatal errors."""

@@ -244,7 +244,7 @@ async def commit_in_transaction(
 ) -> None:
     """Commit these positions. ``member`` returns the present identity of the committing member, if there is one.
 
-    Raises OttlaError if the group refuses them, or if its coordinator does not answer within ``timeout_s``.
+    Raises OttlaError if the group refuses them, or if its coordinator does not respond within ``timeout_s``.
     """
     partitions = tuple(
         CommitPartition(key.topic, key.partition, position.offset, position.leader_epoch, "", position.topic_id)

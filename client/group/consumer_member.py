@@ -1,10 +1,22 @@
-"""The state machine of a member of a KIP-848 group. It does no I/O.
+"""The state machine of a member of a KIP-848 consumer group. It does no I/O; consumer_membership.py drives it.
+
+It corresponds to Kafka's ConsumerMembershipManager, with the state of its heartbeat requests.
 
     due_s -> heartbeat() -> the coordinator -> accept() -> next_step(): Revoke, Assign or Lose -> done()
 
-The coordinator sends the member's target assignment. The member first revokes all partitions that are not in the
-target, and reports that at once, so that the next owner need not wait. Then it starts its new partitions. Only one step
-runs at a time, and heartbeats continue meanwhile.
+The member is in one of these states:
+
+- Joining (``epoch`` is None): it sends its whole subscription with epoch 0.
+- Stable: it owns its target assignment. Heartbeats omit unchanged fields, except after an error or a lost response.
+- Reconciling: the coordinator has sent another target. The member first revokes all partitions that are not in it, and
+  reports that at once, so that the next owner need not wait. Then it starts its new partitions.
+- Fenced, by FENCED_MEMBER_EPOCH or UNKNOWN_MEMBER_ID: it drops its partitions without a commit, and then joins again.
+- Failed, by a fatal error: it drops its partitions in the same way, but never joins again.
+- Left: its last heartbeat has epoch -1, or -2 if it is a static member.
+
+Invariants: At most one heartbeat is outstanding, and a response to one from before the member was fenced is ignored.
+Only one step runs at a time, and heartbeats continue meanwhile. A partition is reported as owned from the start of its
+Assign until its Revoke is done, so the coordinator gives it to no other member in between.
 """
 
 from collections.abc import Iterable
@@ -107,7 +119,7 @@ class MemberStateMachine:
     # --- heartbeats --------------------------------------------------------------------------------------------------
 
     def heartbeat(self) -> ConsumerGroupHeartbeatRequest:
-        """Return the heartbeat to send now. The caller must report its outcome to ``accept`` or ``heartbeat_failed``."""
+        """Return the heartbeat to send now. Report its outcome to ``accept`` or ``heartbeat_failed``."""
         assert self._in_flight is None
         assert not self._left
         self._in_flight = self._incarnation
@@ -235,7 +247,7 @@ class MemberStateMachine:
     # --- partitions --------------------------------------------------------------------------------------------------
 
     def next_step(self) -> RebalanceStep | None:
-        """Return the next change of partitions to carry out, or None if one is running or none is needed."""
+        """Return the next change of partitions to apply, or None if one is running or none is needed."""
         if self._step is not None or self._left:
             return None
         if self._lost:

@@ -66,7 +66,7 @@ class Membership(Protocol):
         """Leave the group, after the last commit. Never raises."""
 
 
-# --- without group ----------------------------------------------------------------------------------------------------
+# --- standalone membership --------------------------------------------------------------------------------------------
 # A membership without a group, for consumers that read all partitions of the topics that match a pattern.
 
 

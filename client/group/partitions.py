@@ -22,12 +22,12 @@ from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAnd
 from .membership import Membership, PartitionNames, RebalanceListener
 from .options import GroupOptions, OnPartitions
 
-# --- consumed ---------------------------------------------------------------------------------------------------------
-# The records that a consumer hands out for a transaction: committed together with it, or handed out again.
+# --- records consumed in a transaction --------------------------------------------------------------------------------
+# They are committed together with the transaction, or returned again.
 
 
 class Consumed:
-    """The part of a group consumer in an open transaction. ``fail`` makes it impossible to commit.
+    """A group consumer's participation in an open transaction. ``fail`` makes the transaction abort-only.
 
     Exactly one of ``keep``, ``put_back`` and ``lose_track`` ends it.
     """
@@ -43,7 +43,7 @@ class Consumed:
         self._over = asyncio.Event()
 
     def record_offsets(self) -> bool:
-        """Note the positions after everything handed out, or up to ``up_to``. Returns False if they are committed.
+        """Note the positions after everything returned, or up to ``up_to``. Returns False if they are committed.
 
         Raises OTTLA-CLOSED if the consumer is closed.
         """
@@ -85,7 +85,7 @@ class Consumed:
         self._end()
 
     def put_back(self) -> None:
-        """Hand out everything again, because the transaction was aborted."""
+        """Rewind to return all records again, because the transaction was aborted."""
         parts = self._assigned
         if parts.unfinished.has_lost_records():
             parts.unfinished.mark()
@@ -140,7 +140,7 @@ MakeMembership = Callable[[GroupCoordinatorClient, RebalanceListener], Membershi
 
 
 class GroupPartitions:
-    """The partitions of one group consumer. It is the RecordReader that the consumer's membership controls.
+    """The partitions of one group consumer. It is the RebalanceListener that the consumer's membership controls.
 
     ``start`` is the initial position of partitions without a committed offset.
     """
@@ -177,7 +177,7 @@ class GroupPartitions:
     # --- the handler -------------------------------------------------------------------------------------------------
 
     def handler_is_back(self) -> None:
-        """Note that the handler asks for more records, so its previous ones are finished."""
+        """Note that the handler requests more records, so its previous ones are finished."""
         if self.unfinished.is_shown_one_by_one:
             self.take_back(list(self.fetcher.partitions.values()))
         self.unfinished.finish()
@@ -249,9 +249,9 @@ class GroupPartitions:
             raise OttlaError("the consumer is part of another open transaction.", code="OTTLA-TXN-BUSY")
         if self.unfinished.is_at_mark():
             raise OttlaError(
-                "the last transaction was aborted, so the consumer will hand out its records again.",
+                "the last transaction was aborted, so the consumer will return its records again.",
                 code="OTTLA-READ-AGAIN",
-                hint="Go on with its next records; do not repeat the transaction with the old ones.",
+                hint="Continue with its next records; do not repeat the transaction with the old ones.",
             )
         if self.auto_commit:
             self.auto_commit = False
@@ -369,7 +369,7 @@ class GroupPartitions:
         if self.failure is None:
             await self.run_callback(self._options.on_revoked, frozenset(self.fetcher.partitions))
 
-    def raise_untold(self) -> None:
+    def raise_unreported(self) -> None:
         """Raise the error of a failed callback, if no read has raised it yet."""
         if self.failure is not None and not self.fetcher.has_reported:
             self.fetcher.check()

@@ -1,21 +1,29 @@
 """The producer's buffer: the undelivered batches of each partition, in order, with their sequence numbers.
 
-The sequence numbers let a broker store each batch only once (KIP-98). In each partition, ``waiting`` batches have
-certainly not been stored and have no sequence yet. ``sent`` batches have one and are in sequence order. Each is either
-in flight or will be retried with the same sequence. These rules keep order and exactly-once:
+``Accumulator`` corresponds to Kafka's RecordAccumulator, with the sequence bookkeeping of its TransactionManager
+(KIP-98). It does no I/O: the producer appends records, and the sender (sender.py) drains batches and reports their
+outcomes. Callers pass the time, in seconds of a monotonic clock.
+
+    append -> waiting -- drain --> sent, in flight -- succeeded --> resolved
+                                     |         ^
+                               retry v         | drain              give_up and expire resolve a batch in any state
+                                   sent, awaiting a retry
+
+``waiting`` batches have certainly not been stored and have no sequence yet. The first one is ready when it is full, has
+lingered, is flushed, or half of the buffer is in use. ``sent`` batches of an idempotent producer have a sequence, which
+their retries keep, and are in sequence order. These rules preserve order and exactly-once delivery:
 
 - Failed batches are retried only when nothing else of their partition is in flight: the oldest first, one at a time,
   and before any new batch.
 - A broker remembers the last five batches of a producer. No new batch is sent that would displace the oldest
-  unresolved one. A former leader may answer that one late, while the new leader already accepts later batches.
+  unresolved one. A former leader may respond to that one late, while the new leader already accepts later batches.
 - An abandoned batch leaves a gap in the sequence of its producer id. The partition then needs a new id before it sends
   new batches, and changes to it once all batches with the old id are resolved.
-- A batch that is refused because of that gap moves to the new id only if none of its attempts may have been stored.
+- A batch that is refused because of that gap returns to ``waiting``, for the new id, only if none of its attempts may
+  have been stored.
+- If a topic was deleted and recreated, its batches move to the new one under the same condition. Batches that were
+  created for the new one wait until the old ones have moved or are resolved.
 - A transaction has one producer id. After a gap it cannot be committed, so its batches get no new id.
-- If a topic was deleted and created again, its batches move to the new one under the same condition. Batches that were
-  made for the new one wait until the old ones have moved or are resolved.
-
-Callers pass the time, in seconds of a monotonic clock.
 """
 
 import asyncio
@@ -36,8 +44,7 @@ from ..metrics import ProducerCounters
 from .encoding import EncodedColumns
 from .transactional_id import CurrentTransaction
 
-# --- batch ------------------------------------------------------------------------------------------------------------
-# The producer's record batches, and the queue of a partition's batches.
+# --- batches and partition queues -------------------------------------------------------------------------------------
 
 RECORD_OVERHEAD_BYTES = 96
 """The approximate memory of a buffered record in addition to its bytes."""
@@ -273,7 +280,7 @@ class Accumulator(Generic[WaiterT]):
     def open_batch(self, target: TopicIdPartition, size: int, batch_bytes_max: int) -> PendingBatch[WaiterT] | None:
         """Return the partition's open batch, or None if a record of ``size`` bytes needs a new one.
 
-        A batch without room for the record is closed: it need not linger, even if the record joins another partition.
+        A batch too full for the record is closed: it need not linger, even if the record joins another partition.
         """
         queue = self._queues.get(target)
         if queue is None or not queue.waiting:
@@ -314,7 +321,7 @@ class Accumulator(Generic[WaiterT]):
         self.buffered_bytes += cost
 
     def check_capacity(self, cost: int) -> None:
-        """Raise BufferFull if there is no room for ``cost`` bytes. An empty buffer has room for everything."""
+        """Raise BufferFull if ``cost`` more bytes do not fit. An empty buffer accepts any size."""
         if self.buffered_bytes and self.buffered_bytes + cost > self.limits.buffer_bytes:
             raise BufferFull(
                 f"{self.buffered_bytes} bytes wait for the brokers; the limit is {self.limits.buffer_bytes}.",
@@ -332,7 +339,7 @@ class Accumulator(Generic[WaiterT]):
         now_s: float,
         batch_bytes_max: int,
     ) -> int:
-        """Add the records from index ``start`` on to one batch, as many as fit. The caller has checked the room.
+        """Add the records from index ``start`` on to one batch, as many as fit. The caller has checked the capacity.
 
         Returns the index of the next record. ``ends`` is that of ``PendingBatch.extend``.
         """
@@ -505,7 +512,7 @@ class Accumulator(Generic[WaiterT]):
         """Note that the batch was stored. Returns False if it was given up before."""
         if batch.number not in self._unresolved:
             return False
-        queue = self._landed(batch)
+        queue = self._end_flight(batch)
         queue.failures = 0
         queue.muted_until_s = 0.0
         self._resolve(queue, batch)
@@ -515,7 +522,7 @@ class Accumulator(Generic[WaiterT]):
         """Schedule a retry of the batch after a retriable error, not before ``until_s``."""
         if batch.number not in self._unresolved:
             return
-        queue = self._landed(batch)
+        queue = self._end_flight(batch)
         batch.maybe_stored = batch.maybe_stored or maybe_stored
         if queue.sent[0] is batch:  # pipelined batches behind it fail with it: count one failure
             queue.failures += 1
@@ -531,11 +538,11 @@ class Accumulator(Generic[WaiterT]):
             return True
         queue = self._queues[batch.target]
         if queue.sent[0] is not batch:
-            self._landed(batch)
+            self._end_flight(batch)
             return True
         if batch.maybe_stored or self.limits.transactional:
             return False
-        self._landed(batch)
+        self._end_flight(batch)
         queue.failures += 1
         queue.muted_until_s = max(queue.muted_until_s, until_s)
         self._leave_gap(queue)
@@ -552,7 +559,7 @@ class Accumulator(Generic[WaiterT]):
             return False
         queue = self._queues[batch.target]
         if batch.in_flight:
-            self._landed(batch)
+            self._end_flight(batch)
         if batch in queue.sent:
             self._leave_gap(queue)
         self._resolve(queue, batch)
@@ -630,7 +637,7 @@ class Accumulator(Generic[WaiterT]):
         queue = self._queues.get(target)
         return 0 if queue is None else queue.failures
 
-    def _landed(self, batch: PendingBatch[WaiterT]) -> PartitionQueue[WaiterT]:
+    def _end_flight(self, batch: PendingBatch[WaiterT]) -> PartitionQueue[WaiterT]:
         queue = self._queues[batch.target]
         assert batch.in_flight
         batch.in_flight = False
@@ -655,8 +662,8 @@ class Accumulator(Generic[WaiterT]):
         assert self.buffered_bytes >= 0
 
 
-# --- progress ---------------------------------------------------------------------------------------------------------
-# Waiting for acknowledgements, which make room in a producer's buffer.
+# --- backpressure -----------------------------------------------------------------------------------------------------
+# Waiting for acknowledgements, which free space in a producer's buffer.
 
 T = TypeVar("T")
 
@@ -692,8 +699,7 @@ class DeliveryProgress:
             ) from None
 
 
-# --- outcome ----------------------------------------------------------------------------------------------------------
-# The common outcome of records that are sent together.
+# --- results ----------------------------------------------------------------------------------------------------------
 
 
 class SharedResult:
@@ -714,7 +720,7 @@ class SharedResult:
         return self
 
     def done(self) -> bool:
-        """Return whether a batch has failed, or nobody waits any more."""
+        """Return whether a batch has failed, or the caller has stopped waiting."""
         return self.future.done()
 
     def set_result(self, _: object) -> None:
@@ -736,10 +742,6 @@ SendWaiter = asyncio.Future[Any] | SharedResult
 """The object to which a producer reports the outcome of a record."""
 
 
-# --- failures ---------------------------------------------------------------------------------------------------------
-# Reports errors to the senders of records.
-
-
 class FailureReporter:
     """Resolves the futures of records that were not stored, and counts them."""
 
@@ -759,4 +761,5 @@ class FailureReporter:
             if future is not None and not future.done():
                 future.set_exception(error)
                 if self._transaction is not None:
-                    future.exception()  # The transaction raises it, so asyncio need not warn if nobody looks here.
+                    # The transaction raises it, so asyncio need not warn that it was never retrieved.
+                    future.exception()

@@ -104,8 +104,8 @@ class ProducerOptions:
         )
 
 
-# --- delivery ---------------------------------------------------------------------------------------------------------
-# Records that are jobs for later: no worker gets them before their time.
+# --- delayed delivery -------------------------------------------------------------------------------------------------
+# No worker of a queue gets such a record before its time.
 
 
 def with_delivery(

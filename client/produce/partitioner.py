@@ -106,8 +106,8 @@ class StickyChoice:
     def choose(self, available: Sequence[int], has_capacity: Callable[[int], bool]) -> int:
         """Return the partition for the next record.
 
-        ``available`` has the partitions with a leader, or all if none has one. ``has_capacity`` tells whether the record
-        fits into a partition's open batch.
+        ``available`` has the partitions with a leader, or all if none has one. ``has_capacity`` returns whether the
+        record fits into a partition's open batch.
         """
         current = self.partition
         if current is None or (self._begun and not has_capacity(current)) or current not in available:
@@ -120,8 +120,7 @@ class StickyChoice:
         return others[self._randbelow(len(others))]
 
 
-# --- recent keys ------------------------------------------------------------------------------------------------------
-# The partitions of recent keys.
+# --- cache of recent keys ---------------------------------------------------------------------------------------------
 
 ENTRY_BYTES = 100
 """The approximate memory of a remembered key in addition to its bytes."""

@@ -297,7 +297,8 @@ def _size(content: Sequence[int] | None) -> int:
 class Staging:
     """Keeps records until their topic's metadata arrive, then adds them to batches.
 
-    ``held_bytes`` counts the staged records as if they were in a batch. ``progress`` is told when records have failed.
+    ``held_bytes`` counts the staged records as if they were in a batch. ``progress`` is notified when records have
+    failed.
     """
 
     def __init__(

@@ -1,7 +1,23 @@
 """Sends a producer's batches to the partition leaders, with pipelined requests and retries.
 
-Each broker with ready batches has its own short-lived task, a pump, which ends when no batch is ready. So a slow broker
-never delays another.
+``Sender`` corresponds to Kafka's class of the same name, but is driven by the event loop and has no thread. ``wake``
+or a timer runs ``_step``, which expires old batches, requests a producer id or metadata if needed, and starts a *pump*
+for each leader with ready batches. A pump is a task that drains the accumulator into Produce requests, writes them in
+order, and ends when no batch is ready. Each response is awaited by a task of its own. So a slow broker never delays
+another.
+
+The result of a batch decides what happens to it:
+
+- Success resolves it. With acks=0 there is no response: a batch succeeds when it is written, and is never retried.
+- After a retriable error or a lost connection it is retried with backoff, or at once if the error comes with another
+  leader. Unless the error is known to precede the append, the batch counts as possibly stored from then on.
+- OUT_OF_ORDER_SEQUENCE_NUMBER and UNKNOWN_PRODUCER_ID go to the accumulator's rules for gaps (accumulator.py).
+- Any other error fails it, and so does the delivery timeout. Without ``wait_for_space``, a full disk fails a batch
+  that is certainly not stored.
+
+Invariants: Each broker has at most one pump and ``max_in_flight`` requests. A request has at most one batch of each
+partition. Every batch is resolved in the end, also after an unexpected exception or ``close``, so that no caller waits
+forever.
 """
 
 import asyncio
@@ -95,7 +111,7 @@ class Sender:
         self._problems: dict[TopicIdPartition, str] = {}  # the last error of each partition that is retried
         self._logged = False  # whether one of them was logged
         self._slots: dict[BrokerId, asyncio.Semaphore] = {}
-        self._carried: set[int] = set()  # the batches that a running task handles
+        self._handled: set[int] = set()  # the batches that a running task handles
         self._jobs = TaskSupervisor(self.wake)
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
@@ -105,7 +121,7 @@ class Sender:
     # --- scheduling --------------------------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Look for ready batches in the next iteration of the event loop. Repeated calls are cheap."""
+        """Check for ready batches in the next iteration of the event loop. Repeated calls are cheap."""
         if not self._scheduled and not self._closed:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._step)
@@ -215,7 +231,7 @@ class Sender:
             try:
                 connection = await self._cluster.connection(broker, "main")
                 batches = self._drain(broker)
-                self._carried.update(batch.number for batch in batches)
+                self._handled.update(batch.number for batch in batches)
                 if not batches:
                     return
                 if self._acks == ACKS_NONE:
@@ -231,7 +247,7 @@ class Sender:
                 raise
             finally:
                 if not sent:
-                    self._put_down(batches)
+                    self._release(batches)
                     slots.release()
 
     def _drain(self, broker: BrokerId) -> list[ProducerBatch]:
@@ -244,12 +260,12 @@ class Sender:
             return self._accumulator.drain(self._cluster.clock.monotonic(), REQUEST_BYTES_MAX, leads)
         except Exception as bug:
             # Batches that were drained before the error count as in flight, but no task handles them.
-            stranded = [batch for batch in self._accumulator.in_flight if batch.number not in self._carried]
+            stranded = [batch for batch in self._accumulator.in_flight if batch.number not in self._handled]
             self._fail_for_bug(stranded, bug)
             raise
 
-    def _put_down(self, batches: list[ProducerBatch]) -> None:
-        self._carried.difference_update(batch.number for batch in batches)
+    def _release(self, batches: list[ProducerBatch]) -> None:
+        self._handled.difference_update(batch.number for batch in batches)
 
     def _fail_for_bug(self, batches: list[ProducerBatch], bug: Exception) -> None:
         """Fail these batches after an unexpected error, so that their senders do not wait for ever."""
@@ -286,12 +302,12 @@ class Sender:
     ) -> None:
         """Write a request, in order with the pump's others. Another task waits for the response."""
         writing = begin(connection.send(self._request(batches), [batch.encoded() for batch in batches]))
-        task = self._jobs.start(f"answer-{broker}", self._see_through(broker, connection, batches, writing))
-        task.add_done_callback(lambda _: self._put_down(batches))
+        task = self._jobs.start(f"response-{broker}", self._await_response(broker, connection, batches, writing))
+        task.add_done_callback(lambda _: self._release(batches))
         task.add_done_callback(lambda _: slots.release())
         await asyncio.wait([writing], timeout=self._request_timeout_s)
 
-    async def _see_through(
+    async def _await_response(
         self, broker: BrokerId, connection: Connection, batches: list[ProducerBatch], writing: Writing
     ) -> None:
         try:
@@ -392,7 +408,7 @@ class Sender:
     def _follow_topics(self) -> None:
         """Move batches of deleted topics to those that were created again. This comes before anything is sent to these.
 
-        Batches in flight are moved, if they were refused, once all answers for their partition are there.
+        Batches in flight are moved, if they were refused, once all responses for their partition are there.
         """
         new_ids = self._cluster.new_ids
         if new_ids == self._new_ids:

@@ -1,7 +1,7 @@
 """A transactional id that this client uses: its producer's identity between transactions, and how each one ends.
 
 Every end raises the producer's epoch (KIP-890). So an identity belongs to one transaction, and late requests of an
-older one are refused. If an end has no answer, its identity is only used to find out how the transaction ended.
+older one are refused. If an end gets no response, its identity is only used to find out how the transaction ended.
 """
 
 import asyncio
@@ -57,9 +57,9 @@ class TransactionalId:
         self._coordinator = TransactionCoordinatorClient(cluster, name)
         self._identity: ProducerIdAndEpoch | None = None
         self._timeout_ms = 0
-        # The end of the last transaction, until its answer has come. Only then ``_identity`` may begin another one.
+        # The end of the last transaction, until its response has come. Only then ``_identity`` may begin another one.
         self._unfinished: EndTransactionRequest | None = None
-        self._is_unsure = False  # whether an attempt of the last request may have been carried out unnoticed
+        self._is_unsure = False  # whether an attempt of the last request may have been applied unnoticed
         self._is_fenced = False
 
     @property
@@ -71,7 +71,7 @@ class TransactionalId:
         """Return the identity for a new transaction. The first call fences whoever else uses the id.
 
         The coordinator aborts the transaction after ``timeout_ms``. Raises Fenced, or another OttlaError if no
-        coordinator answers within ``timeout_s``.
+        coordinator responds within ``timeout_s``.
         """
         if self._is_fenced:
             raise self._fenced()
@@ -111,7 +111,7 @@ class TransactionalId:
     async def abort(self) -> bool:
         """Abort the transaction. Raises Fenced.
 
-        Returns False if no coordinator answers within ABORT_S. The timeout or the next transaction of the id then
+        Returns False if no coordinator responds within ABORT_S. The timeout or the next transaction of the id then
         aborts it.
         """
         try:
@@ -146,11 +146,11 @@ class TransactionalId:
         return await self._request(request, timeout_s)
 
     async def _find_out(self, ended: EndTransactionRequest, timeout_s: float) -> None:
-        """Learn the producer's identity after an end without an answer. A transaction that is still open is aborted."""
+        """Learn the producer's identity after an end without a response. An open transaction is aborted."""
         response = await self._request(self._init(self._timeout_ms), timeout_s)
         if response.error is ErrorCode.PRODUCER_FENCED:
             # This end, the timeout or another producer has raised the epoch. The same request can end nothing now, and
-            # its answer says which of them it was.
+            # its response shows which of them it was.
             response = await self._request(ended, timeout_s)
             if ended.commits and response.error is ErrorCode.TRANSACTION_ABORTABLE:
                 response = await self._request(replace(ended, commits=False), timeout_s)
@@ -204,13 +204,13 @@ class TransactionalId:
 
 
 # --- transactional ids ------------------------------------------------------------------------------------------------
-# The transactional ids that a client has used, so that the next transaction of each goes on at once.
+# The transactional ids that a client has used, so that the next transaction of each begins at once.
 
 IDS_KEPT = 10_000
 
 
 class TransactionalIds:
-    """Keeps the ids that were used last. One that was dropped asks its coordinator for a new identity."""
+    """Keeps the ids that were used last. One that was dropped requests a new identity from its coordinator."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

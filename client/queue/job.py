@@ -1,4 +1,4 @@
-"""A job, and what a worker can say of it."""
+"""A job: a record that a worker has acquired, with its lock and the methods that acknowledge it."""
 
 import inspect
 import logging
@@ -25,9 +25,9 @@ log = logging.getLogger("ottla.client")
 
 
 class Lock(NamedTuple):
-    """One taking of one job. ``created_ms`` is the birth of the group's progress in the partition.
+    """The lock of one acquisition of a job. ``created_ms`` is the creation time of the share partition's state.
 
-    Written as text it is ``PARTITION.OFFSET.TAKING.MADE``, with the last part in hexadecimal.
+    Written as text it is ``PARTITION.OFFSET.ACQUISITION.CREATED``, with the last part in hexadecimal.
     """
 
     partition: int
@@ -55,7 +55,10 @@ class Lock(NamedTuple):
 
 
 class Retry(Exception):
-    """Raise this in a worker to get the job again after ``delay_s``. Without a delay, the group's back-off applies."""
+    """Raise this in a worker to get the job again after ``delay_s``. Without a delay, the group's back-off applies.
+
+    The first argument is the ``reason``, whose former name is ``why``.
+    """
 
     def __init__(self, why: str = "", *, reason: str = "", delay_s: float | None = None) -> None:
         if why and reason:
@@ -69,7 +72,7 @@ class Reject(Exception):
 
 
 class Settles(Protocol):
-    """Sends what a worker says of a job."""
+    """Sends a worker's acknowledgement of a job."""
 
     async def settle(self, job: "Job[Any, Any]", how: str, delay_ms: int | None, reason: str) -> None:
         """Return when the cluster has committed it. Raises LockLost."""
@@ -136,16 +139,16 @@ class JobFields(Generic[K, V]):
 
     @property
     def lock(self) -> str:
-        """The name of this taking of the job."""
+        """The name of this acquisition's lock."""
         return str(self.locked)
 
 
 class Job(JobFields[K, V]):
-    """A record of a queue, which this worker has for a limited time.
+    """A record of a queue, which this worker has acquired for a limited time.
 
-    ``attempt`` counts from 1, and after the ``last_attempt`` the job goes to the dead letters. ``taking`` rises with
-    each worker that gets the job, so other systems can use it as a fencing token. ``lock`` names this taking: any
-    process of the group that knows it can settle the job.
+    ``attempt`` counts from 1, and after the ``last_attempt`` the job goes to the dead letters. ``acquisition`` rises
+    with each worker that gets the job, so other systems can use it as a fencing token. ``lock`` names this acquisition:
+    any process of the group that knows it can settle the job.
 
     As a context manager, a job is acknowledged at the end of the block. If the block raises an exception, that is
     logged, and the job is retried.
@@ -190,7 +193,10 @@ class Job(JobFields[K, V]):
         await self._settles.settle(self, REJECT, None, reason)
 
     async def renew(self) -> None:
-        """Begin the job's lock anew. The SDK does this by itself while a worker has the job. Raises LockLost."""
+        """Restart the timeout of the job's lock.
+
+        The SDK does this by itself while a worker has the job. Raises LockLost.
+        """
         await self._settles.settle(self, RENEW, None, "")
 
     async def __aenter__(self) -> Self:
@@ -212,7 +218,7 @@ class Job(JobFields[K, V]):
         return True
 
     async def failed(self, error: Exception) -> None:
-        """Settle the job as the exception of its worker says, and log it unless it was raised on purpose."""
+        """Settle the job according to its worker's exception, and log it unless it was raised on purpose."""
         if isinstance(error, Reject):
             await self.reject(describe(error, named=False) or "rejected")
             return
@@ -229,7 +235,7 @@ class Job(JobFields[K, V]):
 
 
 class JobInThread(Job[Any, Any]):
-    """The job of a plain handler, which cannot await. Its calls that nobody has awaited take effect when it returns."""
+    """The job of a plain handler, which cannot await. Unawaited calls take effect when the handler returns."""
 
     __slots__ = ()
     _calls: list[Coroutine[Any, Any, None]]
@@ -287,7 +293,7 @@ def delay_ms_of(delay_s: float | timedelta | None) -> int | None:
     return int(delay_s * 1000)
 
 
-# --- taken ------------------------------------------------------------------------------------------------------------
+# --- acquired jobs ----------------------------------------------------------------------------------------------------
 # Jobs as they arrive from the leader of their partition.
 
 
@@ -324,7 +330,7 @@ def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s
 
 
 class QueueTopic(NamedTuple):
-    """The name and the id. A topic that is deleted and created again has another id, and other jobs."""
+    """A topic's name and id. A topic that is deleted and created again has another id, and other jobs."""
 
     name: str
     topic_id: TopicId

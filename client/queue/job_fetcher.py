@@ -1,10 +1,25 @@
-"""Takes jobs from the leaders of partitions: as many as there are free hands, from wherever there are some.
+"""Acquires jobs from partition leaders, as many as the workers can use, and sends their acknowledgements.
 
-A leader that gave all the jobs that it was asked for is *rich*, and is asked again at once. The others are watched with
-requests that take nothing. If none is rich, requests wait for jobs at some leaders; they are ended as soon as another
-leader has jobs. So no job is reserved for a hand that is not free, and no free hand waits at the wrong leader.
+This corresponds to Kafka's ShareConsumeRequestManager (KIP-932): TakeJobsRequest is its ShareFetch, and
+SettleJobsRequest its ShareAcknowledge. An acquired job is locked against all other workers, so ``JobFetcher`` divides
+the demand (``wanted``) among the leaders, and never has more jobs requested than were wanted at that time.
 
-Of several topics, the first ones come first: another one is asked only while they have no jobs.
+Each leader, for each topic, is assumed to have a *backlog* at first, after an error, after a fetch that returned all
+requested jobs, and after a long poll that returned any. Each step then does the following:
+
+- If some leaders have a backlog, the demand is divided among them, in fetches that do not wait. Of several topics,
+  only the first one with a backlog is fetched. If the whole demand is tied up in long polls, those are ended.
+- If none has, the demand is divided among the idle leaders as long polls.
+- While there is demand, the other leaders are *watched* with long polls for zero jobs, which report a backlog without
+  acquiring anything. So no free slot keeps waiting at an empty leader while another one has jobs.
+
+A leader has at most one fetch and one watch in flight for each topic. After a retriable error it is muted for a
+backoff.
+
+``AcknowledgementSender`` merges equal acknowledgements of consecutive jobs into ranges. They are piggybacked on a fetch
+to their leader if one starts in the same step, and sent in a request of their own otherwise. They are idempotent, and
+retried for GIVE_UP_S. A range that is refused with INVALID_RECORD_STATE is sent again job by job, so that only the jobs
+whose locks were lost get LockLost.
 """
 
 import asyncio
@@ -36,21 +51,23 @@ from ..cluster.tasks import TaskSupervisor
 from ..errors import LockLost, OttlaError, error_for
 from .job import AcquiredJob, Lock, QueueTopic, jobs_in
 
-# --- settling ---------------------------------------------------------------------------------------------------------
-# A worker's words about its jobs, on their way to the partitions' leaders. They are repeated until an answer comes.
+# --- acknowledgements -------------------------------------------------------------------------------------------------
 
 GIVE_UP_S = 120.0
-"""An answer that does not come for this long is given up. The job's lock has ended long before."""
+"""An acknowledgement without a response fails after this time. The job's lock has expired long before."""
 REQUEST_TIMEOUT_S = 10.0
 MERGED_MAX = 1_000
 
 
 OnAcknowledged = Callable[[OttlaError | None], None]
-"""Gets the outcome of a word: None when the cluster has committed it, LockLost, or another error. It must not raise."""
+"""Gets the outcome of an acknowledgement: None when the cluster has committed it, LockLost, or another error.
+
+It must not raise.
+"""
 
 
 class Acknowledgement:
-    """A worker's word about one job. ``on_done``, if anybody wants to know, is called once with the outcome."""
+    """A worker's acknowledgement of one job. ``on_done``, if given, is called once with the outcome."""
 
     __slots__ = ("alone", "attempts", "delay_ms", "how", "lock", "on_done", "reason", "until_s")
 
@@ -63,20 +80,20 @@ class Acknowledgement:
         self.until_s = until_s
         self.delay_ms = delay_ms
         self.reason = reason
-        self.alone = False  # asked without its neighbours, because one of them was refused
+        self.alone = False  # sent without its neighbours, because one of them was refused
         self.attempts = 0
 
 
 @dataclass(eq=False, slots=True)
 class AcknowledgementRange:
-    """Words about neighbouring jobs that are one item of a request."""
+    """Acknowledgements of consecutive jobs that are one item of a request."""
 
     item: SettledJobs
     acknowledgements: list[Acknowledgement] = field(default_factory=list)
 
 
 def ranges_of(acknowledgements: Iterable[Acknowledgement]) -> list[AcknowledgementRange]:
-    """Join words about neighbours that say the same."""
+    """Merge equal acknowledgements of consecutive jobs into ranges."""
     ack_ranges: list[AcknowledgementRange] = []
     for acknowledgement in sorted(acknowledgements, key=lambda each: each.lock[:2]):
         lock, last = acknowledgement.lock, ack_ranges[-1].acknowledgements[-1] if ack_ranges else None
@@ -119,7 +136,7 @@ class AcknowledgementSender:
         self._acknowledgements: list[Acknowledgement] = []
         self._known: dict[int, BrokerId | None] = {}  # the partitions' leaders, as of the metadata's change ``_seen``
         self._seen = -1
-        self._open: set[Acknowledgement] = set()  # without an answer
+        self._open: set[Acknowledgement] = set()  # without a response
         self._drained = asyncio.Event()
 
     def acknowledge(
@@ -131,7 +148,7 @@ class AcknowledgementSender:
         reason: str = "",
         on_done: OnAcknowledged | None = None,
     ) -> None:
-        """Say something of a job. ``on_done`` gets the outcome."""
+        """Queue an acknowledgement of a job. ``on_done`` gets the outcome."""
         until_s = self._cluster.clock.monotonic() + GIVE_UP_S
         if reason:  # a message with a lone surrogate, as from a file name, could not be sent
             reason = str(reason).encode(errors="backslashreplace").decode()[:1000]
@@ -143,7 +160,10 @@ class AcknowledgementSender:
     def acknowledge_and_wait(
         self, lock: Lock, how: str, *, delay_ms: int | None = None, reason: str = ""
     ) -> "asyncio.Future[None]":
-        """Say something of a job. The future ends when it is committed, or raises LockLost or another OttlaError."""
+        """Queue an acknowledgement.
+
+        The future completes when it is committed, or raises LockLost or another OttlaError.
+        """
         response: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def on_done(error: OttlaError | None) -> None:
@@ -153,7 +173,7 @@ class AcknowledgementSender:
                 response.set_result(None)
             else:
                 response.set_exception(error)
-                response.exception()  # not everybody waits for it
+                response.exception()  # marks it as retrieved: not every caller awaits it
 
         self.acknowledge(lock, how, delay_ms=delay_ms, reason=reason, on_done=on_done)
         return response
@@ -161,7 +181,7 @@ class AcknowledgementSender:
     def _handle(
         self, acknowledgements: Sequence[Acknowledgement], outcome: Callable[[Lock], OttlaError | None] | None = None
     ) -> None:
-        """Pass the outcome on. None means that all is committed."""
+        """Report the outcome to the callbacks. None means that all are committed."""
         for acknowledgement in acknowledgements:
             if acknowledgement.on_done is not None:
                 acknowledgement.on_done(None if outcome is None else outcome(acknowledgement.lock))
@@ -174,7 +194,7 @@ class AcknowledgementSender:
         return [acknowledgement.lock for acknowledgement in list(self._open)]
 
     async def flush_acknowledgements(self) -> None:
-        """Return when every word is answered that was said until now."""
+        """Wait until every acknowledgement queued so far has an outcome."""
         pending = set(self._open)
         while not pending.isdisjoint(self._open):
             self._drained.clear()
@@ -192,9 +212,9 @@ class AcknowledgementSender:
         return self._known[partition]
 
     def for_broker(self, broker: BrokerId) -> list[AcknowledgementRange]:
-        """Return what this broker must learn, to be sent with another request.
+        """Remove and return the acknowledgements for this broker, to be piggybacked on a fetch.
 
-        See ``on_responses`` and ``retry_later``.
+        The caller must pass them to ``on_responses`` or ``retry_later``.
         """
         if not self._acknowledgements:
             return []
@@ -207,7 +227,7 @@ class AcknowledgementSender:
         return ranges_of(mine)
 
     def flush(self) -> None:
-        """Send everything that no other request has carried."""
+        """Send all acknowledgements that were not piggybacked on a fetch."""
         if not self._acknowledgements:
             return
         by_leader: dict[BrokerId | None, list[Acknowledgement]] = {}
@@ -239,7 +259,7 @@ class AcknowledgementSender:
             self.retry_later(ack_ranges)
 
     def retry_later(self, ack_ranges: Iterable[AcknowledgementRange]) -> None:
-        """Say it again later: nobody knows if the broker has got it. Doing so twice is harmless."""
+        """Send these acknowledgements again later: the broker may not have received them. They are idempotent."""
         acknowledgements = [
             acknowledgement for ack_range in ack_ranges for acknowledgement in ack_range.acknowledgements
         ]
@@ -249,7 +269,7 @@ class AcknowledgementSender:
     def on_responses(
         self, ack_ranges: Sequence[AcknowledgementRange], errors: Sequence[ErrorCode], message: str = ""
     ) -> None:
-        """Pass the answers on to those that wait for them."""
+        """Report the results to the acknowledgements' callbacks, and retry after retriable errors."""
         again: list[Acknowledgement] = []
         for ack_range, error in zip(ack_ranges, errors, strict=True):
             if error is ErrorCode.INVALID_RECORD_STATE and len(ack_range.acknowledgements) > 1:
@@ -288,20 +308,22 @@ def _problem(error: ErrorCode, message: str, lock: Lock) -> OttlaError:
     return LockLost(lock) if error is ErrorCode.INVALID_RECORD_STATE else error_for(error, message)
 
 
-# --- taking -----------------------------------------------------------------------------------------------------------
+# --- fetching ---------------------------------------------------------------------------------------------------------
 
 WAIT_MS = 30_000
 RESPONSE_TIMEOUT_S = 10.0
-"""A leader answers this long after the end of the wait at the latest."""
+"""A leader responds this long after the end of the wait at the latest."""
 BYTES_MAX = 4 << 20
 METADATA_AGE_S = 30.0
 STAY_S = 1.0
-"""A worker with few hands asks the same leader for this long, and then the next one. So its words travel with the next
-request, and the leader answers all workers of a process together. Other machines have other clocks, and ask others."""
+"""A worker with few slots fetches from the same leader for this long, and then from the next one. So its
+acknowledgements are piggybacked on the next fetch, and the leader responds to all workers of a process together. Other
+machines have other clocks, and so fetch from other leaders.
+"""
 
 
 class LeaderAndTopic(NamedTuple):
-    """A broker, and one of the topics: the number of those that come before it."""
+    """A broker, and the rank of a topic: its index in the queue's topics."""
 
     broker: BrokerId
     rank: int
@@ -309,9 +331,9 @@ class LeaderAndTopic(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Leader:
-    """The knowledge about one source, and the partitions that it leads.
+    """The fetch state of one broker for one topic, and the partitions that it leads.
 
-    ``wait_id`` is that of a request that waits there for jobs, and ``watch_id`` that of one that takes none.
+    ``wait_id`` identifies its long poll for jobs, and ``watch_id`` its long poll that acquires none.
     """
 
     source: LeaderAndTopic
@@ -325,7 +347,7 @@ class _Leader:
 
 
 class JobFetcher:
-    """Takes the jobs of some topics for one group.
+    """Acquires the jobs of some topics for one group.
 
     ``wanted`` returns how many more jobs the worker can use now, and ``arrived`` gets them. ``lost_group`` is called if
     the group has no progress in a partition, because the partition is new or the group was deleted.
@@ -365,13 +387,13 @@ class JobFetcher:
         self._turn = 0
 
     def wake(self) -> None:
-        """Look in the next turn of the loop at what is to be done."""
+        """Schedule a step for the next iteration of the event loop."""
         if not self._scheduled:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._step)
 
     async def finish(self) -> None:
-        """Take no more jobs. Returns when everything that was said of those before is answered."""
+        """Stop fetching. Returns when all pending acknowledgements have an outcome."""
         self.stopped = True
         await self.recall()
 
@@ -398,7 +420,7 @@ class JobFetcher:
         ]
 
     async def flush_acknowledgements(self) -> None:
-        """Return when everything that was said of jobs until now is answered."""
+        """Wait until every acknowledgement queued so far, in any topic, has an outcome."""
         for ack_sender in self.ack_sender:
             await ack_sender.flush_acknowledgements()
 
@@ -407,7 +429,7 @@ class JobFetcher:
         self.stopped = True
         await self._tasks.close()
 
-    # --- deciding ----------------------------------------------------------------------------------------------------
+    # --- scheduling ---------------------------------------------------------------------------------------------------
 
     def _step(self) -> None:
         self._scheduled = False
@@ -453,7 +475,7 @@ class JobFetcher:
             )  # more would leave few for the next leader, and cost it as much as many
             for leader, count in _shared(min(want, part * len(free)), free):
                 self._begin_take(leader, count, waits=False)
-            if want <= 0 and free:  # hands that wait elsewhere could have jobs here
+            if want <= 0 and free:  # slots that wait elsewhere could get jobs here
                 for other in self._leaders.values():
                     if other.wait_id:
                         self._tasks.start("stop-waiting", self._stop_waiting(other))
@@ -469,7 +491,7 @@ class JobFetcher:
                     leader.watch_id = self._new_wait_id()
                     self._tasks.start("watch-jobs", self._watch(leader))
 
-    # --- asking ------------------------------------------------------------------------------------------------------
+    # --- requests -----------------------------------------------------------------------------------------------------
 
     def _begin_take(self, leader: _Leader, count: int, *, waits: bool) -> None:
         leader.is_fetching = True
@@ -522,7 +544,7 @@ class JobFetcher:
         self.wake()
 
     async def _watch(self, leader: _Leader) -> None:
-        """Wait until a leader has jobs, without taking one."""
+        """Wait until a leader has jobs, without acquiring one."""
         broker, rank = leader.source
         topic_id = self._topics[rank].topic_id
         request = TakeJobsRequest(
@@ -539,7 +561,7 @@ class JobFetcher:
             leader.watch_id = 0
 
     async def _stop_waiting(self, leader: _Leader) -> None:
-        """End the wait of requests at one leader. They are then answered."""
+        """End the long polls at one leader, which then responds to them."""
         waits = [wait_id for wait_id in (leader.wait_id, leader.watch_id if self.stopped else 0) if wait_id]
         leader.wait_id = 0
         with suppress(ConnectionLost):  # then the waiting requests have failed, too
@@ -557,7 +579,7 @@ class JobFetcher:
         return response.message, response.body
 
     def _mute(self, leader: _Leader, error: OttlaError) -> None:
-        """Leave a broker alone for a moment after an error."""
+        """Back off from a broker after a retriable error. Report any other error."""
         if not error.retriable:
             self._failed(error)
             return
@@ -567,11 +589,11 @@ class JobFetcher:
         pause_s = backoff_s(leader.failures, self._cluster.rng)
         leader.failures += 1
         leader.muted_until_s = now_s + pause_s
-        leader.has_backlog = True  # ask it without waiting next time
+        leader.has_backlog = True  # the next fetch is no long poll
         asyncio.get_running_loop().call_later(pause_s + 0.001, self.wake)
         self._tasks.start_once("refresh", self._refresh)
 
-    # --- answers -----------------------------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------------------------------
 
     def _decode(self, rank: int, response: TakeJobsResponse, body: memoryview) -> list[AcquiredJob]:
         self._note_errors(self._topics[rank].topic_id, response.partitions)
@@ -609,7 +631,7 @@ class JobFetcher:
 
 
 def _shared(count: int, leaders: list[_Leader]) -> Iterator[tuple[_Leader, int]]:
-    """Share ``count`` jobs out to leaders, evenly. Those for which none is left get none."""
+    """Divide ``count`` jobs evenly among leaders. Leaders whose share is 0 are left out."""
     for number, leader in enumerate(leaders):
         part = -(-count // (len(leaders) - number))
         if part <= 0:

@@ -1,4 +1,4 @@
-"""Jobs for workers that are not programs of the SDK: taken by one request, and settled by any other."""
+"""Jobs for workers that do not use the SDK: acquired by one request, and settled by any other."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -18,12 +18,12 @@ from .job_fetcher import AcknowledgementSender, JobFetcher
 
 OPEN_TIMEOUT_S = 10.0
 WAIT_S_MIN = 0.25
-"""Even a request that does not wait asks all leaders, some of which may have to load the queue first."""
+"""Even a request that does not wait fetches from all leaders, some of which may have to load the queue first."""
 OPENED_MAX = 10_000
 
 
 class LeaseAcknowledgement(NamedTuple):
-    """A worker's word about a lock. ``how`` is explained at ``SettledJobs``."""
+    """A worker's acknowledgement for a lock. ``how`` is explained at ``SettledJobs``."""
 
     lock: Lock
     how: str
@@ -32,7 +32,7 @@ class LeaseAcknowledgement(NamedTuple):
 
 
 class LeaseManager:
-    """Takes and settles jobs for others. It renews no locks."""
+    """Acquires and settles jobs on behalf of other workers. It renews no locks."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -107,7 +107,7 @@ class LeaseManager:
 
 
 class _Sending:
-    """Sends the words of one request."""
+    """Sends the acknowledgements of one request."""
 
     def __init__(self, cluster: Cluster, group: str, topic: QueueTopic) -> None:
         self._scheduled = False

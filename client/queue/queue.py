@@ -1,4 +1,4 @@
-"""A queue: a topic whose records are handed out one by one, to any number of workers."""
+"""A queue: a topic whose records are delivered one by one, to any number of workers."""
 
 import asyncio
 import logging
@@ -34,7 +34,7 @@ OPEN_TIMEOUT_S = 30.0
 RENEWALS = 3
 """A lock is renewed after this part of its time."""
 UNUSED_S = 1.0
-"""Jobs that were read ahead are given back if no free hand wants one during this time."""
+"""Prefetched jobs are released if no free slot needs one during this time."""
 RECALL_S = 1.0
 """How long ``run`` waits after its grace period until the cluster has its jobs back."""
 DRAIN_S = 10.0
@@ -45,7 +45,7 @@ Handler = Callable[[Job[K, V]], Awaitable[object] | object]
 
 
 class Queue(Generic[K, V]):
-    """The jobs of a topic for one group, made by ``Client.queue``. Use it as a context manager.
+    """The jobs of a topic for one group, created by ``Client.queue``. Use it as a context manager.
 
     Each job goes to one worker, however many there are. While a worker has a job, the SDK renews its lock. If the
     worker dies, the lock ends, and another worker gets the job. With several ``topics``, workers get jobs of a later
@@ -79,7 +79,7 @@ class Queue(Generic[K, V]):
         self._renewing: asyncio.Task[None] | None = None
         self._opening: asyncio.Task[None] | None = None
         self._job_s = 1.0  # how long a worker has a job, on average
-        self._moved_s = 0.0  # when jobs last came or were handed out
+        self._moved_s = 0.0  # when jobs last arrived or were dispatched
         self._closed = self._stopped = False
         self._reads_ahead = self._may_block = True
         self._unconfirmed = 0  # acknowledgements without a response
@@ -178,7 +178,7 @@ class Queue(Generic[K, V]):
         if self._fetcher is not None:
             self._fetcher.job_fetcher.wake()
 
-    # --- taking ------------------------------------------------------------------------------------------------------
+    # --- acquiring ----------------------------------------------------------------------------------------------------
 
     def _jobs(self) -> list[Job[K, V]]:
         return [*self._in_progress, *self._ready]
@@ -187,7 +187,9 @@ class Queue(Generic[K, V]):
         return min(self._wanted(), len(self._waiting) - len(self._ready))
 
     def _wanted(self) -> int:
-        """Return how many more jobs are needed: one for each free hand, and what the hands finish in a moment."""
+        """Return how many more jobs are needed: one for each free slot, plus those that the busy slots will finish
+        soon.
+        """
         if self._closed or self._stopped or not (self._waiting or self._in_progress):
             return 0
         if self._suspects or (self._drains_to is not None and len(self._in_progress) > self._drains_to):
@@ -329,7 +331,7 @@ class Queue(Generic[K, V]):
         return job
 
     def _finish(self, job: Job[K, V]) -> None:
-        """Acknowledge a job without waiting for the answer. A lost lock is only logged."""
+        """Acknowledge a job without waiting for the response. A lost lock is only logged."""
         self._unconfirmed += 1
         self._acknowledge(job, ACK, on_done=partial(self._acknowledged, job))
 
@@ -351,7 +353,7 @@ class Queue(Generic[K, V]):
             self._released(job)
 
     def _released(self, job: Job[Any, Any]) -> None:
-        """Go on with the jobs that had to wait for this one."""
+        """Continue with the jobs that had to wait for this one."""
         self._suspects.discard(job)
         if self._drains_to is not None and len(self._in_progress) <= self._drains_to:
             self._drains_to = None
@@ -446,9 +448,9 @@ class Queue(Generic[K, V]):
         """Call ``handler`` with each job, for up to ``concurrency`` jobs at a time, until stopped or cancelled.
 
         If the handler returns, the job is done. If it raises an exception, the job is tried again later, and after the
-        last attempt it goes to the dead letters. Retry and Reject decide that by hand. A handler that is no coroutine
-        function runs in a thread. One that takes longer than ``timeout_s`` fails; it is cancelled unless it is in a
-        thread. At most ``rate`` jobs begin per second, and the call returns after ``limit`` jobs.
+        last attempt it goes to the dead letters. Retry and Reject decide that explicitly. A handler that is no
+        coroutine function runs in a thread. One that takes longer than ``timeout_s`` fails; it is cancelled unless it
+        is in a thread. At most ``rate`` jobs begin per second, and the call returns after ``limit`` jobs.
 
         After ``stop``, running jobs have ``grace_s`` to end. With ``stop_on_sigterm`` that signal calls ``stop``, and a
         second one ends the grace period.

@@ -37,7 +37,7 @@ CANCEL_S = 6.0
 
 AnyJob = Job[Any, Any]
 JobId = tuple[str, int, int, int]
-"""The topic, the partition, the offset, and the birth of the group's progress there."""
+"""The topic, the partition, the offset, and the creation time of the share partition's state."""
 
 
 class RunOptions(NamedTuple):
@@ -123,8 +123,8 @@ class JobSource(NamedTuple):
     """The part of a queue that a runner uses.
 
     ``next_job`` returns None once the queue is stopped. ``finish`` acknowledges a job without waiting, and
-    ``give_back`` returns one without counting the attempt. ``running`` tells for each handler that has not returned if
-    it succeeds.
+    ``give_back`` returns one without counting the attempt. ``running`` reports for each handler that has not returned
+    whether it succeeds.
     """
 
     next_job: Callable[[], Awaitable[AnyJob | None]]
@@ -156,10 +156,10 @@ class Runner:
         self._deadline_s = inf  # uvloop's handle of a time that has passed has no when()
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self._working = options.concurrency
-        self._left = inf if options.limit is None else options.limit  # the jobs that no task has asked for yet
+        self._left = inf if options.limit is None else options.limit  # the jobs that no task has requested yet
 
     def stop(self, grace_s: float | None) -> None:
-        """End the run after the running jobs, or after ``grace_s``. The source hands out no more jobs."""
+        """End the run after the running jobs, or after ``grace_s``. The source delivers no more jobs."""
         self.is_stopping = True
         self._stopped.set()
         at_s = self._loop.time() + (self._options.grace_s if grace_s is None else grace_s)
@@ -261,7 +261,7 @@ class Runner:
                     async with asyncio.timeout(wait_s):
                         await self._stopped.wait()
             job = await self._source.next_job()
-            # Timers are a little late. That may be made up for, but idle time is not.
+            # Timers are a little late. The rate limit compensates for that, but not for idle time.
             self._next_start_s = max(self._next_start_s, self._loop.time() - 0.005) + 1 / self._options.rate
             return job
 
@@ -317,7 +317,7 @@ class Runner:
         finally:
             if thread is None or thread.done():
                 returned(error is None)
-            else:  # the run is cancelled, and the thread goes on
+            else:  # the run is cancelled, and the thread continues
                 thread.add_done_callback(lambda done: returned(done.result() == (None, None)))
 
     async def _awaited(self, call: Callable[[AnyJob], Any], job: AnyJob, limit_s: float | None) -> Exception | None:
@@ -465,7 +465,7 @@ class _Threads:
 
 
 class _Sigterm:
-    """The handler of SIGTERM for all queues of the process that have asked for it."""
+    """The handler of SIGTERM for all queues of the process that have requested it."""
 
     def __init__(self) -> None:
         self.stops: list[Callable[[float | None], None]] = []

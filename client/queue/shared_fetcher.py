@@ -1,6 +1,6 @@
-"""The workers of one client that want jobs of the same topics for the same group. They share their requests.
+"""One job fetcher for all workers of a client with the same topics and group, and the thread that renews its locks.
 
-So twenty tasks with a queue each cost the brokers no more than one queue with twenty hands.
+So twenty tasks with a queue each cost the brokers no more than one queue with a concurrency of twenty.
 """
 
 import asyncio
@@ -31,8 +31,9 @@ log = logging.getLogger("ottla.client")
 # --- watchdog ---------------------------------------------------------------------------------------------------------
 # Keeps the locks of a client's jobs while a handler blocks its event loop.
 #
-# A thread asks the loop regularly to run a callback. While it does not, the thread renews the locks over connections of
-# its own, and ends the requests that wait for jobs: the loop would not read their responses before the locks end.
+# A thread regularly schedules a callback on the loop. While that does not run, the thread renews the locks over
+# connections of its own, and ends the requests that wait for jobs: the loop would not read their responses before the
+# locks end.
 
 CHECK_INTERVAL_S = 0.1
 BLOCKED_S = 1.0
@@ -137,20 +138,20 @@ async def _renew(cluster: Cluster, held: HeldLocks) -> None:
             await connection.request(request, timeout_s=REQUEST_S)
 
 
-# --- crew -------------------------------------------------------------------------------------------------------------
+# --- shared fetcher ---------------------------------------------------------------------------------------------------
 
 CLOSE_S = 5.0
-"""How long a worker that leaves waits for the answers to its last words."""
+"""How long a worker that leaves waits for the responses to its last acknowledgements."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class QueueCallbacks:
-    """How a crew reaches one of its workers.
+    """The callbacks through which a shared fetcher reaches one of its workers.
 
-    ``free_slots`` returns how many hands wait for a job, and ``wanted`` how many more jobs the worker can use, with
-    those that it reads ahead. ``arrived`` gets jobs. ``fail`` is called with an error that ends all workers, and
-    ``open_again`` if the group has no progress in a partition, because that is new or the group was deleted. ``jobs``
-    returns those that the worker has, and ``may_block`` is set if the program runs code in the event loop.
+    ``free_slots`` returns how many slots wait for a job, and ``wanted`` how many more jobs the worker can use,
+    including prefetched ones. ``arrived`` gets jobs. ``fail`` is called with an error that ends all workers, and
+    ``open_again`` if the group has no state in a partition, because that is new or the group was deleted. ``jobs``
+    returns those that the worker holds, and ``may_block`` is set if the program runs code in the event loop.
     """
 
     free_slots: Callable[[], int]
@@ -188,7 +189,7 @@ class SharedFetcher:
         self._workers[worker] = None
 
     async def leave(self, worker: QueueCallbacks, timeout_s: float | None = None) -> None:
-        """Take no more jobs for a worker. Returns when all that it has said of those before is answered."""
+        """Stop fetching for a worker. Returns when all its acknowledgements have an outcome."""
         del self._workers[worker]
         is_last = not self._workers
         if is_last:
@@ -221,7 +222,7 @@ class SharedFetcher:
         return sum([max(0, worker.wanted()) for worker in self._workers])
 
     def _arrived(self, jobs: list[AcquiredJob]) -> None:
-        """Give jobs to idle hands first, and then to those that read ahead. Jobs that nobody wants any more go back."""
+        """Give jobs to free slots first, and then to workers that prefetch. Jobs that no worker needs are released."""
         self.lock_s = max(0.3, jobs[0].until_s - self._clock.monotonic())
         if len(self._workers) == 1:
             next(iter(self._workers)).arrived(jobs)
@@ -250,7 +251,10 @@ class SharedFetcher:
 
 
 class SharedFetchers:
-    """The crews of one client. ``connect`` returns another view of the cluster, with which a watchdog renews locks."""
+    """The shared fetchers of one client.
+
+    ``connect`` returns another view of the cluster, with which a watchdog renews locks.
+    """
 
     def __init__(self, cluster: Cluster, connect: Callable[[], Cluster] | None = None) -> None:
         self._cluster = cluster
@@ -259,7 +263,7 @@ class SharedFetchers:
         self._renewal_thread: LockRenewalThread | None = None
 
     def join(self, topics: Sequence[QueueTopic], group: str, worker: QueueCallbacks) -> SharedFetcher:
-        """Return the crew to which the worker belongs from now on."""
+        """Return the shared fetcher to which the worker belongs from now on."""
         key = (group, tuple(topics))
         fetcher = self._fetchers.get(key)
         if fetcher is None:

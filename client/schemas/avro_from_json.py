@@ -13,8 +13,8 @@ from uuid import UUID
 import fastavro
 import msgspec
 
-# --- avro scalars -----------------------------------------------------------------------------------------------------
-# Turns single values of JSON into those that fastavro writes.
+# --- scalars ----------------------------------------------------------------------------------------------------------
+# Converts single JSON values to those that fastavro writes.
 
 Convert = Callable[[Any, bool], Any]
 """Converts a value of JSON. Raises SchemaMismatch.
@@ -43,16 +43,16 @@ _JSON_ENCODER = msgspec.json.Encoder(decimal_format="number")
 
 
 class SchemaMismatch(ValueError):
-    """A value does not fit its schema. ``what`` says why, and ``path`` is its field."""
+    """A value does not fit its schema. ``what`` is the reason, and ``path`` is its field."""
 
     def __init__(self, what: str, path: str = "") -> None:
         super().__init__(f"{path or 'the value'} {what}")
         self.what = what
-        self.place = path
+        self.path = path
 
     def inside(self, outer: object) -> "SchemaMismatch":
-        """Return the same error for the record or list around the value, in which ``outer`` is its place."""
-        return SchemaMismatch(self.what, f"{outer}.{self.place}" if self.place else str(outer))
+        """Return the same error for the enclosing record or list, in which ``outer`` is its index or field name."""
+        return SchemaMismatch(self.what, f"{outer}.{self.path}" if self.path else str(outer))
 
 
 def wrong(given: Any, expected: str) -> SchemaMismatch:
@@ -174,7 +174,7 @@ _SIMPLE: dict[str, Convert] = {
 }
 
 
-# --- avro from json ---------------------------------------------------------------------------------------------------
+# --- records and containers -------------------------------------------------------------------------------------------
 
 _JSON = msgspec.json.Decoder(float_hook=Decimal)
 """Decimals keep their digits."""
@@ -213,7 +213,8 @@ class _Types:
             return self._union(schema)
         name = _name_of(schema)
         if name in self._named:
-            return lambda given, exact: self._of_name(name)(given, exact)  # made later, since a type may contain itself
+            # built lazily, since a type may contain itself
+            return lambda given, exact: self._of_name(name)(given, exact)
         schema = {"type": schema} if isinstance(schema, str) else schema
         if schema["type"] == "array":
             return _array(self.of(schema["items"]))
@@ -261,7 +262,7 @@ class _Types:
         def convert(given: Any, exact: bool) -> Any:
             if given is None and len(others) < len(types):
                 return "null", None
-            if len(others) == 1:  # its own error says more
+            if len(others) == 1:  # its own error is more specific
                 return others[0][0], others[0][1](given, exact)
             for is_exact in (True,) if exact else attempts:
                 for name, of_type in others:

@@ -76,7 +76,7 @@ def _default(default: Any, factory: Callable[[], Any] | None) -> Any:
 
 
 def doc_of(kind: Any) -> str:
-    """Return the class's own docstring, or "". ``dataclass`` writes one itself, which says nothing."""
+    """Return the class's own docstring, or "". ``dataclass`` generates one, which has no information."""
     doc = vars(kind).get("__doc__") or ""
     return "" if doc.startswith(f"{kind.__name__}(") else " ".join(doc.split())
 

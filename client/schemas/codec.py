@@ -1,7 +1,8 @@
 """The codec of a producer or consumer whose records have schemas.
 
 A producer encodes each record at once, so that errors come at once. The record of a subject whose id is not known yet
-then waits in its place until the registry has given one. A consumer learns the schemas of a batch before it decodes it.
+then waits, keeping its order, until the registry has given one. A consumer learns the schemas of a batch before it
+decodes it.
 """
 
 import asyncio
@@ -16,7 +17,7 @@ from ..cluster.metadata import Cluster
 from ..errors import ConfigError
 from ..serializers import ClusterCodec, Codec, NeedsCluster, UnencodableRecord, Unframed
 
-# --- registry ---------------------------------------------------------------------------------------------------------
+# --- schema cache -----------------------------------------------------------------------------------------------------
 # The schemas that a producer or consumer has learnt from the cluster's registry.
 
 TYPE_DEFAULT = "AVRO"
@@ -43,7 +44,7 @@ class Reference(NamedTuple):
 
 
 class SchemaCache:
-    """An id never changes its meaning, so that each is asked for once. "Not found" is never remembered."""
+    """A cache of the registry's schemas. An id is immutable, so each is fetched once. "Not found" is never cached."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -54,7 +55,7 @@ class SchemaCache:
         return self._known.get(schema_id)
 
     async def learn(self, ids: Iterable[int]) -> None:
-        """Ask for the schemas that are not known yet. Those that do not exist stay unknown. Raises OttlaError."""
+        """Fetch the schemas that are not known yet. Those that do not exist stay unknown. Raises OttlaError."""
         await asyncio.gather(*(self._learn(schema_id) for schema_id in ids if schema_id not in self._known))
 
     async def _learn(self, schema_id: int) -> None:
@@ -243,7 +244,7 @@ class SchemaTopicCodec(Generic[T]):
         return self._prefix + content
 
     async def _encoded_later(self, value: T) -> bytes:
-        """Encode a value by the subject's newest schema, now that somebody can wait for it."""
+        """Encode a value by the subject's newest schema, now that the caller can await it."""
         await self._know_id()
         assert self._schema is not None
         try:
@@ -252,7 +253,7 @@ class SchemaTopicCodec(Generic[T]):
             raise UnencodableRecord(f"it does not fit the schema of {self._subject}: {error}.") from error
 
     async def _know_id(self) -> None:
-        """Ask for the id once, however many records wait for it. Raises OttlaError."""
+        """Look up the id once, however many records wait for it. Raises OttlaError."""
         while not self._prefix:
             if self._id_lookup is None:
                 self._id_lookup = asyncio.ensure_future(self._look_up_id())
@@ -280,7 +281,7 @@ class SchemaTopicCodec(Generic[T]):
 
 
 def _unframed(content: bytes, framed: Callable[[], Awaitable[bytes]]) -> Unframed:
-    """Return content that has room for its prefix, so that it has its final size."""
+    """Return content with space for its prefix, so that it has its final size."""
     unframed = Unframed(bytes(PREFIX_SIZE) + content)
     unframed.framed = framed
     return unframed

@@ -43,7 +43,7 @@ class Json(SchemaKind[T]):
 
 
 class Protobuf(SchemaKind[T]):
-    """Records in Protobuf. ``record`` is a class that protoc has made, such as ``order_pb2.Order``."""
+    """Records in Protobuf. ``record`` is a class that protoc has generated, such as ``order_pb2.Order``."""
 
     def __init__(self, record: type[T], *, subject: Subject = "topic", register: bool = True) -> None:
         from .protobuf import ProtobufFormat

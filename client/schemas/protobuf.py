@@ -1,4 +1,4 @@
-"""Records in Protobuf, written and read by the classes that protoc has made."""
+"""Records in Protobuf, written and read by the classes that protoc has generated."""
 
 from base64 import b64encode
 from typing import Any
@@ -13,7 +13,7 @@ from ..serializers import FunctionCodec
 from .codec import KnownSchema, RecordFormatCodec, Reference, SchemaCache
 
 OWN = "google/protobuf/"
-"""Files that every registry knows begin so."""
+"""The prefix of the files that every registry knows."""
 
 
 class ProtobufFormat(RecordFormatCodec[Any]):

@@ -15,11 +15,11 @@ from ..serializers import ClusterCodec, Codec, FunctionCodec, NeedsCluster
 from .codec import KnownSchema, SchemaCache
 
 LEARN_S = 5.0
-"""Records are shown as they are if the registry does not answer for so long."""
+"""Records are shown as they are if the registry does not respond for so long."""
 
 
 class Readable(NeedsCluster[bytes]):
-    """Give this as ``key`` or ``value`` of a consumer."""
+    """The codec that decodes records with a schema to JSON. Give it as ``key`` or ``value`` of a consumer."""
 
     @property
     def plain(self) -> Codec[bytes]:

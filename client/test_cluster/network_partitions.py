@@ -28,9 +28,9 @@ class SeverableLoop(asyncio.SelectorEventLoop):
         self._nodes_own = nodes_own
         self._severed: set[int] = set()
         self._clients_severed = False
-        self._accepted: set[_Gate] = set()
+        self._accepted: set[_FreezableTransport] = set()
         self._healed = asyncio.Event()
-        self._links: set[_Gate] = set()
+        self._links: set[_FreezableTransport] = set()
 
     def sever(self, ports: set[int]) -> None:
         """Freeze all connections to these ports. New connection attempts hang."""
@@ -73,40 +73,40 @@ class SeverableLoop(asyncio.SelectorEventLoop):
             raise
 
     async def create_connection(self, protocol_factory: Callable[[], Any], *args: Any, **options: Any) -> Any:
-        """Open a connection with a gate between transport and protocol, which can freeze it."""
-        link = _Gate(protocol_factory(), self._dropped)
+        """Open a connection with a proxy between transport and protocol, which can freeze it."""
+        link = _FreezableTransport(protocol_factory(), self._dropped)
         await super().create_connection(lambda: link, *args, **options)
         self._links.add(link)
         link.set_frozen(link.port in self._severed)
         return link, link.protocol
 
     async def connect_accepted_socket(self, protocol_factory: Callable[[], Any], *args: Any, **options: Any) -> Any:
-        """Use an accepted connection, with a gate."""
-        link = _Gate(protocol_factory(), self._accepted.discard, self._took)
+        """Use an accepted connection, with a proxy that can freeze it."""
+        link = _FreezableTransport(protocol_factory(), self._accepted.discard, self._took)
         return await super().connect_accepted_socket(lambda: link, *args, **options)
 
-    def _took(self, link: "_Gate") -> None:
+    def _took(self, link: "_FreezableTransport") -> None:
         self._accepted.add(link)
         self._freeze_client(link)
         self.call_soon(link.stay_paused)
 
-    def _freeze_client(self, link: "_Gate") -> None:
+    def _freeze_client(self, link: "_FreezableTransport") -> None:
         if self._clients_severed and link.port not in self._nodes_own:
             link.set_frozen(True)
 
-    def _dropped(self, link: "_Gate") -> None:
+    def _dropped(self, link: "_FreezableTransport") -> None:
         self._links.discard(link)
         self._nodes_own.discard(link.own_port)
 
 
-class _Gate(asyncio.Transport, asyncio.Protocol):
+class _FreezableTransport(asyncio.Transport, asyncio.Protocol):
     """A connection that can be frozen. It acts as protocol for the transport, and as transport for the protocol."""
 
     def __init__(
         self,
         protocol: asyncio.Protocol | asyncio.BufferedProtocol,
-        on_lost: Callable[["_Gate"], None],
-        on_connected: Callable[["_Gate"], None] = lambda link: None,
+        on_lost: Callable[["_FreezableTransport"], None],
+        on_connected: Callable[["_FreezableTransport"], None] = lambda link: None,
     ) -> None:
         super().__init__()
         self.protocol = protocol

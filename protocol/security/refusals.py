@@ -1,4 +1,4 @@
-"""The words with which a node refuses a request that a client has no permission for. The SDK reads them again."""
+"""The text with which a node refuses a request that a client has no permission for. The SDK parses it."""
 
 import re
 

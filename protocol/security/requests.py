@@ -40,11 +40,11 @@ class ScramCredential(msgspec.Struct, array_like=True, frozen=True):
 class UserChange(Message):
     """A change to one user.
 
-    ``known`` tells whether the user must exist already; None means that both is fine. Each credential replaces the one
-    of its mechanism, and ``without`` names mechanisms whose credentials are removed. A user without any is removed.
+    ``known`` is whether the user must exist already; None accepts both. Each credential replaces the one of its
+    mechanism, and ``without`` names mechanisms whose credentials are removed. A user without any is removed.
 
-    A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender
-    declares ``password_length``, up to ``DECLARED_LENGTH_MAX``.
+    A node cannot tell the length of a password from its credentials. It refuses a short one only if the sender declares
+    ``password_length``, up to ``DECLARED_LENGTH_MAX``.
     """
 
     name: UserName
@@ -85,7 +85,7 @@ class RemoveUserRequest(Message, tag="remove_user"):
 
 
 class ListUsersRequest(Message, tag="list_users"):
-    """Ask for these users, or for all if ``names`` is None. Unknown ones are missing in the response."""
+    """Request these users, or for all if ``names`` is None. Unknown ones are missing in the response."""
 
     names: Annotated[tuple[str, ...], msgspec.Meta(max_length=10_000)] | None = None
 
@@ -183,7 +183,7 @@ class DeleteAclsResponse(Message, tag="delete_acls"):
 
 
 class ListAclsRequest(Message, tag="list_acls"):
-    """Ask for the entries that the filter selects."""
+    """Request the entries that the filter selects."""
 
     selected: AclFilter = AclFilter()
 
@@ -196,7 +196,7 @@ class ListAclsResponse(Message, tag="list_acls"):
 
 
 class CheckAclRequest(Message, tag="check_acl"):
-    """Ask whether the ACLs allow an operation."""
+    """Check whether the ACLs allow an operation."""
 
     principal: Name
     host: Name
@@ -252,11 +252,11 @@ class RemoveTokensRequest(Message, tag="remove_tokens"):
 
 
 class ListTokensRequest(Message, tag="list_tokens"):
-    """Ask for all tokens."""
+    """Request all tokens."""
 
 
 class TokenDescription(msgspec.Struct, array_like=True, frozen=True, order=True):
-    """A token, which nobody can find out from its ``digest``. ``expires_at_ms`` is in milliseconds since 1970."""
+    """A token, which cannot be derived from its ``digest``. ``expires_at_ms`` is in milliseconds since 1970."""
 
     user: str
     expires_at_ms: int
@@ -280,7 +280,7 @@ class ListTokensResponse(Message, tag="list_tokens"):
 ANY = ""
 """The name that stands for each user, client id or address without a quota of its own."""
 QuotaEntityField = Annotated[tuple[tuple[Name, Name], ...], msgspec.Meta(max_length=3)]
-"""Those for whom a quota counts: pairs of ``user``, ``client-id`` or ``ip`` and a name."""
+"""The entity to which a quota applies: pairs of ``user``, ``client-id`` or ``ip`` and a name."""
 
 
 class QuotaChange(Message):
@@ -299,7 +299,7 @@ class AlterQuotasRequest(Message, tag="alter_quotas"):
 
 
 class QuotaFailure(Message):
-    """An entity whose quotas were not changed, by its place in the request, and the reason."""
+    """An entity whose quotas were not changed, by its index in the request, and the reason."""
 
     number: int
     error: ErrorCode
@@ -314,7 +314,7 @@ class QuotasAltered(Message, tag="alter_quotas"):
 
 
 class ListQuotasRequest(Message, tag="list_quotas"):
-    """Ask for all quotas."""
+    """Request all quotas."""
 
 
 class QuotaDescription(msgspec.Struct, array_like=True, frozen=True):
@@ -355,7 +355,7 @@ class Refusal(msgspec.Struct, array_like=True, frozen=True, order=True):
 
 
 class ListRefusalsRequest(Message, tag="list_refusals"):
-    """Ask a node what it would refuse in mode ``on``. With ``forget``, it forgets everything before the answer."""
+    """Request what a node would refuse in mode ``on``. With ``forget``, it clears its list before it responds."""
 
     forget: bool = False
 

@@ -1,6 +1,6 @@
 """The keys by which a server checks a password with SCRAM (RFC 5802, RFC 7677).
 
-They are derived where the password is known, so that neither the password nor the salted one leaves that place.
+They are derived where the password is known, so that neither the password nor the salted one leaves that process.
 """
 
 import hashlib
@@ -18,7 +18,7 @@ _HASHES: dict[Mechanism, str] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sh
 
 
 def credential_for(mechanism: Mechanism, password: str, salt: bytes, iterations: int = ITERATIONS) -> ScramCredential:
-    """Return the credential for a password. This takes some milliseconds of processor time, by intent."""
+    """Return the credential for a password. This takes some milliseconds of CPU time, on purpose."""
     salted = hashlib.pbkdf2_hmac(_HASHES[mechanism], password.encode(), salt, iterations)
     return credential_for_salted(mechanism, salted, salt, iterations)
 
