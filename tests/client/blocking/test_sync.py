@@ -262,7 +262,7 @@ def test_a_record_that_is_taken_back_while_the_handler_goes_on_to_it_is_handled_
             lease.taken = hand.take_back({KEY})
         return lease
 
-    background = SimpleNamespace(run=run, tell=lambda call: None, mirrors=set())
+    background = SimpleNamespace(run=run, call_soon=lambda call: None, mirrors=set())
     consumer = GroupConsumer(SimpleNamespace(lease_moved=None), background)
     handled = []
     with contextlib.suppress(LookupError):

@@ -38,7 +38,7 @@ async def test_an_answer_that_comes_late_is_asked_for_again() -> None:
     clock = HandClock()
     topic = SimpleNamespace(topic_id="T")
     cluster = SimpleNamespace(clock=clock, rng=SystemRandomSource(), known_topic=lambda name: topic)
-    membership = SimpleNamespace(identity=None, owned=MINE, hurry=None)
+    membership = SimpleNamespace(identity=None, owned=MINE, heartbeat_soon=None)
     parts = GroupPartitions(
         cluster,  # type: ignore[arg-type]
         "g",
