@@ -51,7 +51,7 @@ EXTRAS = {
 }
 """The extra of this package that installs what a connector imports."""
 TRANSFORM_PREFIXES = ("transforms.", "predicates")
-"""The first parts of the names of settings for Kafka's transforms."""
+"""The prefixes of the settings of Kafka's transforms."""
 ENTRY_POINTS = "ottla.connect"
 FRAMEWORK_SETTINGS = (
     "use",
@@ -63,13 +63,13 @@ FRAMEWORK_SETTINGS = (
     "memory_max",
     "python",
 )
-"""Settings that each connector has, beside its own. The last three are for workers."""
+"""The settings that every connector has in addition to its own. The last three apply to workers."""
 
 
 class Configured(NamedTuple):
-    """One connector of a file, whose settings were checked. ``make`` creates it, with its secrets, for each start.
+    """The validated configuration of one connector. ``make`` creates it, with its secrets, for each start.
 
-    With ``use_schema``, the values of a source are written by the newest schemas of their topics.
+    With ``use_schema``, the values of a source are serialized with the latest schemas of their topics.
     """
 
     name: str
@@ -168,7 +168,7 @@ def _transforms(given: Mapping[str, Any]) -> list[Callable[[Any], Any]]:
 
 
 def installed_connectors() -> dict[str, str]:
-    """Return the place, ``module:Class``, of each connector that has a name."""
+    """Return the reference, ``module:Class``, of each named connector."""
     return {entry.name: entry.value for entry in entry_points(group=ENTRY_POINTS)} | BUILT_IN
 
 

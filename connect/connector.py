@@ -1,4 +1,7 @@
-"""The base classes of connectors. Their typed fields are their settings."""
+"""The base classes of connectors. Their typed fields are their settings.
+
+A *unit* is Kafka Connect's source partition, and a *position* is its source offset.
+"""
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from types import MappingProxyType
@@ -15,12 +18,13 @@ class Connector:
     connector_name = ""
     """The name that the user has given this connector. It is set before any method is called."""
     errors_tolerance = "all"
-    """The setting ``errors.tolerance``. With ``none`` the connector stops at a bad record, and makes no dead letter."""
+    """The setting ``errors.tolerance``. With ``none`` the connector stops at a bad record, and writes no dead letter.
+    """
     skipped_records = 0
-    """A connector adds the records that it leaves out by design, and logs why. The count is a metric of its task."""
+    """The number of records that the connector has skipped by design. It logs the reason. This is a task metric."""
 
     def attach(self, client: Client) -> None:
-        """Get the client of Ottla's cluster. Few connectors need it, such as to create topics."""
+        """Receive the client of the Ottla cluster. Few connectors need it, for example to create topics."""
 
     async def open(self) -> None:
         """Connect. Called before everything else, and again after each failure."""
@@ -30,9 +34,9 @@ class Connector:
 
 
 class Source(Connector):
-    """Reads another system. Subclasses write ``read``, and often ``units``.
+    """The base class of connectors that read another system. Subclasses implement ``read``, and often ``units``.
 
-    All methods may be plain functions, too. These run in a thread.
+    All methods may also be synchronous functions, which run in a thread.
     """
 
     stored_positions = cast("Sequence[Any]", ())
@@ -40,18 +44,18 @@ class Source(Connector):
     connect_topics = frozenset({"connect-configs", "connect-offsets", "connect-status", "connect-work"})
     """The topics that Connect itself uses. A source that derives names of topics must leave these out."""
     uses_schema = False
-    """The setting ``use_schema``. A schema gives a field that a value lacks its default."""
+    """The setting ``use_schema``. The schema supplies the default of a field that a value lacks."""
     sample_notes = cast("Sequence[str]", ())
     """Lines that `ottla connect try` shows above the records, such as what ``sample`` has guessed."""
 
     async def units(self) -> Iterable[Any]:
-        """Return what can be read side by side, such as files or tables. Asked again and again."""
+        """Return the source partitions, such as files or tables, which are read concurrently. Called periodically."""
         return [""]
 
     def read(self, unit: Any, position: Any) -> AsyncIterator[Items]:
-        """Yield what one unit has after ``position``, which is that of the last stored record, or None.
+        """Yield the items of one unit after ``position``, which is that of the last stored record, or None.
 
-        Called again after it has ended.
+        Called again after it has returned.
         """
         raise NotImplementedError
 
@@ -60,25 +64,26 @@ class Source(Connector):
         return self.read(unit, None)
 
     async def confirm(self, unit: Any, position: Any) -> None:
-        """Learn that everything up to a position is stored, so that the other system may forget it."""
+        """Called once everything up to a position is committed, so that the other system may discard it."""
 
     async def remove(self) -> bool:
         """Remove what the other system keeps for this source, such as a replication slot.
 
-        Called without ``open``, once the workers have lost the connector. Return True if its positions are of no use
-        without this.
+        Called without ``open``, after the connector was removed from the workers. Return True if its positions are of
+        no use without this.
         """
         return False
 
     async def held_back(self) -> int | None:
-        """Return how many bytes the other system keeps until this source has read them. Called without ``open``."""
+        """Return how many bytes the other system retains for this source, such as WAL. Called without ``open``."""
         return None
 
 
 class Sink(Connector):
-    """Writes to another system. Subclasses write ``write``.
+    """The base class of connectors that write to another system. Subclasses implement ``write``.
 
-    ``open`` may change how large a batch is: it ends with so many records or bytes, or so long after its first record.
+    ``open`` may change the limits of a batch: ``batch_records``, ``batch_bytes``, and ``batch_s`` seconds after its
+    first record.
     """
 
     batch_records = 5_000
@@ -88,7 +93,9 @@ class Sink(Connector):
     topic_ids = cast("Mapping[str, str]", MappingProxyType({}))
     """The id of each topic by its name. It is set before ``offsets`` and ``write`` are called for the topic."""
     checks_topic_ids = False
-    """Whether ``offsets`` leaves out what was stored for another id, so that a recreated topic is read anew."""
+    """Whether ``offsets`` leaves out what was stored for another id, so that a recreated topic is read from its
+    beginning.
+    """
     identifies_by_offset = False
     """Whether the destination recognizes repeated records by their offsets. A recreated topic then stops the sink."""
     refills_destination = False
@@ -110,14 +117,14 @@ class Sink(Connector):
         return ()
 
     async def write(self, batch: Batch) -> Mapping[tuple[str, int], int] | None:
-        """Store all records. If it raises an error, they come again.
+        """Store all records. If it raises an error, they are redelivered.
 
         If the other system has later records already, it may return the offset after the last one of each partition.
         """
         raise NotImplementedError
 
     async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
-        """Return where the other system is, if it stores ``Batch.ends`` together with the records."""
+        """Return the offsets stored in the destination, if the sink stores ``Batch.ends`` together with the records."""
         return {}
 
     def describe(self, batch: Batch) -> Iterable[str]:

@@ -1,11 +1,12 @@
-"""The dead letters of a connector. Once their cause is repaired, they are written into their topics again.
+"""Lists and retries the dead letters of a connector. A retry writes them into their topics again.
 
 A retry appends a record, so it would undo every newer record of the same key. Therefore the topic is read first. The
-letter of a sink names the offset of its record, and newer records come after that. The record of a source's letter was
-never written, so timestamps decide. A letter is skipped if it is superseded, or if that cannot be ruled out.
+dead letter of a sink names the offset of its record, and newer records come after that. The record of a source's dead
+letter was never written, so timestamps decide. A dead letter is skipped if it is superseded, or if that cannot be ruled
+out.
 
-A sink may identify a row by fields of the value. Its letter then names them, and they are compared like keys. A letter
-of a source may precede its transforms or its schema. These are applied first.
+A sink may identify a row by fields of the value. Its dead letter then names them, and they are compared like keys. A
+dead letter of a source may precede its transforms or its schema. These are applied first.
 """
 
 import logging
@@ -34,7 +35,7 @@ ASSUMED_CONFIG = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"
 HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE_KEYS = 20
-"""So many of the last keys of each partition show which partitioner a topic's producers use."""
+"""This many of the last keys of each partition show which partitioner a topic's producers use."""
 
 log = logging.getLogger("ottla.connect")
 
@@ -43,15 +44,15 @@ NEWER_DEAD_LETTER = "there is a newer dead letter of the same key"
 NEWER_GENERATION = "the table was truncated or copied again since"
 DUPLICATE = "there is another dead letter of the same record"
 SUPERSEDED = (NEWER_RECORD, NEWER_DEAD_LETTER, NEWER_GENERATION, DUPLICATE)
-"""The reasons to skip a letter that lose nothing."""
+"""The reasons to skip a dead letter that lose nothing."""
 CUT = "the value had been cut for its size"
-NO_TOPIC = "the letter names no topic"
+NO_TOPIC = "the dead letter names no topic"
 NO_HISTORY = "records since then were deleted from the topic, and one of them may have been newer"
 NO_ORDER = "the topic has a record of the same key, and timestamps do not show which is newer"
 NO_DEAD_LETTER_ORDER = "dead letters of the same key are in several partitions, and it is not known which is newer"
 NO_IDENTITY = "the topic has a later record, and it is not known whether the sink takes it for the same row"
 MOVED = "the topic has got more partitions, and the key may belong to another one now"
-NO_ORIGINAL = "the topic has a schema, the letter has the value as JSON, and the original record cannot be read"
+NO_ORIGINAL = "the topic has a schema, the dead letter has the value as JSON, and the original cannot be read"
 DROPPED = "the transforms drop the record"
 REFUSED_AGAIN = "the transforms or the schema still refuse the record, which stays a dead letter"
 
@@ -91,7 +92,7 @@ def _canonical(key: bytes | None) -> bytes | None:
 
 
 class _Rows:
-    """Finds newer records for the letters whose rows are not identified by their keys."""
+    """Finds newer records for the dead letters whose rows are not identified by their keys."""
 
     def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
         self.dead_letters = [each for each in dead_letters if each.identity != ()]
@@ -111,7 +112,7 @@ class _Rows:
             self._last[kind][record.partition] = max(self._last[kind].get(record.partition, 0), record.offset)
 
     def skip_reason(self, dead_letter: DeadLetter) -> str | None:
-        """Return why a letter must not be written again, or None."""
+        """Return why a dead letter must not be written again, or None."""
         fields, row, has_key = dead_letter.identity, _row_of(dead_letter), dead_letter.record.key is not None
         if fields == () or (fields is not None and row is None and has_key):
             return None
@@ -139,14 +140,14 @@ def _row_of(dead_letter: DeadLetter) -> tuple[str, ...] | None:
 
 
 class RetryResult(NamedTuple):
-    """The result of a retry: the number of records that were written, and the other letters with the reason."""
+    """The result of a retry: the number of records that were written, and the other dead letters with the reason."""
 
     written: int
     skipped: list[tuple[DeadLetter, str]]
 
 
 def _group(name: str) -> str:
-    """Return the group whose offsets say which letters were retried."""
+    """Return the consumer group whose offsets record which dead letters were retried."""
     return f"{dead_letter_topic(name)}-retried"
 
 
@@ -161,7 +162,7 @@ async def _retried_offsets(client: Client, name: str) -> dict[int, int]:
 
 
 async def expired_dead_letters(client: Client, name: str) -> int:
-    """Return how many letters were deleted without a retry, at most: transaction markers have offsets, too."""
+    """Return how many dead letters were deleted without a retry, at most: transaction markers have offsets, too."""
     done = await _retried_offsets(client, name)
     try:
         async with client.consumer(dead_letter_topic(name)) as consumer:
@@ -172,7 +173,7 @@ async def expired_dead_letters(client: Client, name: str) -> int:
 
 
 async def _handled_offsets(client: Client, name: str, dead_letters: Sequence[DeadLetter]) -> dict[tuple[str, int], int]:
-    """Return the offsets after these letters and the markers that follow, which would later count as expired."""
+    """Return the offsets after these dead letters and the markers that follow, which would later count as expired."""
     done: dict[int, int] = {}
     for dead_letter in dead_letters:
         done[dead_letter.record.partition] = max(
@@ -209,7 +210,10 @@ def _parse_dead_letter(record: ConsumerRecord[bytes, bytes]) -> DeadLetter:
 
 
 class _History:
-    """What a topic has that is newer than some letters. ``add`` gets all its records, each partition in order."""
+    """The records of a topic that are newer than some dead letters.
+
+    ``add`` gets all its records, each partition in order.
+    """
 
     def __init__(self, dead_letters: Sequence[DeadLetter]) -> None:
         self.ends: dict[int, int] = {}  # up to which it was read at least
@@ -238,7 +242,7 @@ class _History:
         if dead_letter is not None and dead_letter.record.timestamp_ms == record.timestamp_ms:
             self._originals[record.partition, record.offset] = record
             if record.key is not None:
-                self._keys.add(key)  # a key with a schema is JSON in the letter
+                self._keys.add(key)  # a key with a schema is JSON in the dead letter
         if key in self._keys:
             _, time_ms = self._last[key].get(record.partition, (0, 0))
             self._last[key][record.partition] = record.offset, max(time_ms, record.timestamp_ms)
@@ -252,11 +256,11 @@ class _History:
                 self._truncated_ms = max(record.timestamp_ms, self._truncated_ms or 0)
 
     def original(self, dead_letter: DeadLetter) -> StoredDeadLetter | None:
-        """Return the record of a sink's letter as the topic has it, or None."""
+        """Return the record of a sink's dead letter as the topic has it, or None."""
         return self._originals.get((dead_letter.number("partition"), dead_letter.number("offset")))
 
     def skip_reason(self, dead_letter: DeadLetter) -> str | None:
-        """Return why a letter must not be written again, or None."""
+        """Return why a dead letter must not be written again, or None."""
         record, table = dead_letter.record, _table_of(dead_letter.record.headers)
         if table is not None and self._generations[table.source, table.schema, table.table] > table.generation:
             return NEWER_GENERATION
@@ -285,7 +289,9 @@ class _History:
         return MOVED if self._may_have_moved(original, dead_letter.number("partitions")) else None
 
     def may_be_decoded(self, dead_letter: DeadLetter) -> bool:
-        """Return whether only a sink's letter has a value, and that is JSON, as which sinks get those with a schema."""
+        """Return whether a sink's dead letter is the only source of the value, which is JSON and so may have had a
+        schema.
+        """
         if dead_letter.number("offset") is None or self.original(dead_letter) is not None:
             return False
         try:
@@ -302,7 +308,7 @@ class _History:
         staying = [index for index, each in enumerate(hashes) if each % count == original.partition]
         if any(self._fits(index, earlier) for index in staying for earlier in range(count, 0, -1)):
             return False
-        # Either the producer chooses partitions itself, or the topic had grown before the letter was made.
+        # Either the producer chooses partitions itself, or the topic had grown before the dead letter was written.
         return any(
             each % earlier == original.partition and self._fits(index, earlier)
             for index, each in enumerate(hashes)
@@ -389,21 +395,21 @@ async def _read_topic(client: Client, topic: str, dead_letters: Sequence[DeadLet
 
 
 class _Overtaken(OttlaError):
-    """A record with the key of a letter was written while the topic was read."""
+    """A record with the key of a dead letter was written while the topic was read."""
 
 
 async def retry_dead_letters(client: Client, name: str, dead_letters: list[DeadLetter]) -> int:
-    """Write letters into their topics again, as ``retry`` does, and return how many."""
+    """Write dead letters into their topics again, as ``retry`` does, and return how many."""
     return (await retry(client, name, dead_letters)).written
 
 
 async def retry(
     client: Client, name: str, dead_letters: list[DeadLetter], source: Configured | None = None
 ) -> RetryResult:
-    """Write letters into their topics again, except those that might undo a newer record. Raises OttlaError.
+    """Write dead letters into their topics again, except those that might undo a newer record. Raises OttlaError.
 
-    The records and the note that all letters were handled are one transaction. Letters that have not passed the
-    transforms or the schema of their source need ``source``.
+    The records and the offset commit that marks all dead letters as handled are one transaction. Dead letters that have
+    not passed the transforms or the schema of their source need ``source``.
     """
     for _ in range(ATTEMPTS - 1):
         try:
@@ -416,7 +422,7 @@ async def retry(
 async def _finish(
     client: Client, name: str, dead_letters: list[DeadLetter], source: Configured | None
 ) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
-    """Apply the pending steps. Returns letters with finished records, and the others with the reason."""
+    """Apply the pending steps. Returns dead letters with finished records, and the others with the reason."""
     finished, left, form = [], [], SchemaForm(client)
     for dead_letter in dead_letters:
         stored = dead_letter.record
@@ -449,7 +455,7 @@ async def _finish(
 
 
 def _as_yielded(dead_letter: DeadLetter) -> Record:
-    """Return the record of a source's letter with the types that its key and value had."""
+    """Return the record of a source's dead letter with the types that its key and value had."""
 
     def typed(data: bytes | None, kind: bytes) -> Any:
         if data is None or kind not in (b"text", b"json"):
@@ -501,9 +507,9 @@ async def _retry_once(client: Client, name: str, given: list[DeadLetter], source
 
 
 def _in_order(dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:
-    """Return letters from the oldest to the newest.
+    """Return dead letters from the oldest to the newest.
 
-    Earlier releases spread a source's letters over partitions. Those come first, merged by their timestamps.
+    Earlier releases spread a source's dead letters over partitions. Those come first, merged by their timestamps.
     """
     ranked: list[tuple[tuple[int, int, int], DeadLetter]] = []
     times_ms: dict[int, int] = {}  # the highest of each partition so far
@@ -520,7 +526,7 @@ def _in_order(dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:
 
 
 def _may_follow(dead_letter: DeadLetter, last: DeadLetter) -> bool:
-    """Return whether a letter may be newer than the one that ``_in_order`` has put last."""
+    """Return whether a dead letter may be newer than the one that ``_in_order`` has put last."""
     one, other = dead_letter.record, last.record
     if last.number("offset") is not None or header(other.headers, ORDER) is not None:
         return False
@@ -531,7 +537,7 @@ def _may_follow(dead_letter: DeadLetter, last: DeadLetter) -> bool:
 def _choose(
     dead_letters: Sequence[DeadLetter], histories: Mapping[str, _History]
 ) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
-    """Return the letters to write, and the others with the reason."""
+    """Return the dead letters to write, and the others with the reason."""
     in_order = _in_order(dead_letters)
     newest = {(each.topic, _canonical(each.record.key)): each for each in in_order}
     rows = ((each, (each.topic, _canonical(each.record.key))) for each in in_order)
@@ -581,7 +587,7 @@ async def _check_not_overtaken(
 async def _check_rows(
     client: Client, topic: str, history: _History, sent: Sequence[DeadLetter], own: set[tuple[str, int, int | None]]
 ) -> None:
-    """Raise _Overtaken if a record that may be of the same row as a letter was written since the topic was read."""
+    """Raise _Overtaken if a record that may be for the row of a dead letter was written since the topic was read."""
     async with client.consumer(topic, isolation="read_uncommitted") as consumer:
         for partition, end in history.ends.items():
             await consumer.seek(topic, partition, end)

@@ -20,7 +20,7 @@ COUNTERS = {
 }
 GAUGES = {
     "running": "Whether a task runs",
-    "lag_seconds": "Time since a task had done everything",
+    "lag_seconds": "Time since a task was last caught up",
     "waiting": "Whether a task waits for something, such as a topic or its destination",
 }
 

@@ -16,7 +16,7 @@ Columns = RecordColumns[bytes, bytes]
 class Record:
     """A record. Keys and values of a source may be bytes, text, or anything that JSON can write.
 
-    ``position`` says where a source goes on reading after the record. It is any JSON value. ``partition`` and
+    ``position`` is the source offset: where a source resumes after the record. It is any JSON value. ``partition`` and
     ``offset`` are those of records that a sink gets.
     """
 
@@ -32,7 +32,7 @@ class Record:
 
     @property
     def coordinates(self) -> "Origin":
-        """Where a sink's record was read. It is unique, also if transforms have routed or multiplied the record."""
+        """The topic, partition and offset at which a sink read it. Unique, even if transforms route or split it."""
         return self.origin or Origin(self.topic, self.partition or 0, self.offset or 0)
 
     @property
@@ -42,7 +42,7 @@ class Record:
 
 
 class Origin(NamedTuple):
-    """The place of a record in a topic. ``part`` numbers the records that transforms have made of it."""
+    """The coordinates of a record in a topic. ``part`` numbers the records that transforms have derived from it."""
 
     topic: str
     partition: int
@@ -57,7 +57,7 @@ class Origin(NamedTuple):
 class Records:
     """Many records of a source for one topic. They cost a fraction of single ones, unless there are transforms.
 
-    ``position`` says where the source goes on reading after the last one. All have the same ``headers``.
+    ``position`` is where the source resumes after the last one. All have the same ``headers``.
     """
 
     topic: str
@@ -85,17 +85,17 @@ class SplitPosition(dict[str, Any]):
 
 
 class Position(NamedTuple):
-    """A source yields it to go on without a record."""
+    """An item with which a source advances its position without a record."""
 
     value: Any
 
 
 @dataclass(frozen=True, slots=True)
 class CaughtUp:
-    """A source whose ``read`` does not end yields it when it has read everything, until it yields a record again.
+    """An item that reports that a ``read`` which never returns has read everything. It holds until the next record.
 
-    With ``valid_s``, the source yields its next item within so many seconds if its origin responds. Otherwise the task
-    reports that it waits, and its lag counts from this item.
+    With ``valid_s``, the source yields its next item within this many seconds if its origin responds. Otherwise the
+    task reports that it waits, and its lag counts from this item.
     """
 
     valid_s: float | None = field(default=None, compare=False)
@@ -103,7 +103,7 @@ class CaughtUp:
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """A source yields it while it cannot go on, such as ``Waiting("the transaction 812 to end")``.
+    """An item that reports why a source is blocked, such as ``Waiting("the transaction 812 to end")``.
 
     It holds until the source yields ``CaughtUp``, another reason, or an empty one.
     """
@@ -114,13 +114,13 @@ class Waiting:
 class Batch(Sequence[Record]):
     """Records for a sink, in the order of each partition.
 
-    ``read`` has the records from which transforms have made these. ``columns`` has the same records as lists of their
-    fields. It takes a fraction of the time, since no object is made for each record.
+    ``read`` has the records from which transforms have derived these. ``columns`` has the same records as lists of
+    their fields. It takes a fraction of the time, since no object is created for each record.
     """
 
     def __init__(self, records: Iterable[Record] = ()) -> None:
         self.read: Batch | None = None
-        self.origins: Sequence[Record] = ()  # for each record, the one of ``read`` from which it was made
+        self.origins: Sequence[Record] = ()  # for each record, the one of ``read`` from which it was derived
         self._records: list[Record] | None = list(records)
         self._columns: Sequence[Columns] | None = None
 
@@ -140,7 +140,10 @@ class Batch(Sequence[Record]):
 
     @property
     def ends(self) -> dict[tuple[str, int], int]:
-        """The offset after the last record of each partition. A sink that stores it with the records is exact."""
+        """The offset after the last record of each partition.
+
+        A sink that stores it with the records writes exactly once.
+        """
         if self.read is not None:
             return self.read.ends
         return {(columns.topic, columns.partition): columns.offsets[-1] + 1 for columns in self.columns}
@@ -179,21 +182,21 @@ def _consumed(record: Record) -> ConsumerRecord[bytes, bytes]:
 
 
 class Bad(Exception):
-    """A connector raises or yields it for a record that can never be handled. It becomes a dead letter."""
+    """The error that a connector raises or yields for a record that can never be handled. It becomes a dead letter."""
 
     def __init__(self, record: Record, why: str) -> None:
         super().__init__(why)
         self.record = record
-        self.unit: Any = None  # from which a source has read it, after the position
+        self.unit: Any = None  # the unit from which a source has read it, after ``position``
         self.position: Any = None
         self.pending = ""  # the first step of a source that the record has not passed: "transforms" or "schema"
         self.identity: Sequence[str] | None = ()  # see Sink.identity_fields
 
 
 class DestinationError(Exception):
-    """A sink raises it for a fault of the destination, such as a missing column or a write block.
+    """The error that a sink raises for a fault of the destination, such as a missing column or a write block.
 
-    The sink is held until the fault is repaired. No record becomes a dead letter.
+    The sink retries until the fault is repaired. No record becomes a dead letter.
     """
 
 

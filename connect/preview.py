@@ -22,7 +22,7 @@ QUIET_S = 5.0
 async def preview(connector: Configured, servers: str, count: int) -> list[str]:
     """Return the first ``count`` records as text. Reads and commits no positions.
 
-    Raises OttlaError if the connector fails, for example since its system does not answer.
+    Raises OttlaError if the connector fails, for example since its system does not respond.
     """
     try:
         return await _previewed(connector, servers, count)
@@ -71,7 +71,7 @@ async def _of_source(source: Source, transform: Transform, form: Form | None, co
 
 
 async def _until_quiet(items: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, None]:
-    """Yield items up to the first pause, since many sources wait for news without end."""
+    """Yield items up to the first pause, since many sources wait for new data indefinitely."""
     async with aclosing(items):
         while True:
             limit = asyncio.timeout(QUIET_S)
@@ -94,7 +94,7 @@ async def _shown(record: Record | Bad, transform: Transform, form: Form | None) 
     try:
         for transformed in transform(record):
             if form is not None:
-                await form(transformed)  # people read JSON, so only its errors matter
+                await form(transformed)  # the preview shows JSON, so only the errors of serialization matter
             found.append(f"{transformed.topic} {_text(transformed.key)} {_text(transformed.value)}")
     except Bad as bad:
         found.append(f"dead letter: {bad}")

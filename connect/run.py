@@ -70,7 +70,7 @@ class _Run:
         task = self._task = make_task(self._client, self._connector, self._offset_store, self._progress)
         try:
             await task.run()
-        except Fenced as error:  # and so would be all further attempts of this process
+        except Fenced as error:  # all further attempts of this process would be fenced, too
             raise ConfigError(
                 "another process runs this source now, or its offsets were reset.", hint="Start this process again."
             ) from error

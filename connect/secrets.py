@@ -17,7 +17,7 @@ _known: set[str] = set()
 
 
 class Secret:
-    """A secret text. It shows itself as stars."""
+    """A secret string. It prints as asterisks."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -62,7 +62,7 @@ def resolve(setting: str, text: str) -> str:
 
 
 def hide(text: str) -> str:
-    """Replace what references in settings have stood for by stars. Drivers like to quote passwords in their errors."""
+    """Mask the resolved values of secret references with asterisks. Drivers often quote passwords in their errors."""
     for each in sorted(_known, key=len, reverse=True):
         text = text.replace(each, "***")
     return text

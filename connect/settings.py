@@ -1,4 +1,4 @@
-"""The settings of a connector: its typed fields, read from text and numbers."""
+"""The settings of a connector, which are its typed fields: parsing, validation and descriptions."""
 
 import ast
 import difflib
@@ -116,12 +116,11 @@ def _is_list(kind: Any) -> bool:
     return kind is list or getattr(kind, "__origin__", None) is list
 
 
-# --- described --------------------------------------------------------------------------------------------------------
-# The description of each setting of a connector, taken from its class.
+# --- descriptions of settings -----------------------------------------------------------------------------------------
 
 
 class SettingDescription(NamedTuple):
-    """A setting in words. ``default`` is None if the setting must be given."""
+    """The description of a setting for users. ``default`` is None if the setting is required."""
 
     name: str
     type: str
@@ -144,7 +143,7 @@ def describe_settings(kind: type[Connector]) -> list[SettingDescription]:
 
 
 def _texts(kind: type) -> dict[str, str]:
-    """Return the texts below the fields of a class: Python itself forgets them."""
+    """Return the docstrings of the fields of a class from its source, since Python does not keep them."""
     if kind in (object, Connector, Source, Sink):
         return {}
     try:
@@ -164,7 +163,7 @@ def _texts(kind: type) -> dict[str, str]:
 
 
 def _type_name(kind: Any) -> str:
-    """Return a type in words."""
+    """Return the name of a type for users."""
     if get_origin(kind) is Literal:
         return " or ".join(map(str, get_args(kind)))
     if get_origin(kind) in (Union, UnionType):

@@ -27,7 +27,7 @@ IDLE_TURNS = 20
 STEP_S = 0.001
 INTERRUPTIONS_MAX = 2_000
 REREADS_MAX = 300
-"""A source ignores its position if so many calls of ``read`` yield records, but no new position."""
+"""A source ignores its position if this many calls of ``read`` yield records, but no new position."""
 ATTEMPTS = 2
 """How often a sink is started while its destination refuses."""
 OLD_ID, NEW_ID = "AAAAAAAAAAAAAAAAAAAAAg", "AAAAAAAAAAAAAAAAAAAAAw"
@@ -38,12 +38,12 @@ Seen = tuple[str, bytes | None, bytes | None]
 
 
 class MemoryOffsetStore:
-    """Stores the records and positions of a source in memory. See OffsetStore."""
+    """An ``OffsetStore`` that keeps the records and positions of a source in memory."""
 
     def __init__(self) -> None:
         self.records: list[Record] = []
         self.stored: dict[bytes, bytes] = {}
-        self.is_cut = False  # set once the process that uses it counts as dead
+        self.is_cut = False  # set once the process that uses it is considered killed
 
     async def positions(self) -> Mapping[bytes, Any]:
         return {key: position_of(value) for key, value in self.stored.items()}
@@ -64,6 +64,8 @@ class MemoryOffsetStore:
 
 
 class MemorySourceOutputs:
+    """The ``SourceOutputs`` of one transaction of a ``MemoryOffsetStore``."""
+
     def __init__(self) -> None:
         self.records: list[Record] = []
         self.positions: dict[bytes, bytes] = {}
@@ -125,18 +127,19 @@ async def _until_idle(task: SourceTask, interrupt_at: int | None = None) -> bool
     if not running.cancelled() and (error := running.exception()) is not None:
         raise error
     assert not is_silent, "read neither ends nor yields CaughtUp, so the lag of this source would only grow"
-    assert task.rereads < REREADS_MAX, "read yields records again and again: it must go on after its position"
+    assert task.rereads < REREADS_MAX, "read yields records again and again: it must resume after its position"
     return quiet < IDLE_TURNS
 
 
 async def check_source(
     make: Callable[[], Source], *, every: int = 1, recreate: Callable[[], Awaitable[object]] | None = None
 ) -> list[Seen]:
-    """Check that a source loses and repeats nothing if it is killed at any moment, or at every tenth with ``every=10``.
+    """Check that a source loses and repeats nothing if it is killed at any await, or at every tenth with ``every=10``.
 
-    The same must hold if one record is refused, with both values of ``errors.tolerance``. ``make`` creates the source
-    anew. The data must not change meanwhile, except by ``recreate``, which is called last and replaces the origin, such
-    as a table, by another of the same name. The source must then read all of it, or raise an error.
+    The same must hold if one record is refused, with both values of ``errors.tolerance``. ``make`` creates a new
+    instance of the source. The data must not change meanwhile, except by ``recreate``, which is called last and
+    replaces the origin, such as a table, by another of the same name. The source must then read all of it, or raise an
+    error.
 
     Returns the records; dead letters have the topic ``dead``. Raises AssertionError, which names the first difference.
     """
@@ -146,7 +149,7 @@ async def check_source(
         interrupted = await _until_idle(_source_task(make(), offset_store), turn)
         found = await read_source(make(), offset_store=offset_store)
         is_same = sorted(found, key=repr) == sorted(expected, key=repr)
-        assert is_same, f"killed at moment {turn}: {_difference(found, expected)}"
+        assert is_same, f"killed at loop iteration {turn}: {_difference(found, expected)}"
         if not interrupted:
             break
     for tolerance in ("all", "none"):
@@ -170,7 +173,7 @@ async def _check_refusal(make: Callable[[], Source], expected: list[Seen], toler
     before, source.errors_tolerance = source.errors_tolerance, tolerance
     task = _source_task(source, offset_store, refuse)
     source.errors_tolerance = before
-    with suppress(ConfigError):  # any other cause comes again below
+    with suppress(ConfigError):  # any other cause recurs below
         await _until_idle(task)
     found = await read_source(make(), offset_store=offset_store)
     if tolerance == "all" and refused:
@@ -188,10 +191,10 @@ async def _check_recreated_origin(make: Callable[[], Source], recreate: Callable
         found = (await read_source(make(), offset_store=offset_store))[before:]
     except AssertionError:
         raise
-    except Exception:  # it stops and says why
+    except Exception:  # stopping with an error is allowed
         return
     missing = [each for each in await read_source(make()) if each not in found]
-    assert not missing, f"the origin was created again, and the source went on from its position: missing {missing[:3]}"
+    assert not missing, f"the origin was created again, and the source resumed from its position: missing {missing[:3]}"
 
 
 def _difference(found: Sequence[Any], expected: Sequence[Any]) -> str:
@@ -202,14 +205,14 @@ def _difference(found: Sequence[Any], expected: Sequence[Any]) -> str:
 
 @dataclass
 class _Cluster:
-    """What survives when a sink is killed."""
+    """The state of the cluster, which survives when a sink is killed."""
 
     topic_id: str = OLD_ID
     committed: dict[TopicPartitionKey, int] = field(default_factory=dict)
     suspects: list[Record] = field(default_factory=list)
     dead_letters: dict[tuple[TopicPartitionKey, int | None], str] = field(
         default_factory=dict
-    )  # the reasons, by place and offset
+    )  # the reasons, by partition and offset
 
 
 class _Killed(ConfigError):
@@ -217,7 +220,7 @@ class _Killed(ConfigError):
 
 
 class _MemoryInputs:
-    """See SinkInputs and TrackedInputs. After ``is_cut`` is set, nothing is stored any more."""
+    """``SinkInputs`` and ``TrackedInputs`` in memory. After ``is_cut`` is set, nothing is stored any more."""
 
     def __init__(self, records: Sequence[Record], cluster: _Cluster, size: int, writes: int | None = None) -> None:
         self._records = list(records)
@@ -286,14 +289,15 @@ async def check_sink(
     fault: Callable[[], AbstractAsyncContextManager[object]] | None = None,
     recreated: Sequence[Record] = (),
 ) -> Any:
-    """Check that a sink stores all records if it is killed at any moment, or at every tenth with ``every=10``.
+    """Check that a sink stores all records if it is killed at any await, or at every tenth with ``every=10``.
 
     ``read`` returns what the destination has, and empties it. The result must be the same each time; for a destination
-    in which records may come twice, return a set. It is also called once before ``close``, which a killed process
-    never reaches. Returns that result. Raises AssertionError.
+    in which records may come twice, return a set. It is also called once before ``close``, which a killed process never
+    reaches. Returns that result. Raises AssertionError.
 
     * ``dead_letters``: those of ``records`` that must become dead letters. No other may.
-    * ``fault``: a context in which the destination refuses all writes. That must make no dead letter, and lose nothing.
+    * ``fault``: a context in which the destination refuses all writes. That must cause no dead letter, and lose
+      nothing.
     * ``recreated``: the records of the topics after they were created again. All must be written, unless the framework
       stops this kind of sink. A sink with ``checks_topic_ids`` is checked for that without them, too.
     """
@@ -318,8 +322,8 @@ async def check_sink(
     for turn in range(1, INTERRUPTIONS_MAX, every):
         cluster = _Cluster()
         is_done = await _write(make(), _MemoryInputs(numbered, cluster, batch), turn)
-        found = await finish(cluster, f"killed at moment {turn}")
-        assert found == expected, f"killed at moment {turn}: {found!r:.500} instead of {expected!r:.500}"
+        found = await finish(cluster, f"killed at loop iteration {turn}")
+        assert found == expected, f"killed at loop iteration {turn}: {found!r:.500} instead of {expected!r:.500}"
         if is_done:
             break
     for writes in range(1, INTERRUPTIONS_MAX, every):

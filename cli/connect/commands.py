@@ -8,8 +8,7 @@ import typer
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, TlsCert, TlsKey, TlsNames, Watch, Yes, examples
 from ..output import Output
 
-# --- worker commands --------------------------------------------------------------------------------------------------
-# The options of the commands of `ottla connect` that are about workers and their connectors.
+# --- commands for workers and their connectors ------------------------------------------------------------------------
 
 Group = Annotated[
     str,
@@ -28,13 +27,17 @@ def add_worker_commands(app: typer.Typer) -> None:
     """Add the commands to `ottla connect`."""
     commands: dict[Callable[..., None], tuple[str, str, tuple[str, ...]]] = {
         _start: ("start", "Run a worker until Ctrl-C. Any number of them share the connectors.", ()),
-        _apply: ("apply", "Let the workers run the connectors of a file. Shows what changes first.", ("shop.toml",)),
+        _apply: (
+            "apply",
+            "Create or update the connectors of a file on the workers. Shows the changes first.",
+            ("shop.toml",),
+        ),
         _ls: ("ls", "List the connectors of the workers.", ()),
         _show: ("show", "Show a connector with its tasks.", ("logs",)),
-        _pause: ("pause", "Let a connector rest until it is resumed.", ("logs",)),
-        _resume: ("resume", "Let a paused or stopped connector go on.", ("logs",)),
+        _pause: ("pause", "Pause a connector until it is resumed.", ("logs",)),
+        _resume: ("resume", "Resume a paused or stopped connector.", ("logs",)),
         _stop: ("stop", "Stop a connector, so that its offsets can be changed.", ("logs",)),
-        _restart: ("restart", "Start all tasks of a connector again.", ("logs",)),
+        _restart: ("restart", "Restart all tasks of a connector.", ("logs",)),
         _rm: ("rm", "Remove a connector. What it has written stays. A replication slot is dropped.", ("logs",)),
         _dead: ("dead", "Show the records that a connector could not write, or write them again.", ("logs",)),
         _new: ("new", "Write a connector of your own with its test.", ("weather",)),
@@ -159,7 +162,7 @@ def _new(
     write_connector(name, is_sink=sink)
 
 
-# --- connect commands -------------------------------------------------------------------------------------------------
+# --- the command group ------------------------------------------------------------------------------------------------
 
 
 def connect_app() -> typer.Typer:
@@ -187,12 +190,12 @@ def connect_app() -> typer.Typer:
     )(_settings)
     app.command(
         "offsets",
-        help="Show how far a source was read, or let it begin anew.",
+        help="Show the offsets of a source, or reset them.",
         epilog=examples("ottla connect offsets logs", "ottla connect offsets logs --reset"),
     )(_offsets)
     app.command(
         "cutover",
-        help="Let consumer groups of a Kafka cluster go on here with their next record. A kafka-source has copied the "
+        help="Move consumer groups from a Kafka cluster, so that they resume here. A kafka-source has copied the "
         "topics before, and producers and consumers there have stopped.",
         epilog=examples("ottla connect cutover mirror.toml", "ottla connect cutover mirror.toml --group billing"),
     )(_cutover)
@@ -218,7 +221,7 @@ def _run(
 def _cutover(
     file: File,
     groups: Annotated[
-        list[str] | None, typer.Option("--group", metavar="NAME", help="A group, perhaps repeated. Default: all")
+        list[str] | None, typer.Option("--group", metavar="NAME", help="A group; may be repeated. Default: all")
     ] = None,
     workers: Annotated[
         str,
@@ -258,7 +261,9 @@ def _settings(
 
 def _offsets(
     name: Annotated[str, typer.Argument(metavar="NAME", help="The source's name: [NAME] in its file.")],
-    reset: Annotated[bool, typer.Option("--reset", help="Forget them, so that everything is read again.")] = False,
+    reset: Annotated[
+        bool, typer.Option("--reset", help="Delete the offsets, so that everything is read again.")
+    ] = False,
     group: Group = DEFAULT_GROUP,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,

@@ -1,4 +1,7 @@
-"""`ottla connect ls` and `show`."""
+"""The commands that manage the connectors of a worker group.
+
+`ottla connect ls`, `show`, `apply`, `pause`, `resume`, `stop`, `restart` and `rm`.
+"""
 
 import asyncio
 import sys
@@ -31,14 +34,13 @@ from ..output import Output, counted, show_bytes, show_document, show_rows, show
 from ..problems import NotFound
 from ..sdk import advised, run_async, with_client
 
-# --- held back --------------------------------------------------------------------------------------------------------
-# Says how much another system keeps for a source, such as the log behind a replication slot.
+# --- data that another system retains for a source, such as WAL -------------------------------------------------------
 
 TIMEOUT_S = 5.0
 
 
 def report_retained(name: str, properties: Properties, servers: str | None = None, offsets: str = OFFSETS) -> None:
-    """Print how much it is, if there is anything. Connectors that are not installed are not asked."""
+    """Print how many bytes the other system retains, if any. Connectors that are not installed are skipped."""
     use = use_of(properties)
     if is_sink(properties) or use not in installed_connectors():
         return
@@ -53,8 +55,8 @@ def report_retained(name: str, properties: Properties, servers: str | None = Non
                 servers, partial(stored_positions, name=name, topic=offsets, waits=False)
             )
         size = run_async(_retained_bytes(source))
-    except Exception as error:  # such as a secret that only the workers have, or one of the driver
-        talk(f"What {name} holds back cannot be seen from here: {type(error).__name__}.")
+    except Exception as error:  # such as a secret that only the workers have, or a driver error
+        talk(f"The data retained for {name} cannot be determined from here: {type(error).__name__}.")
         return
     if size is not None:
         talk(f"The other system keeps {show_bytes(size)} until {name} has read them, or is removed.")
@@ -66,7 +68,7 @@ async def _retained_bytes(source: Any) -> int | None:
         return found
 
 
-# --- connectors -------------------------------------------------------------------------------------------------------
+# --- ls and show ------------------------------------------------------------------------------------------------------
 
 COLUMNS = ("connector", "type", "use", "state", "tasks", "workers")
 
@@ -121,7 +123,7 @@ async def _lag(client: Client, name: str) -> int | None:
     try:
         return (await client.admin.describe_group(f"connect-{name}")).lag
     except OttlaError as error:
-        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":  # otherwise it has not begun
+        if error.code != "OTTLA-GROUP-ID-NOT-FOUND":  # otherwise the sink has not started yet
             talk(f"The lag is unknown: {error}")
         return None
 
@@ -153,11 +155,10 @@ def _print(each: ConnectorOverview, lag: int | None, output: Output) -> None:
 
 
 # --- apply ------------------------------------------------------------------------------------------------------------
-# `ottla connect apply`: lets the workers run the connectors of a file.
 
 
 def apply(file: str, servers: str, group_text: str, *, dry_run: bool, yes: bool) -> None:
-    """Show the difference between a file and the workers' connectors, and make it so. Others stay as they are."""
+    """Show the difference between a file and the workers' connectors, and apply it. Other connectors are unchanged."""
     group, wanted = group_of(group_text), read(Path(file))
 
     async def fetch_overview(client: Client) -> Overview:
@@ -206,7 +207,7 @@ def read(path: Path) -> dict[str, Properties]:
 
 
 def difference(name: str, before: Properties, after: Mapping[str, str]) -> Iterator[str]:
-    """Yield the lines that say what changes in a connector."""
+    """Yield the lines of the diff of a connector's settings."""
     yield f"[{name}]" if before else f"[{name}] is new"
     for key in sorted({*before, *after} - {"name"}):
         if before.get(key) != after.get(key):
@@ -216,12 +217,11 @@ def difference(name: str, before: Properties, after: Mapping[str, str]) -> Itera
                 yield f"  + {key} = {after[key]}"
 
 
-# --- changing ---------------------------------------------------------------------------------------------------------
-# `ottla connect pause`, `resume`, `stop`, `restart` and `rm`.
+# --- pause, resume, stop, restart and rm ------------------------------------------------------------------------------
 
 
 def _change(name: str, decide: DecideConfigChange, servers: str, group: str) -> Properties:
-    """Write records about a connector, and return its settings. Raises NotFound if there is none."""
+    """Write config records for a connector, and return its settings. Raises NotFound if it does not exist."""
     found: Properties = {}
 
     def find_and_decide(configs: Configs) -> ConfigRecords:
@@ -252,6 +252,4 @@ def remove(name: str, servers: str, group: str, *, yes: bool) -> None:
     """Remove a connector."""
     confirm(f"Remove the connector {name}?", yes)
     _change(name, lambda configs: removed(name, configs.connectors[name]), servers, group)
-    talk(
-        f"Removed {name}. If it comes back, it goes on where it was, unless it had a replication slot or MQTT session."
-    )
+    talk(f"Removed {name}. If it is added again, it resumes, unless it had a replication slot or MQTT session.")

@@ -1,4 +1,4 @@
-"""`ottla connect cutover`: consumer groups move from a Kafka cluster."""
+"""`ottla connect cutover`: migrates consumer groups from a Kafka cluster."""
 
 from functools import partial
 from pathlib import Path
@@ -16,7 +16,7 @@ Refusals = list[tuple[str, OttlaError]]
 
 
 def cut_over(file: str, groups: list[str], servers: str, *, yes: bool, workers: str = DEFAULT_GROUP) -> None:
-    """Set the offsets of groups to those that fit their places in the Kafka cluster.
+    """Set the offsets of groups to the translations of their committed offsets in the Kafka cluster.
 
     A group that cannot be moved does not hold up the others. Its OttlaError is raised at the end.
     """
@@ -32,7 +32,7 @@ def cut_over(file: str, groups: list[str], servers: str, *, yes: bool, workers: 
         if moved:
             confirm(f"Set the offsets of {counted(len(moved), 'group')}?", yes)
             if stored := with_client(servers, partial(_store, moved, refusals)):
-                talk(f"{counted(stored, 'group')} can go on here.")
+                talk(f"{counted(stored, 'group')} can resume here.")
         elif len(refusals) == earlier:
             talk(f"No group of {mirror.name} has read a topic that was copied.")
     for group, error in refusals:
@@ -43,7 +43,7 @@ def cut_over(file: str, groups: list[str], servers: str, *, yes: bool, workers: 
         kind = ConfigError if all(isinstance(error, ConfigError) for _, error in refusals) else OttlaError
         names = dict.fromkeys(group for group, _ in refusals)
         raise kind(
-            f"{counted(len(names), 'group')} cannot go on here.",
+            f"{counted(len(names), 'group')} cannot resume here.",
             hint=f"Repeat the command with {' '.join(f'--group {name}' for name in names)}",
         )
 
@@ -73,7 +73,7 @@ async def _translate(
         elif groups:
             notes.append(f"{group} has no offset in a topic of {mirror.name}.")
         for (topic, partition), offset in sorted(offsets.items()):
-            talk(f"{group}: {topic}-{partition} goes on at {offset}")
+            talk(f"{group}: {topic}-{partition} resumes at {offset}")
     for note in dict.fromkeys(notes):
         talk(note)
     return moved

@@ -1,4 +1,4 @@
-"""`ottla connect new`: writes a connector of one's own, with its test and a file that runs it."""
+"""`ottla connect new`: generates a custom connector, with its test and a configuration file."""
 
 import keyword
 from pathlib import Path
@@ -62,7 +62,7 @@ class {kind}(Sink):
     file: str
 
     async def write(self, batch: Batch) -> None:
-        """Store all records before this returns. If it raises an error, they come again."""
+        """Store all records before this returns. If it raises an error, they are redelivered."""
         with open(self.file, "ab") as file:
             file.writelines((record.value or b"") + b"\\n" for record in batch)
 '''
@@ -105,7 +105,7 @@ file = "{file}"
 def write_connector(name: str, *, is_sink: bool) -> None:
     """Write NAME.py, test_NAME.py and NAME.toml into this directory. Raises OttlaError if one of them exists."""
     if not name.isidentifier() or keyword.iskeyword(name) or name != name.lower():
-        raise ConfigError(f"{name!r:.100} is no name for a module.", hint="Use small letters, digits and _.")
+        raise ConfigError(f"{name!r:.100} is no name for a module.", hint="Use lowercase letters, digits and _.")
     substitutions = {
         "name": name,
         "kind": name.title().replace("_", ""),
@@ -122,4 +122,4 @@ def write_connector(name: str, *, is_sink: bool) -> None:
             raise OttlaError(f"{file} exists already.", code="OTTLA-DATA-UNUSABLE", hint="Choose another name.")
     for file, text in texts.items():
         Path(file).write_text(text.format(**substitutions))
-    talk(f"Wrote {', '.join(texts)}. Test it: pytest test_{name}.py. Look: ottla connect try {name}.toml")
+    talk(f"Wrote {', '.join(texts)}. Test it: pytest test_{name}.py. Preview it: ottla connect try {name}.toml")

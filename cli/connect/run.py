@@ -1,4 +1,4 @@
-"""`ottla connect run` and `try`."""
+"""The commands that need no worker: `ottla connect run`, `try`, `settings` and `offsets`."""
 
 from pathlib import Path
 from typing import Any
@@ -40,8 +40,7 @@ def show_first(file: str, servers: str, count: int) -> None:
             print(visible(line))
 
 
-# --- show -------------------------------------------------------------------------------------------------------------
-# `ottla connect settings` and `offsets`: what connectors need, and how far sources were read.
+# --- settings and offsets ---------------------------------------------------------------------------------------------
 
 
 def show_settings(use: str | None, output: Output) -> None:
@@ -71,7 +70,7 @@ def show_offsets(name: str, servers: str, group: str, output: Output) -> None:
 
 
 def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
-    """Let a source begin anew. Raises NotFound."""
+    """Delete the positions of a source, so that it starts from the beginning. Raises NotFound."""
     found = counted(len(_found(name, servers, group)), "position")
     confirm(f"Forget {found} of {name}, so that it writes everything again?", yes)
     worker_group = group_of(group)
@@ -83,7 +82,7 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     with advised(servers):
         in_worker = run_async(change(servers, worker_group, restart)) >= 0
     later = "" if in_worker else " at its next start. If it runs now, restart it"
-    talk(f"Forgot {found}. {name} begins anew{later}.")
+    talk(f"Forgot {found}. {name} starts from the beginning{later}.")
 
 
 def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
@@ -105,7 +104,7 @@ def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
 
 
 def _text(given: Any) -> str:
-    """Return a unit or position as it is read best: text as it is, all else as JSON."""
+    """Format a unit or position for display: a string as it is, anything else as JSON."""
     if isinstance(given, dict) and given.keys() == {"unit"}:
         given = given["unit"]
     return given if isinstance(given, str) else msgspec.json.encode(given).decode()

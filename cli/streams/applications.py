@@ -1,4 +1,4 @@
-"""`ottla streams ls` and `top`: the applications of a cluster, and the tasks of their workers."""
+"""The commands that inspect and maintain applications: `ottla streams ls`, `top`, `dead`, `reset` and `plan`."""
 
 import sys
 import time
@@ -86,8 +86,7 @@ def _show(found: Application, output: Output) -> None:
         show_table(rows, TASK_COLUMNS, SPARE_COLUMNS)
 
 
-# --- upkeep -----------------------------------------------------------------------------------------------------------
-# `ottla streams dead`, `reset` and `plan`: what is done with an application between its runs.
+# --- dead, reset and plan ---------------------------------------------------------------------------------------------
 
 COLUMNS = ("step", "record", "error", "attempts")
 
@@ -123,7 +122,7 @@ def _dead_letter_row(dead_letter: StepDeadLetter) -> dict[str, object]:
 
 
 def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> None:
-    """Let an application begin anew. Raises UsageProblem."""
+    """Reset an application, so that it reprocesses its inputs. Raises UsageProblem."""
     app, position = load_app(program), parse_place(to, "--to")
     if isinstance(position, int):
         raise UsageProblem("an offset is not the same in all partitions", hint="Use --to start, end or @TIME.")
@@ -135,7 +134,7 @@ def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> N
         return
     confirm(f"Delete {names}, and let {app.name} read its inputs from {to}?", yes)
     with_client(servers, lambda client: reset_application(client, app, target))
-    talk(f"Reset {app.name}. Its outputs are still there, and new ones come behind them.")
+    talk(f"Reset {app.name}. Its outputs are still there, and new ones are appended.")
 
 
 def plan(program: str, servers: str, output: Output) -> int:

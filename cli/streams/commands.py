@@ -41,7 +41,7 @@ def streams_app() -> typer.Typer:
     )(_dead)
     app.command(
         "reset",
-        help="Let a stopped application begin anew: empty its stores, and read its inputs again.",
+        help="Reset a stopped application: empty its stores, and read its inputs again.",
         epilog=examples("ottla streams reset words.py", "ottla streams reset words.py --to @-1h"),
     )(_reset)
     app.command(

@@ -19,8 +19,7 @@ from ..output import talk
 from ..problems import EXIT_DONE, NotFound, UsageProblem
 from ..sdk import advised, run_async
 
-# --- program ----------------------------------------------------------------------------------------------------------
-# Loads the application in a user's Python file.
+# --- loading the application from a user's Python file ----------------------------------------------------------------
 
 
 class ProgramFailed(OttlaError):
@@ -43,7 +42,7 @@ def load_app(program: str) -> App:
         raise UsageProblem(f"{file} is not a Python file.", hint="Its name must end in .py.")
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
-    sys.path.insert(0, str(path.parent.resolve()))  # it may import its neighbours
+    sys.path.insert(0, str(path.parent.resolve()))  # it may import modules from its directory
     loading = is_loading.set(True)
     try:
         spec.loader.exec_module(module)
@@ -63,7 +62,7 @@ def load_app(program: str) -> App:
     if len({id(app) for app in found.values()}) != 1:
         raise UsageProblem(
             f"{file} has {len(found) or 'no'} applications.",
-            hint=f"Choose one: {file}:{min(found)}" if found else 'Make one: app = App("name")',
+            hint=f"Choose one: {file}:{min(found)}" if found else 'Create one: app = App("name")',
         )
     return next(iter(found.values()))
 
@@ -79,7 +78,7 @@ def _line_in(error: Exception, path: str | None) -> str:
     return "" if line is None else f":{line}"
 
 
-# --- run --------------------------------------------------------------------------------------------------------------
+# --- running workers --------------------------------------------------------------------------------------------------
 
 OFF = "off"
 PAUSE_S = 1.0
@@ -146,7 +145,7 @@ def _end_with_parent() -> None:
 
 
 def http_of(number: int, http: str | None) -> list[str]:
-    """Return the option for the port of a worker: the given one, or that many further."""
+    """Return the ``--http`` option of a worker: the given port plus the worker's number."""
     if http in (None, OFF):
         return [] if http is None else ["--http", OFF]
     host, _, port = http.rpartition(":")

@@ -27,7 +27,7 @@ NEW_KEY, OLD_KEY = "__debezium.newkey", "__debezium.oldkey"
 DECIMALS = "ottla.decimals"
 """The header with the source's ``decimals``, unless that is ``precise``."""
 UNAVAILABLE = "ottla.unavailable"
-"""The header with a JSON list of the columns that have a placeholder, which tells them from equal values."""
+"""The header with a JSON list of the columns that have a placeholder, which distinguishes them from equal values."""
 TYPES = "ottla.types"
 """The header that ``row_record`` adds for an embedded schema: a JSON object with the PostgreSQL type of each field."""
 TRUNCATE_KEY = '{"__ottla.truncate":true}'
@@ -77,7 +77,7 @@ class Number(str):
 
 
 class Undetermined(Exception):
-    """Nothing says how a value is to be read."""
+    """No type information determines how a value is decoded."""
 
 
 class DebeziumMessage(msgspec.Struct):
@@ -113,8 +113,8 @@ def row_record(
     """Return a record with an envelope, or its tombstone, in the row format. The key is a JSON object.
 
     ``columns`` has the declared types of the destination's columns in its ``dialect``, such as ``numeric(10,2)``.
-    ``decimals`` is needed only for decimals such as ``"1234"``, which are also base64, in records without types.
-    Raises Bad for an invalid record, and DestinationError if nothing says how to read a column.
+    ``decimals`` is needed only for decimals such as ``"1234"``, which are also base64, in records without types. Raises
+    Bad for an invalid record, and DestinationError if the encoding of a column cannot be determined.
     """
     try:
         return _row_record(record, _Types(record, columns, dialect, decimals))
@@ -212,7 +212,7 @@ REFINED = {
     *(("text", "decimal"), ("text", "money"), ("decimal", "money"), ("float", "money")),
     *(("boolean", "bit"), ("boolean", "varbit"), ("bit", "varbit")),
 }
-"""Encodings in a schema that stand for several types, each with a type of the destination that says which it is."""
+"""Encodings in a schema that stand for several types, each with a type of the destination that disambiguates it."""
 DECLARED = {
     **dict.fromkeys(("boolean", "bool"), "boolean"),
     **dict.fromkeys(("smallint", "integer", "bigint", "oid", "int", "int2", "int4", "int8", "tinyint"), "number"),
@@ -332,7 +332,7 @@ def _described(schema: ConnectSchema) -> ColumnEncoding:
 
 
 def _row_value(value: Any, encoding: ColumnEncoding) -> Any:
-    """Return a value as ``postgres.values`` writes it."""
+    """Return a value as ``postgres.row_changes.json_value`` writes it."""
     if encoding.is_array:
         return value if type(value) is str else _array(value, encoding)
     name = encoding.name
@@ -426,7 +426,7 @@ def _bits(value: Any, encoding: ColumnEncoding) -> str:
 
 
 def _day(days: int) -> tuple[str, str]:
-    """Return the date that is so many days after 1970, and its era."""
+    """Return the date ``days`` days after 1970-01-01, and its era."""
     cycles, ordinal = divmod(days + EPOCH_ORDINAL - 1, DAYS_IN_400_YEARS)
     day = date.fromordinal(ordinal + 1)
     year, era = _year(day.year + cycles * 400)

@@ -1,4 +1,4 @@
-"""Transforms of the fields of keys and values."""
+"""Kafka Connect's single message transforms: of the fields of keys and values, and of topics and headers."""
 
 import difflib
 import re
@@ -14,12 +14,11 @@ from ottla.client import ConfigError
 from ..model import Bad, Record
 from ..tasks.encoding import encoded
 
-# --- options ----------------------------------------------------------------------------------------------------------
-# The settings of one transform.
+# --- the settings of one transform ------------------------------------------------------------------------------------
 
 
 class TransformOptions:
-    """Settings by name. ``check_all_used`` names those that nobody has asked for."""
+    """The settings of one transform, by name. ``check_all_used`` reports those that were never read."""
 
     def __init__(self, name: str, given: Mapping[str, str]) -> None:
         self.name = name
@@ -53,13 +52,12 @@ class TransformOptions:
             raise ConfigError(f"{self.name} has no setting {unknown}.", hint=hint)
 
 
-# --- parts ------------------------------------------------------------------------------------------------------------
-# Reads and replaces the key or the value of a record.
+# --- access to the key or the value -----------------------------------------------------------------------------------
 
 _JSON = msgspec.json.Decoder(float_hook=Decimal)  # with all digits
 
 ChangeValue = Callable[[Any, Record], Any]
-"""Returns the new key or value for the present one."""
+"""Returns the new key or value for the current one."""
 
 
 class KeyOrValue:
@@ -96,8 +94,7 @@ class KeyOrValue:
         return apply
 
 
-# --- times ------------------------------------------------------------------------------------------------------------
-# Java's patterns for dates, as Kafka's transforms have them.
+# --- Java's date patterns ---------------------------------------------------------------------------------------------
 
 CODES = {
     "yyyy": "%Y",
@@ -149,7 +146,7 @@ class TimeFormat:
         return round((time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000)
 
 
-# --- of fields --------------------------------------------------------------------------------------------------------
+# --- transforms of fields ---------------------------------------------------------------------------------------------
 
 FieldTransform = Callable[[Record], Record]
 
@@ -215,7 +212,7 @@ def mask_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
 
 
 def hoist_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
-    """Make an object with one field of the whole key or value."""
+    """Wrap the whole key or value in an object with one field."""
     field = options.text("field")
 
     def apply(record: Record) -> Record:
@@ -240,7 +237,7 @@ def extract_field(part: KeyOrValue, options: TransformOptions) -> FieldTransform
 
 
 def flatten(part: KeyOrValue, options: TransformOptions) -> FieldTransform:
-    """Make fields of the fields of inner objects."""
+    """Move the fields of nested objects to the top level."""
     delimiter = options.text("delimiter", ".")
 
     def pairs(fields: dict[str, Any], before: str) -> Iterator[tuple[str, Any]]:
@@ -315,7 +312,7 @@ def timestamp_converter(part: KeyOrValue, options: TransformOptions) -> FieldTra
 
 
 def value_to_key(options: TransformOptions) -> FieldTransform:
-    """Make the key of fields of the value."""
+    """Build the key from fields of the value."""
     names, value = options.texts("fields"), KeyOrValue("value")
     options.text("replace.null.with.default", "true")
 
@@ -334,8 +331,7 @@ def _pair(options: TransformOptions, setting: str, text: str) -> tuple[str, str]
     return name.strip(), other.strip()
 
 
-# --- of records -------------------------------------------------------------------------------------------------------
-# Transforms of whole records: their topics and headers.
+# --- transforms of topics and headers ---------------------------------------------------------------------------------
 
 RecordTransform = Callable[[Record], Record | None]
 

@@ -21,23 +21,24 @@ from ..model import Bad, Batch, DestinationError, Record
 from .progress import name_of, not_tolerated
 
 SINGLES_MAX = 100
-"""If so many single records in a row cannot be written, the destination is at fault, not they."""
+"""If this many single records in a row cannot be written, the destination is at fault, not the records."""
 FAILING_S = 30.0
-"""The destination is also at fault if nothing could be written for so long. Each attempt may take its time to fail."""
+"""The destination is also at fault if nothing could be written for this long. Each attempt may take its time to fail.
+"""
 UNREACHABLE = ("ConnectionError", "TimeoutError")
-"""How the names of errors end that say nothing about a record. Not all libraries derive them from OSError."""
+"""The name suffixes of connection errors, which no record causes. Not all libraries derive them from OSError."""
 
 DROPPED = (errno.ECONNRESET, errno.ECONNABORTED, errno.EPIPE)
 DROPS, DROP_PAUSE_S = 3, 1.0
-"""A record is suspect if the destination ends so many connections at it, with a pause between them."""
+"""A record is suspect after this many connection resets while it is written, with this pause between the attempts."""
 DROPPED_MAX = 5
-"""So many successive records may be suspect for this reason. Then the destination is at fault."""
+"""This many successive records may be suspect for this reason. Then the destination is at fault."""
 
 
 class WriteResult(NamedTuple):
-    """The fate of a batch: the number of its first records that are done, and the bad ones among them.
+    """The result of writing a batch: the number of its first records that are done, and the bad ones among them.
 
-    ``error`` is set unless the whole batch is done. The rest must come again.
+    ``error`` is set unless the whole batch is done. The rest must be redelivered.
     """
 
     done: int
@@ -46,12 +47,12 @@ class WriteResult(NamedTuple):
 
 
 def is_unreachable(error: Exception) -> bool:
-    """Whether an error says that the destination does not answer."""
+    """Whether an error means that the destination is unreachable."""
     return isinstance(error, OSError) or any(kind.__name__.endswith(UNREACHABLE) for kind in type(error).__mro__)
 
 
 def is_dropped(error: Exception) -> bool:
-    """Whether an error says that the destination has ended a connection. So it was there."""
+    """Whether an error means that the destination has closed a connection, and so was reachable."""
     is_known = isinstance(error, ConnectionResetError | ConnectionAbortedError | BrokenPipeError)
     by_name = any(kind.__name__ == "ServerDisconnectedError" for kind in type(error).__mro__)
     return is_known or by_name or (isinstance(error, OSError) and error.errno in DROPPED)
@@ -75,8 +76,8 @@ class FailurePolicy(NamedTuple):
 async def write_bisecting(write: WriteBatch, batch: Batch, policy: FailurePolicy | None = None) -> WriteResult:
     """Write a batch, and if it fails its halves, down to the records that fail alone.
 
-    If the destination does not answer or raises DestinationError, no later record is tried. But if it ends the
-    connection at a record again and again, later ones are tried directly after that.
+    If the destination does not respond or raises DestinationError, no later record is tried. But if it repeatedly
+    resets the connection at one record, later ones are tried directly after that.
     """
     return await _Bisection(write, batch, policy or FailurePolicy()).run()
 
@@ -136,7 +137,7 @@ class _Bisection:
         return part
 
     def _failed(self, part: Batch, error: Exception) -> bool:
-        """Handle the error of a write. Returns whether to go on."""
+        """Handle the error of a write. Returns whether to continue."""
         if isinstance(error, Bad) and (index := index_of(error.record, part)) is not None:
             if len(part) > 1:
                 self._parts += filter(len, (part[index + 1 :], part[index : index + 1], part[:index]))
@@ -163,7 +164,7 @@ class _Bisection:
             self._error = not_tolerated(bad)
             return False
         self._tried += 1
-        if self._suspects:  # the connector may have refused it without asking the destination
+        if self._suspects:  # the connector may have refused it without contacting the destination
             self._pending.append(bad)
         else:
             self._bad.append(bad)
@@ -171,7 +172,7 @@ class _Bisection:
         return True
 
     async def _succeeded(self, part: Batch, is_written: bool) -> bool:
-        """Handle a write that has succeeded. Returns whether to go on."""
+        """Handle a write that has succeeded. Returns whether to continue."""
         self._tried += len(part)
         if is_written:
             self._unproven = _without_witness(self._unproven, part)
@@ -185,7 +186,10 @@ class _Bisection:
         return True
 
     async def _suspects_fail_again(self) -> bool:
-        """Try each suspect once more. If one is written, the destination was at fault, and all come again in order."""
+        """Try each suspect once more.
+
+        If one is written, the destination was at fault, and all are redelivered in order.
+        """
         for suspect in self._suspects:
             try:
                 await self._write(Batch([suspect.record]))
@@ -201,7 +205,7 @@ class _Bisection:
 
 
 def index_of(record: Record, part: Batch) -> int | None:
-    """Return the index of a record in a batch. A sink that reads columns makes its own object for it."""
+    """Return the index of a record in a batch. A sink that reads columns creates its own object for it."""
     found = next((index for index, each in enumerate(part) if each is record), None)
     if found is None and record.offset is not None:
         coordinates = record.topic, record.partition, record.offset

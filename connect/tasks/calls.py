@@ -12,7 +12,7 @@ from ..model import CaughtUp, Waiting
 from .encoding import size_of
 
 AT_ONCE, BYTES_AT_ONCE = 500, 4 << 20
-"""A plain generator runs ahead of the event loop by at most so many items, or bytes."""
+"""A plain generator runs ahead of the event loop by at most this many items, or bytes."""
 HANDOFF_S = 0.1
 """The event loop gets the items of a plain generator that blocks after this time."""
 
@@ -25,7 +25,7 @@ def _end_if_cancelled() -> None:
 
 
 async def _finished(working: "asyncio.Future[Any]") -> Any:
-    """Wait for a thread, also if the task is cancelled: the next call, such as ``close``, must not run beside it."""
+    """Wait for a thread, also if the task is cancelled: the next call, such as ``close``, must not run concurrently."""
     try:
         return await asyncio.shield(working)
     except asyncio.CancelledError:
@@ -72,7 +72,7 @@ async def iterate(
                     yield ready.popleft()
         except BaseException:
             stop.set()
-            await asyncio.wait([working])  # ``close`` must not run beside the thread
+            await asyncio.wait([working])  # ``close`` must not run concurrently with the thread
             _ = working.cancelled() or working.exception()
             raise
         has_more = working.result()

@@ -14,27 +14,36 @@ from .offset_store import SourceOutputs, dead_letter_topic as dead_letter_topic,
 from .progress import origin_of
 
 PREFIX = "__connect.errors."
-"""How the headers begin that say what has happened."""
+"""The prefix of the headers that describe the error."""
 SIZE = f"{PREFIX}value.bytes"
-"""The header of letters whose value an earlier version has cut: the size of the whole one."""
+"""The header of dead letters whose value an earlier version has cut: the size of the whole one."""
 OWN_TIME = f"{PREFIX}source.timestamp"
-"""The header of letters whose source has set the timestamp, which then says nothing about the order of records."""
+"""The header of dead letters whose source has set the timestamp, which then does not order the records."""
 PENDING = f"{PREFIX}source.pending"
-"""The header of a source's letter with the first step that its record has not passed: ``transforms`` or ``schema``."""
+"""The header of a source's dead letter with the first step that its record has not passed: ``transforms`` or
+``schema``.
+"""
 TYPES = f"{PREFIX}source.types"
 """The header with the types that the key and the value had before that step: ``bytes``, ``text`` or ``json``."""
 IDENTITY = f"{PREFIX}sink.identity"
-"""The header of a sink's letter with the fields that identify its row: a JSON list, or null if they are not known."""
+"""The header of a sink's dead letter with the fields that identify its row: a JSON list, or null if they are not known.
+"""
 ORDER = f"{PREFIX}source.order"
-"""The header of a source's letters, which are all in partition 0: empty, or the first offset of one that was kept."""
+"""The header of a source's dead letters, which are all in partition 0: empty, or the first offset of one that was kept.
+"""
 TIME = f"{PREFIX}timestamp"
-"""The header with the record's timestamp. The letter has the time when it was made, from which retention counts."""
+"""The header with the record's timestamp. The dead letter has the time when it was written, from which retention
+counts.
+"""
 TEXT_MAX = 2_000
 """Longer reasons are cut."""
 
 
 def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Record:
-    """Return the dead letter of a record whose topic has so many partitions. The first headers are Kafka Connect's."""
+    """Return the dead letter for a record whose topic has ``partitions`` partitions.
+
+    The first headers are Kafka Connect's.
+    """
     record, value = bad.record, _bytes(bad.record.value)
     about: dict[str, Any] = {
         "connector.name": name,
@@ -61,7 +70,7 @@ def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Re
         extra += ((f"{PREFIX}headers", ascii(record.headers).encode()),)
     else:
         extra = (*header_list(record.headers), *extra)
-    partition = 0 if record.offset is None else None  # the letters of a sink are ordered by their records' offsets
+    partition = 0 if record.offset is None else None  # the dead letters of a sink are ordered by their records' offsets
     return Record(dead_letter_topic(name), value, _bytes(record.key), extra, partition=partition)
 
 

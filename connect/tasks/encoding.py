@@ -1,4 +1,4 @@
-"""Turns the keys and values of sources into bytes."""
+"""Serializes the keys, values and positions of sources, optionally with the schemas of their topics."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -88,7 +88,7 @@ def size_of(item: Any) -> int:
 def _encoded_size(given: Any) -> int:
     try:
         return len(encoded(given) or b"")
-    except (TypeError, ValueError):  # a transform may still make something of it
+    except (TypeError, ValueError):  # a transform may still make it serializable
         return 0
 
 
@@ -112,27 +112,26 @@ def position_of(value: bytes) -> Any:
     return found["position"] if found.keys() == {"position"} else found
 
 
-# --- schemas ----------------------------------------------------------------------------------------------------------
-# Writes the values of a source by the newest schemas of their topics.
+# --- serialization with the latest schema of a topic ------------------------------------------------------------------
 
 REFRESH_S = 1.0
-"""If a record does not fit, a newer schema is looked for, at most so often for each topic."""
+"""If a record does not match its schema, the latest one is fetched, at most once in this interval for each topic."""
 
 Form = Callable[[Record], Awaitable[Record]]
-"""Gives a record the form in which it is written. Raises Bad, and NoSchema if it is not the record's fault."""
+"""Serializes a record for its topic. Raises Bad, or NoSchema if the record is not at fault."""
 
 
 class NoSchema(OttlaError):
-    """A topic has no schema, or the registry does not answer. ``code`` is that of the registry's error."""
+    """A topic has no schema, or the registry does not respond. ``code`` is that of the registry's error."""
 
 
 class _Known(NamedTuple):
     writer: JsonWriter
-    until_s: float  # no newer schema is looked for before
+    until_s: float  # the schema is not fetched again before this time
 
 
 class SchemaForm:
-    """Remembers the newest schema of each topic. Its method ``written`` is a Form."""
+    """A cache of the latest schema of each topic. Its method ``written`` is a Form."""
 
     def __init__(self, client: Client, refresh_s: float = REFRESH_S) -> None:
         self._cluster = client.cluster
@@ -140,7 +139,7 @@ class SchemaForm:
         self._known: dict[str, _Known] = {}
 
     async def written(self, record: Record) -> Record:
-        """Write the record's value, which is JSON, by its topic's newest schema. See Form."""
+        """Serialize the record's JSON value with its topic's latest schema. See Form."""
         if record.value is None:
             return record
         known = self._known.get(record.topic)

@@ -28,9 +28,9 @@ from .sink_task import SinkInputs, TopicsChanged
 log = logging.getLogger("ottla.connect")
 
 SESSION_S = 6.0
-"""If a sink dies, another process goes on with its partitions after this time."""
+"""The session timeout: if a sink dies, its partitions are rebalanced after this time."""
 CHECK_INTERVAL_S = 1.0
-"""How often missing topics are looked for, and the positions of an idle sink are committed."""
+"""The interval at which missing topics are checked, and the positions of an idle sink are committed."""
 BLOCKED_S = 5.0
 """A sink reports an open transaction that has hidden records for this time."""
 READ_BYTES = 16 << 20
@@ -38,7 +38,10 @@ READ_BYTES = 16 << 20
 
 
 class SinkGroupInputs:
-    """See SinkInputs. ``readable`` turns records with a schema into JSON, which all sinks understand."""
+    """The ``SinkInputs`` of a group consumer.
+
+    ``readable`` converts records with a schema to JSON, which all sinks accept.
+    """
 
     def __init__(
         self, consumer: GroupConsumer[bytes, bytes], sink: Sink, readable: ReadableCodec | None = None
@@ -54,9 +57,9 @@ class SinkGroupInputs:
         return self._consumer.column_batches(sink.batch_records, sink.batch_s)
 
     async def read(self) -> Batch:
-        """See SinkInputs.read.
+        """Return the next batch.
 
-        The consumer gives up a partition once the next list is requested. So nothing is read ahead during a write.
+        A rebalance can revoke a partition once the next batch is requested. So nothing is prefetched during a write.
         """
         while not (found := self._still_owned(self._left)):
             self._left, self._is_fetching = (), True
@@ -103,7 +106,7 @@ def _row_headers(headers: Headers, raw_key: bytes | None, key: JsonRow, value: J
 
 
 class CheckedInputs(SinkGroupInputs):
-    """Inputs whose positions are checked against their topics. See TrackedInputs."""
+    """The ``TrackedInputs`` of a sink: it joins the group, and validates its positions against the topics."""
 
     def __init__(
         self,
@@ -117,7 +120,7 @@ class CheckedInputs(SinkGroupInputs):
         self.consumer = client.consumer(
             list(topics),
             group=f"connect-{name}",
-            protocol="classic",  # sessions of the other one last 45 s
+            protocol="classic",  # the session timeout of the consumer protocol is 45 s
             session_timeout_s=SESSION_S,
             start="earliest",
             auto_commit=False,
@@ -180,7 +183,7 @@ class CheckedInputs(SinkGroupInputs):
             return True
         if not consumer.assignment:
             return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
-        is_holding = has_unfinished(consumer) if self._is_fetching else self._is_reading  # records on their way
+        is_holding = has_unfinished(consumer) if self._is_fetching else self._is_reading  # records in flight
         return bool(self._left) or is_holding or has_backlog(consumer)
 
     def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
@@ -267,7 +270,7 @@ async def _write_dead_letters(client: Client, name: str, progress: TaskProgress,
 
 
 def _cut(found: Sequence[Columns], bytes_max: int) -> tuple[list[Columns], list[Columns]]:
-    """Return the first records, which have at most so many bytes, but one at least, and the rest."""
+    """Split off the first records, up to a size in bytes but at least one. Returns them and the rest."""
     some: list[Columns] = []
     for index, columns in enumerate(found):
         size = sum(map(len, filter(None, columns.values)))

@@ -1,4 +1,24 @@
-"""The part of Ottla that a source's task uses: stored positions, and transactions for records and further positions."""
+"""The offset store of sources: their positions, and the transactions that write them together with records.
+
+It corresponds to Kafka Connect's ``KafkaOffsetBackingStore`` with exactly-once source support (KIP-618), and has the
+same format. The offsets topic, by default ``connect-offsets``, is compacted and is shared by all connectors. A key has
+the connector's name and a source partition (a *unit*). The value is the source offset (a *position*), or a tombstone.
+
+A task calls ``positions`` once, and then ``begin`` for each transaction. ``positions`` first runs an empty transaction
+with the connector's transactional id, ``GROUP-NAME``. That aborts the open transaction of an earlier task, and fences
+that task. It then waits until the last stable offsets of the topic have reached its end offsets, since an open
+transaction of another connector may hide committed positions, and reads the topic.
+
+Invariants:
+
+* A position is committed in the same transaction as the records that were sent before it.
+* A source has at most one writer. ``change_positions`` uses the same transactional id, so it fences a running task.
+* If the topic has gained partitions, a key may be in several of them. The value with the latest timestamp counts, and
+  a new position is written to every partition that is known to have the key.
+
+A record that exceeds its topic's ``max.message.bytes`` fails the transaction. The store remembers that limit, so that
+the task's next attempt makes a dead letter of the record. ``testing.MemoryOffsetStore`` is the store for tests.
+"""
 
 import asyncio
 import logging
@@ -35,13 +55,13 @@ PAUSE_S = 0.05
 RECORDS_AT_ONCE, BYTES_AT_ONCE = 2_000, 4 << 20
 TRANSACTION_S = 30.0
 OVERHEAD_BYTES = 100
-"""A stored record has about so many bytes more than its key and value."""
+"""The approximate size of a stored record beyond its key and value."""
 DEAD_LETTER_BYTES_MAX = 30 << 20
-"""The ``max.message.bytes`` of a topic of dead letters that needs it. A request has at most 32 MiB by default."""
+"""The ``max.message.bytes`` of a dead letter topic that needs it. A request has at most 32 MiB by default."""
 
 
 class SourceOutputs(Protocol):
-    """An open transaction."""
+    """The open transaction of a source task."""
 
     def send(self, record: Record) -> None:
         """Write a record. Never waits. Raises Bad if it is too large, or the producer would refuse it."""
@@ -50,23 +70,23 @@ class SourceOutputs(Protocol):
         """Write records. Returns False, and writes none, if one may be too large. Then use ``send``."""
 
     def store(self, unit: Any, position: Any) -> None:
-        """Store how far a unit was read."""
+        """Store the position of a unit."""
 
     def savepoint(self) -> Callable[[], None]:
         """Return a function that takes back the records that are written from now on. ``drain`` ends its validity."""
 
     async def drain(self) -> None:
-        """Wait until there is room for more records."""
+        """Pass the buffered records to the producer, and wait while its buffer is full."""
 
 
 class OffsetStore(Protocol):
-    """Positions and transactions of one task."""
+    """The positions and transactions of one source task."""
 
     async def positions(self) -> Mapping[bytes, Any]:
-        """Return the stored positions by ``unit_key("", unit)``. No earlier task of the connector writes after this."""
+        """Return the stored positions by ``unit_key("", unit)``. Fences all earlier tasks of the connector."""
 
     def begin(self) -> AbstractAsyncContextManager[SourceOutputs]:
-        """Begin a transaction. Leaving it raises TransactionAborted if nothing of it counts."""
+        """Begin a transaction. Leaving it raises TransactionAborted if it was aborted."""
 
 
 class _Columns(NamedTuple):
@@ -150,7 +170,7 @@ class _Outputs:
             for part in _slices(columns.values):
                 values, keys, headers, times = columns
                 await self._send(topic, partition, _Columns(values[part], keys[part], headers[part], times[part]))
-                await asyncio.sleep(0)  # so that the source can ask for more meanwhile
+                await asyncio.sleep(0)  # so that the source can fetch more meanwhile
 
     async def _send(self, topic: str, partition: int | None, columns: _Columns) -> None:
         while True:
@@ -167,7 +187,7 @@ class _Outputs:
 
 
 def _slices(values: list[bytes | None]) -> Iterator[slice]:
-    """Divide records into parts that the producer's buffer has room for."""
+    """Split records into slices that fit into the producer's buffer."""
     begin = 0
     while begin < len(values):
         count = RECORDS_AT_ONCE
@@ -182,7 +202,7 @@ def _size(value: bytes | None, key: bytes | None, headers: Headers) -> int:
 
 
 class ClusterOffsetStore:
-    """The ledger of a connector on a cluster. Use the same one for all its attempts.
+    """The offset store of a connector in a topic of the cluster. Use the same one for all its attempts.
 
     It remembers in ``limits`` which topics have refused a record for its size. Later ones of such a size are dead
     letters. ``topics`` has all topics that it has written to.
@@ -201,7 +221,7 @@ class ClusterOffsetStore:
     async def positions(self) -> Mapping[bytes, Any]:
         await create_compacted(self._client, self.offsets, OFFSETS_PARTITIONS)
         async with self._client.transaction(self._id):
-            pass  # ends what an earlier task has left open, and refuses its further writes
+            pass  # aborts the open transaction of an earlier task, and fences that task
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
             dead_letters = dead_letter_topic(self._name)
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
@@ -216,7 +236,7 @@ class ClusterOffsetStore:
 
 
 def dead_letter_topic(name: str) -> str:
-    """Return the topic of a connector's dead letters."""
+    """Return the name of a connector's dead letter topic."""
     return f"dlq.connect-{name}"
 
 
@@ -313,16 +333,16 @@ async def stored_positions(client: Client, name: str, topic: str = OFFSETS, *, w
 
 
 async def forget_positions(client: Client, name: str, group: str = "connect", topic: str = OFFSETS) -> None:
-    """Let a source read from the beginning at its next start. If it runs, it can write nothing more."""
+    """Delete the positions of a source, so that its next start reads from the beginning. A running source is fenced."""
     await change_positions(client, name, None, group, topic)
 
 
 async def change_positions(
     client: Client, name: str, positions: Mapping[bytes, Any] | None, group: str = "connect", topic: str = OFFSETS
 ) -> None:
-    """Store positions by ``unit_key(name, unit)``, or forget those that are None. Without ``positions``, forget all.
+    """Store positions by ``unit_key(name, unit)``, or delete those that are None. Without ``positions``, delete all.
 
-    If the source runs, it can write nothing more.
+    A running source is fenced.
     """
     async with client.transaction(f"{group}-{name}") as transaction:
         copies: _Copies = {}

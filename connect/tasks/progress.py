@@ -17,7 +17,7 @@ SLOW_S = 30.0
 """A call that has not returned after this time is reported as waiting."""
 WATCH_S = 1.0
 LINES_MAX, LINES_S = 10, 60.0
-"""So many dead letters in this time get a log line each. Further ones are logged as a count."""
+"""The first LINES_MAX dead letters in LINES_S seconds get a log line each. Further ones are logged as a count."""
 REASON_MAX = 500
 
 
@@ -126,7 +126,7 @@ def name_of(record: Record) -> str:
 
 
 def origin_of(bad: Bad) -> str:
-    """Return how messages name a bad record, with its place in the source."""
+    """Return how messages name a bad record, with its unit and position in the source."""
     unit = "" if bad.unit in (None, "") else f" from {bad.unit!s:.200}"
     position = "" if bad.position is None else f" after position {bad.position!s:.200}"
     return name_of(bad.record) + unit + position

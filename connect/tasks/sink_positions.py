@@ -48,7 +48,7 @@ class CommitMetadata(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class PartitionOffsets(NamedTuple):
-    """What is known about a partition when a sink gets it."""
+    """The known offsets of a partition when it is assigned to a sink."""
 
     start: int
     end: int
@@ -62,7 +62,8 @@ def first_offset(
 ) -> int:
     """Return where a sink begins. Raises ConfigError if that would hide a gap. See Sink.refills_destination."""
     start, end, committed, stored, note = known
-    partition, group = f"{topic_partition[0]}-{topic_partition[1]}", f"connect-{name}"
+    topic, number = topic_partition
+    partition, group = f"{topic}-{number}", f"connect-{name}"
     if stored is not None and stored > end:
         raise ConfigError(
             f"the destination is at offset {stored} of {partition}, which ends at {end}. The topic was created again, "
@@ -87,12 +88,12 @@ def first_offset(
     if offset > end:
         raise ConfigError(
             f"the sink is at offset {offset} of {partition}, which ends at {end}. The topic has lost records.",
-            hint=f"To write what it has now, run: ottla group seek {group} --to start -t {topic_partition[0]}",
+            hint=f"To write what it has now, run: ottla group seek {group} --to start -t {topic}",
         )
     if offset < start:
         raise ConfigError(
             f"the offsets {offset} to {start - 1} of {partition} were deleted before the sink had written them.",
-            hint=f"To go on without them, run: ottla group seek {group} --to {topic_partition[0]}:{topic_partition[1]}:{start}",
+            hint=f"To continue without them, run: ottla group seek {group} --to {topic}:{number}:{start}",
         )
     if committed is not None and offset == stored != committed and note == CommitMetadata():
         log.warning(
@@ -189,7 +190,7 @@ class SinkPositions:
         self._sink = sink
         self._ids = ids
         self._write_dead_letters = write_dead_letters
-        self._committed: dict[TopicPartitionKey, int] = {}  # by this member, since it has got the partition
+        self._committed: dict[TopicPartitionKey, int] = {}  # by this member, since the partition was assigned to it
         self._written: dict[TopicPartitionKey, int] = {}
         self._partitions: dict[str, int] = {}
 
@@ -272,7 +273,7 @@ class SinkPositions:
         offsets: Mapping[TopicPartitionKey, int],
         suspects_ends: Mapping[TopicPartitionKey, int] | None = None,
     ) -> None:
-        """Commit offsets of the partitions that the member still has."""
+        """Commit the offsets of the partitions that are still assigned to the member."""
         commits = {}
         for topic_partition in offsets.keys() & consumer.assignment:
             note = CommitMetadata(
@@ -293,7 +294,7 @@ class SinkPositions:
         await self.commit(consumer, firsts, ends)
 
     async def claim(self, consumer: GroupConsumer[bytes, bytes], firsts: Mapping[TopicPartitionKey, int]) -> None:
-        """Commit the first offsets before the first write, so that a later gap is noticed and an old note is gone."""
+        """Commit the first offsets before the first write, to detect later gaps and to replace old metadata."""
         if new := {
             topic_partition: offset
             for topic_partition, offset in firsts.items()

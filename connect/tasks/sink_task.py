@@ -1,4 +1,26 @@
-"""Runs a sink: it gets the records of its topics, and what it has written is committed."""
+"""The task that runs a sink, like Kafka Connect's ``WorkerSinkTask``.
+
+``run`` opens the sink, joins its consumer group (see ``group_inputs``), and then repeats four steps:
+
+1. Read a batch. Nothing is prefetched, because the next read lets a rebalance revoke the partitions of this batch.
+2. Apply the transforms, and call ``Sink.write``. If that fails, bisect the batch (see ``bisect_batch``).
+3. Write the dead letters of the bad records.
+4. Commit the offsets of the records that are done, which may be only a prefix of the batch.
+
+If a topic is created or deleted, the task joins the group again. If the destination closes the connection, the sink is
+reopened before the next write. An error that no record explains ends ``run``, and the supervisor restarts the task.
+
+Delivery is at least once. It is exactly once if the destination recognizes duplicates, or if the sink stores
+``Batch.ends`` together with its records and returns them from ``Sink.offsets`` (see ``sink_positions``).
+
+Invariants:
+
+* An offset is committed only after each earlier record was written, dropped by a transform, or stored as a dead letter.
+* Only one write is in progress. If the task is cancelled, that write is completed, and committed if it succeeds.
+* A sink that stores its offsets cannot go back. So before a write moves its offsets past a failed record, that record
+  is stored as a dead letter, or recorded as a suspect in the group's commit.
+* A dead letter has the record as it was read, before the transforms.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -24,18 +46,18 @@ NO_TRUNCATE = "the table was truncated, and this sink cannot apply that. Remove 
 
 
 class SinkInputs(Protocol):
-    """The records for a sink, and how far it has written them."""
+    """The interface through which a sink task reads records and commits offsets."""
 
     async def read(self) -> Batch:
         """Return the next records of any partitions. Waits for at least one. May raise TopicsChanged."""
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        """Store how far the sink has written."""
+        """Commit the offsets up to which the sink has written."""
 
 
 @runtime_checkable
 class TrackedInputs(Protocol):
-    """Inputs that also know the backlog, and account for records which a sink with offsets of its own has passed."""
+    """Inputs that also know the backlog, and account for records that a sink with its own offsets has skipped."""
 
     def is_behind(self) -> bool:
         """Whether the topics have records that ``read`` has not returned, or that is not known yet."""
@@ -60,11 +82,10 @@ def stores_offsets(sink: Sink) -> bool:
 
 
 class SinkTask:
-    """Writes batches, one after the other.
+    """A task that writes batches to a sink, one at a time.
 
-    ``write_dead_letters`` writes dead letters for records that the sink cannot write.
-
-    If the destination fails, ``run`` raises its error. The records that it has not written then come again.
+    ``write_dead_letters`` stores the records that the sink cannot write. If the destination fails, ``run`` raises its
+    error, and the unwritten records are redelivered.
     """
 
     def __init__(
@@ -81,16 +102,16 @@ class SinkTask:
         self._transform = transform
         self.progress = progress or TaskProgress(sink.connector_name)
         self.records = 0
-        self.has_begun = False  # whether the destination has answered
+        self.has_begun = False  # whether the sink has opened
         self._is_reading = self._is_stopping = False
-        self._is_dropped = self._is_gone = False  # the connection of the sink, and its destination
+        self._is_dropped = self._is_gone = False  # its connection was reset; reconnecting has failed
         self._replays = not stores_offsets(sink)
         self._tracked: TrackedInputs | None = None
         self._routes: dict[
             TopicPartitionKey, TopicPartitionKey
         ] = {}  # from which partition the records of a routed one come
         # Of the current batch:
-        self._ahead: dict[TopicPartitionKey, int] = {}  # where the destination is, if that is further
+        self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
         self._dead_letters_written = 0
         self._suspects: list[Bad] = []  # that the inputs have stored
 
@@ -144,14 +165,14 @@ class SinkTask:
             except asyncio.CancelledError:
                 self._is_stopping = True
                 await asyncio.wait([writing])
-                _ = writing.cancelled() or writing.exception()  # it comes again, so nobody needs to know
+                _ = writing.cancelled() or writing.exception()  # the batch is redelivered, so its error is ignored
                 raise
             if is_last:
                 self.progress.complete(read_s)
 
     async def _write_part(self, part: Batch) -> bool:
-        """See apart.WriteBatch. A Bad that it raises has the record as it was read."""
-        if self._is_stopping:  # the parts of a batch that has failed come again at the next start
+        """The WriteBatch of ``write_bisecting``. A Bad that it raises has the record as it was read."""
+        if self._is_stopping:  # the rest of a failed batch is redelivered at the next start
             raise ConnectionError("the sink ends")
         transformed, origins = (part, None) if self._transform is UNCHANGED else self._transformed(part)
         if not transformed:
@@ -182,7 +203,7 @@ class SinkTask:
             except Bad as bad:
                 bad.record = origin
                 raise
-            except (OSError, DestinationError):  # of a system that the transform asks
+            except (OSError, DestinationError):  # of a system that the transform calls
                 raise
             except Exception as error:
                 raise Bad(origin, f"{type(error).__name__}: {error}") from error
@@ -214,7 +235,7 @@ class SinkTask:
             return self._sink.identity_fields(origin)
         try:
             transformed, _ = self._transformed(Batch([origin]))
-        except Bad:  # so it is not known which key the transforms make
+        except Bad:  # so the key after the transforms is unknown
             fields = self._sink.identity_fields(origin)
             return fields if origin.key is not None or fields == () else None
         found = {self._transformed_identity(origin, record) for record in transformed} or {()}
@@ -231,7 +252,7 @@ class SinkTask:
         return () if is_same_key and origin.key is not None else None
 
     async def _write_transformed(self, transformed: Batch) -> None:
-        with self.progress.calling("the destination to answer a write"):
+        with self.progress.calling("the destination to acknowledge a write"):
             if self._is_dropped:
                 await self._reconnect()
             try:
@@ -253,9 +274,9 @@ class SinkTask:
             )
 
     async def _reconnect(self) -> None:
-        """Connect again to a destination that has ended the connection. Raises ConnectionError if it has gone."""
+        """Reconnect after the destination has closed the connection. Raises ConnectionError if it is unreachable."""
         if self._is_gone:
-            raise ConnectionError("the destination has gone")
+            raise ConnectionError("the destination is unreachable")
         self._is_gone = True
         try:
             await call(self._sink.close)

@@ -1,4 +1,28 @@
-"""Runs a source: its units are read side by side, and what they yield is written in transactions."""
+"""The task that runs a source, like Kafka Connect's ``ExactlyOnceWorkerSourceTask``.
+
+A *unit* is a source partition, such as a file or a table, and a *position* is its source offset. ``run`` opens the
+source, loads the positions from the offset store (which fences earlier tasks), and then has three activities:
+
+* Discovery calls ``Source.units`` periodically, and starts a reader for each new unit.
+* Each reader calls ``Source.read`` from the unit's last position, and appends the items to one shared buffer. It
+  pauses while the buffer is full. When ``read`` returns, it is called again after a pause.
+* The writer moves the buffered items into a transaction. It commits after COMMIT_S, or after QUIET_COMMIT_S if the
+  buffer is empty. Then it calls ``Source.confirm`` for each unit whose position the transaction has stored.
+
+So a position is first *read* (``_positions``), then *reached* in the open transaction, then *stored* (``_stored``).
+
+Invariants:
+
+* Records, their dead letters and their positions are committed in one transaction. After a crash the source resumes
+  from the last committed position, so it loses no record, and repeats none up to that position.
+* ``confirm`` gets only committed positions, so the origin never discards data that is not in a topic.
+* The items of a unit are written in the order in which they were yielded.
+* The error of a reader is raised only after the items that it has yielded before are committed.
+* With ``errors.tolerance = none``, a bad record rolls the transaction back to the last position before it. The task
+  commits up to there and fails, so that its next start reads the bad record again.
+
+The task does not restart itself: see ``supervisor``.
+"""
 
 import asyncio
 import math
@@ -17,14 +41,14 @@ from .progress import SLOW_S, TaskProgress, not_tolerated
 from .transforms import UNCHANGED, Transform
 
 COMMIT_S, QUIET_COMMIT_S = 1.0, 0.1
-"""How long a transaction lasts, and how long if the source is silent."""
+"""The duration of a transaction while items keep arriving, and otherwise."""
 POLL_INTERVAL_S = 1.0
-"""The pause before a unit that has ended is read again, and before units are looked for again."""
+"""The pause before ``read`` is called again after it has returned, and between calls of ``units``."""
 BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
-"""Sources are not resumed while so many items, or bytes, wait."""
+"""Backpressure: readers pause while this many items, or bytes, are buffered."""
 THREADS = 8
 SINGLE = (Record, Records, Bad, Position)
-"""The items that are no lists."""
+"""The item types that are not lists."""
 SILENT = "the source to yield a record or CaughtUp"
 NO_RESPONSE = "its origin to respond"
 
@@ -32,11 +56,10 @@ WriteDeadLetter = Callable[[SourceOutputs, Bad], None]
 
 
 class SourceTask:
-    """Reads all units of a source. ``write_dead_letter`` writes a dead letter for a record that cannot be handled.
+    """A task that reads all units of a source, and writes their records and positions in transactions.
 
-    ``form`` changes records after ``transform``, and may ask the cluster how.
-
-    Records and positions are one transaction, so that a crash neither loses nor repeats a record.
+    ``write_dead_letter`` adds the dead letter of a bad record to the open transaction. ``form`` serializes records
+    after ``transform``, and may fetch their schemas from the cluster.
     """
 
     def __init__(
@@ -68,9 +91,9 @@ class SourceTask:
         self._has_listed_units = self._is_open = False
         self._waiting_bytes = 0
         self._caught_up_s: dict[bytes, float] = {}  # when each unit had last yielded everything
-        self._requested_s: dict[bytes, float] = {}  # since when ``read`` has been asked for the next item
+        self._requested_s: dict[bytes, float] = {}  # since when the next item of ``read`` is awaited
         self._valid_s: dict[bytes, float] = {}  # of each unit's last CaughtUp
-        self._overdue: dict[bytes, float] = {}  # the units whose CaughtUp has expired, with their ``_asked_s``
+        self._overdue: dict[bytes, float] = {}  # the units whose CaughtUp has expired, with their ``_requested_s``
         self._uncommitted_dead_letters: list[Bad] = []  # of the open transaction
         self._sent = 0  # records of the open transaction
         self._refused: Bad | None = None  # the bad record at which the task stops
@@ -81,7 +104,7 @@ class SourceTask:
 
     @property
     def has_begun(self) -> bool:
-        """Whether the source has answered."""
+        """Whether the source has listed its units."""
         return self._has_listed_units
 
     @property
@@ -164,7 +187,7 @@ class SourceTask:
             await asyncio.sleep(self._poll_interval_s)
 
     async def _read(self, unit: Any) -> None:
-        """Read a unit again and again."""
+        """Call ``read`` for a unit in a loop, and buffer its items."""
         key = unit_key("", unit)
         progress = self.progress
         while True:
@@ -278,7 +301,10 @@ class SourceTask:
         self._is_open = False
 
     async def _write(self, outputs: SourceOutputs, reached: dict[bytes, tuple[Any, Any]]) -> None:
-        """Write the items that wait. If a bad record stops the task, the records since the last position are not."""
+        """Write the buffered items.
+
+        If a bad record stops the task, the records since the last position are rolled back.
+        """
         roll_back, sent = outputs.savepoint(), self._sent
         self._waiting_bytes = 0
         for _ in range(len(self._waiting)):
@@ -338,7 +364,7 @@ class SourceTask:
                     return
 
     def _refuse(self, outputs: SourceOutputs, unit: Any, bad: Bad, reached: dict[bytes, tuple[Any, Any]]) -> None:
-        """Make a dead letter of a record, or note that the task stops at it."""
+        """Write the dead letter of a record, or mark it as the record at which the task stops."""
         key = unit_key("", unit)
         bad.unit, bad.position = unit, reached[key][1] if key in reached else self._stored.get(key)
         if not self._tolerates:

@@ -1,4 +1,4 @@
-"""Runs a connector again whenever it fails."""
+"""Restarts a connector whenever it fails, with backoff."""
 
 import asyncio
 import logging
@@ -17,9 +17,9 @@ log = logging.getLogger("ottla.connect")
 
 PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 60.0
 GOOD_S = 60.0
-"""After so much time without a failure, the next pause is short again."""
+"""The backoff is reset after this much time without a failure."""
 HELD_PAUSE_MAX_S = 5.0
-"""The longest pause after a DestinationError. The destination answers, and somebody may be repairing it."""
+"""The maximum backoff after a DestinationError. The destination responds, and an operator may be repairing it."""
 REPORT_EVERY_S = 60.0
 """The same failure is logged again after this time. One that differs is logged at once."""
 
@@ -36,7 +36,7 @@ class ConnectorStatus(StrEnum):
 
 
 class Supervisor:
-    """Runs ``work`` again and again. Only mistakes in the configuration end it, since time does not mend them.
+    """Runs ``work``, and restarts it when it fails. Only a configuration error is final, since no retry can fix it.
 
     ``trace`` has the last failure.
     """

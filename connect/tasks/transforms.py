@@ -1,4 +1,4 @@
-"""Functions that change records on their way. Each returns the record, another, several, or None to drop it."""
+"""Applies transforms: functions that return the record, another, several, or None to drop it."""
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
@@ -40,7 +40,7 @@ def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
     def apply(record: Record) -> Iterable[Record]:
         is_row = bool(record.headers) and any(name in (KEY, TABLE, NULLS, BLOBS, UNSET) for name, _ in record.headers)
         before = (encoded(record.key), encoded(record.value)) if is_row else None
-        records = [copy(record)]  # the original is still needed, and may come again
+        records = [copy(record)]  # the original is still needed, and may be retried
         for function in functions:
             records = [transformed for each in records for transformed in _listed(function(each))]
         if before is not None:
@@ -52,7 +52,7 @@ def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
 
 
 class _HeaderCorrector:
-    """Lets the headers that describe a row follow its fields. Headers that a transform has set stay."""
+    """Updates the headers that describe a row after transforms change its fields. Headers set by a transform stay."""
 
     def __init__(self, renames: dict[str, str]) -> None:
         self._renames = renames

@@ -1,4 +1,4 @@
-"""The connectors as they should be, as the topic of configs has them."""
+"""The desired state of all connectors, replayed from the config topic (Kafka Connect's ``config.storage.topic``)."""
 
 from collections.abc import Mapping
 from enum import StrEnum
@@ -9,7 +9,7 @@ from .groups import ConnectorTaskId
 from .properties import Properties, is_sink, task_count
 
 ConfigRecords = dict[str, Any]
-"""Keys and values for the topic of configs. None deletes a key."""
+"""Keys and values for the config topic. None deletes a key."""
 
 CONNECTOR, TARGET, SLOTS_KEY, REMOVED = "connector-", "target-state-", "slots-", "removed-"
 RESTART, RESTART_TASK = "restart-connector-", "restart-task-"
@@ -28,7 +28,7 @@ STATES = {
     TargetState.PAUSED: ConnectorStatus.PAUSED,
     TargetState.STOPPED: ConnectorStatus.STOPPED,
 }
-"""The state of a connector that has become what it should."""
+"""The status of a connector that has reached its target state."""
 
 
 class Restart(NamedTuple):
@@ -39,10 +39,10 @@ class Restart(NamedTuple):
 
 
 class Configs:
-    """All connectors. ``replay`` is the only method that changes them.
+    """The desired state of all connectors. ``replay`` is the only method that changes them.
 
     ``changed`` has the offset of each connector's settings, and ``end`` is the offset after the last record.
-    ``removed`` has the sources that have not yet taken away what they have left in other systems.
+    ``removed`` has the sources that have not yet released their resources in other systems.
     """
 
     def __init__(self) -> None:
@@ -87,7 +87,7 @@ class Configs:
             self.restarts[name, int(number)] = Restart(offset, only_failed=False)
 
     def target(self, name: str) -> TargetState:
-        """Return what should become of a connector."""
+        """Return the target state of a connector."""
         return self.targets.get(name, TargetState.STARTED)
 
     def tasks(self) -> list[ConnectorTaskId]:
@@ -122,7 +122,7 @@ def targeted(name: str, target: TargetState) -> ConfigRecords:
 
 
 def removed(name: str, properties: Properties) -> ConfigRecords:
-    """Return the records that remove a connector. A source then takes away what it has left in the other system."""
+    """Return the records that remove a connector. A source then releases its resources in the other system."""
     left = {} if is_sink(properties) else {REMOVED + name: {"properties": dict(properties)}}
     return {**dict.fromkeys((CONNECTOR + name, TARGET + name, SLOTS_KEY + name)), **left}
 
@@ -138,7 +138,7 @@ def restarted_task(task: ConnectorTaskId) -> ConfigRecords:
 
 
 def moved(before: Configs, assignment: Mapping[ConnectorTaskId, int]) -> ConfigRecords:
-    """Return the records for tasks that sit in other slots than before."""
+    """Return the records for tasks whose slot has changed."""
     slots: dict[str, list[int]] = {name: [] for name in before.slots if name in before.connectors}
     for (name, _), slot in sorted(assignment.items()):
         slots.setdefault(name, []).append(slot)

@@ -1,4 +1,7 @@
-"""Groups of workers, and the topics that they share. Their names and their content are those of Kafka Connect."""
+"""Worker groups, their topics, and the assignment of tasks to slots.
+
+The names and the content of the topics are those of Kafka Connect.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -10,13 +13,13 @@ from ..tasks.offset_store import OFFSETS_PARTITIONS, create_compacted
 
 DEFAULT_GROUP = "connect"
 SLOTS = 60
-"""The tasks of connectors sit in so many slots, which the workers share."""
+"""The number of slots. Each task is assigned to a slot, and each slot to a worker."""
 
 
 class WorkerGroup(NamedTuple):
     """A group's name, and those of its topics.
 
-    * ``configs`` has the connectors as they should be, and the slot of each task.
+    * ``configs`` has the desired state of the connectors, and the slot of each task.
     * ``offsets`` has the positions of sources.
     * ``status`` has the state of each connector and task, and which slots each worker has.
     * ``work`` is always empty. Its partitions are the slots.
@@ -45,8 +48,7 @@ async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bo
         await create_compacted(client, name, partitions, validate_only=validate_only)
 
 
-# --- placement --------------------------------------------------------------------------------------------------------
-# Decides which task sits in which slot.
+# --- assignment of tasks to slots -------------------------------------------------------------------------------------
 
 ConnectorTaskId = tuple[str, int]
 """A connector's name and the number of one of its tasks."""
@@ -79,7 +81,7 @@ def assign_slots(
 
 
 def _turn(slot: int) -> int:
-    """Return when a slot has its turn: 0, 30, 15, 45 and so on.
+    """Return the rank of a slot in the order in which slots are filled: 0, 30, 15, 45 and so on.
 
     A new worker gets the highest slots of another one, and so about half of its tasks.
     """

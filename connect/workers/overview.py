@@ -1,4 +1,4 @@
-"""Shows the connectors of a group as they are, with or without workers."""
+"""Reads and changes the connectors of a worker group through its topics, with or without running workers."""
 
 import asyncio
 import random
@@ -20,7 +20,7 @@ from .topic_reader import Replay, replay
 
 
 class ConnectorOverview(NamedTuple):
-    """A connector. ``state`` is that of its task that is worst off."""
+    """The overview of a connector. ``state`` is the worst state of its tasks."""
 
     name: str
     properties: Properties
@@ -37,7 +37,7 @@ class Overview(NamedTuple):
 
 
 async def read_configs(client: Client, group: WorkerGroup) -> Configs:
-    """Return the connectors of a group as they should be."""
+    """Return the desired state of a group's connectors."""
     found = Configs()
     await _read(client, group.configs, found.replay)
     return found
@@ -51,13 +51,13 @@ async def read_statuses(client: Client, group: WorkerGroup) -> Statuses:
 
 
 async def overview(client: Client, group: WorkerGroup) -> Overview:
-    """Return what the topics of a group say."""
+    """Return the overview of a group from its topics."""
     configs, statuses = await read_configs(client, group), await read_statuses(client, group)
     return overview_of(configs, statuses, await count_workers(client, group))
 
 
 def overview_of(configs: Configs, statuses: Statuses, workers: int) -> Overview:
-    """Put together how the connectors should be, and what the workers have reported."""
+    """Combine the desired state of the connectors with the statuses that the workers have reported."""
     tasks: dict[str, dict[int, Status]] = {name: {} for name in sorted(configs.connectors)}
     assignment, unassigned = configs.assignment(), Status(ConnectorStatus.UNASSIGNED, "")
     for task in configs.tasks():
@@ -108,14 +108,13 @@ async def count_workers(client: Client, group: WorkerGroup) -> int:
         return 0
 
 
-# --- reporting --------------------------------------------------------------------------------------------------------
-# Compares the topic of statuses with the connectors.
+# --- status records of connectors -------------------------------------------------------------------------------------
 
 
 def connector_records(configs: Configs, known: Statuses, me: str) -> Iterator[tuple[str, Any]]:
-    """Yield the records for connectors that have changed, and those that forget removed connectors and tasks.
+    """Yield the status records of changed connectors, and tombstones for removed connectors and tasks.
 
-    A connector without tasks is said to be with the worker ``me``.
+    A connector without tasks is reported on the worker ``me``.
     """
     for name in configs.connectors:
         slots = configs.slots.get(name)
@@ -131,13 +130,13 @@ def connector_records(configs: Configs, known: Statuses, me: str) -> Iterator[tu
         yield status_record(f"{TASK}{task[0]}-{task[1]}", None)
 
 
-# --- changes ----------------------------------------------------------------------------------------------------------
-# Changes the topic of configs. Any process may do this at any time, with or without workers.
+# --- changing the config topic ----------------------------------------------------------------------------------------
+# Any process may do this at any time, with or without workers.
 
 TRIES = 20
 PAUSE_S = 0.1
 TIMEOUT_S = 10.0
-"""If a process dies in the midst of a change, others see no further changes for this time."""
+"""The transaction timeout. If a process dies during a change, others see no further changes for this time."""
 
 DecideConfigChange = Callable[[Configs], ConfigRecords]
 """Reads the connectors, and returns what is to be written. May raise an error."""
@@ -164,10 +163,10 @@ def _transactional_id(group: WorkerGroup) -> str:
 
 
 async def change_through(new_client: Callable[[], Client], group: WorkerGroup, decide: DecideConfigChange) -> int:
-    """Do what ``change`` does. ``new_client`` makes a client for each attempt.
+    """Do what ``change`` does. ``new_client`` creates a client for each attempt.
 
-    Each change takes over one transactional id. So if two processes change something at once, one of them cannot
-    commit, and decides again.
+    Each change takes over one transactional id. So if two processes change something at once, one of them is fenced,
+    and retries.
     """
     for _ in range(TRIES):
         try:

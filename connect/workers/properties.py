@@ -1,4 +1,4 @@
-"""The settings of a connector as workers store them: texts by name, as Kafka Connect has them."""
+"""The settings of a connector as workers store them: string properties, as in Kafka Connect."""
 
 import re
 from collections.abc import Mapping
@@ -28,7 +28,7 @@ SECRET_NAME = re.compile(r"passw|secret|credential|(^|[._-])(token|api[._-]?key|
 _FILES = "ottla.connect.workers.file_stream:FileStream"
 _PACKAGE = "org.apache.kafka.connect.file."
 OF_KAFKA = {f"{_PACKAGE}FileStream{kind}Connector": _FILES + kind for kind in ("Source", "Sink")}
-"""Classes of Kafka Connect that have a twin here."""
+"""Classes of Kafka Connect that have an equivalent here."""
 
 
 def full_class(use: str) -> str:

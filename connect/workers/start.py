@@ -47,5 +47,5 @@ async def run_worker(
 
 
 def _absolute(allowed: str) -> str:
-    """Return a directory with its whole path, and other things as they are."""
+    """Return a directory as an absolute path, and other entries unchanged."""
     return allowed if ":" in allowed else str(Path(allowed).resolve())

@@ -1,4 +1,4 @@
-"""The state of connectors and tasks, and the slots of workers, as the topic of statuses has them."""
+"""The statuses of connectors and tasks, and the slots of workers, replayed from the status topic."""
 
 import re
 from typing import Any, NamedTuple
@@ -13,7 +13,7 @@ _GROUP_MARGIN = re.compile(r"^ +\| ?")
 
 
 class Status(NamedTuple):
-    """The state of a connector or a task. ``trace`` says why it has failed, ``waiting`` what it waits for."""
+    """The state of a connector or a task. ``trace`` is its last failure, and ``waiting`` is what it waits for."""
 
     state: ConnectorStatus
     worker_id: str
@@ -69,7 +69,7 @@ class Statuses:
             self.owners = {slot: name for name in in_order for slot in self.claims[name].slots}
 
     def present(self, status: Status) -> Status:
-        """Return a status as it is now: if its worker has ended, nobody runs the task."""
+        """Return the effective status: a task whose worker has ended is unassigned."""
         if status.worker_id in self.owners.values() or status.state in (
             ConnectorStatus.PAUSED,
             ConnectorStatus.STOPPED,
@@ -89,7 +89,7 @@ def _put(statuses: dict[Any, Status], key: Any, value: Any) -> None:
 
 
 def status_record(key: str, status: Status | None) -> tuple[str, Any]:
-    """Return the record for a status, or for its end."""
+    """Return the record for a status, or its tombstone."""
     if status is None:
         return key, None
     state, worker_id, version, trace, waiting = status
@@ -98,6 +98,6 @@ def status_record(key: str, status: Status | None) -> tuple[str, Any]:
 
 
 def topic_record(task: ConnectorTaskId, topic: str, time_ms: int) -> tuple[str, Any]:
-    """Return the record that says which topic a task uses."""
+    """Return the record that reports a topic which a task uses."""
     about = {"name": topic, "connector": task[0], "task": task[1], "discoverTimestamp": time_ms}
     return f"{TOPIC}{topic}:connector-{task[0]}", {"topic": about}

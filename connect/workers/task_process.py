@@ -1,4 +1,4 @@
-"""The process of a task, as its worker sees it."""
+"""The worker's side of a task's process: starts, supervises and stops it, and reads its reports."""
 
 import asyncio
 import logging
@@ -26,8 +26,7 @@ from .task_program import STOP, Failure, Report, TaskSpec, run_task
 log = logging.getLogger("ottla.connect")
 
 
-# --- other python -----------------------------------------------------------------------------------------------------
-# Runs tasks in other Python environments, for connectors whose libraries exclude each other.
+# --- tasks in other Python environments, for connectors with conflicting dependencies ---------------------------------
 
 
 class OtherPython:
@@ -94,7 +93,10 @@ class TaskFailed(Exception):
 
 
 class TaskProcess:
-    """Runs a task in a process of its own, and starts it again whenever it fails. ``changed`` is called for news."""
+    """Runs a task in a process of its own, and starts it again whenever it fails.
+
+    ``changed`` is called when its state changes.
+    """
 
     def __init__(self, spec: TaskSpec, changed: Callable[[], None]) -> None:
         self.spec = spec
@@ -117,7 +119,7 @@ class TaskProcess:
 
     @property
     def lag_s(self) -> float:
-        """The time since it had done everything."""
+        """The time since the task was last caught up."""
         is_done = self.state is ConnectorStatus.RUNNING and self.report.is_idle
         return 0.0 if is_done else time.monotonic() - self._behind_since_s
 
@@ -235,7 +237,7 @@ def _ending(code: int | None) -> str:
 
 
 async def _end(process: AnyProcess, writer: asyncio.StreamWriter) -> int | None:
-    """Tell a process to stop, wait until it has ended, and return its exit code."""
+    """Signal a process to stop, wait until it has ended, and return its exit code."""
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
     loop.add_reader(process.sentinel, ended.set)

@@ -40,9 +40,11 @@ ORPHANED = 3
 
 
 class TaskSpec(NamedTuple):
-    """The task that a process runs, and where. ``limits`` are what earlier ones have learnt: see ClusterOffsetStore.
+    """The task that a process runs, and where.
 
-    With ``is_removed``, it only takes away what the source has left in the other system.
+    ``limits`` are the size limits that earlier processes have found: see ClusterOffsetStore.
+
+    With ``is_removed``, it only releases the source's resources in the other system.
     """
 
     name: str
@@ -57,7 +59,7 @@ class TaskSpec(NamedTuple):
 
 
 class Failure(msgspec.Struct):
-    """Why a task has ended. ``is_final`` says that time does not mend it."""
+    """The reason why a task has ended. ``is_final`` means that a restart would not help."""
 
     message: str
     trace: str
@@ -66,7 +68,7 @@ class Failure(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """A task's report to its worker, as one line of JSON. The first one says that it runs."""
+    """A task's report to its worker, as one line of JSON. The first one means that it is running."""
 
     records: int = 0
     dead_letters: int = 0
@@ -80,7 +82,7 @@ class Report(msgspec.Struct):
 
 
 def run_task(spec: TaskSpec, channel: socket.socket) -> None:
-    """Run a task until it fails, or the worker says to stop. Errors are reported, not raised."""
+    """Run a task until it fails, or the worker stops it. Errors are reported, not raised."""
     gc.freeze()  # the collector would write to the memory that this process shares with others
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the worker gets Ctrl-C, and stops its tasks
     log_to_stderr(f"{spec.name}-{spec.number}: ")
@@ -125,7 +127,7 @@ async def _run(spec: TaskSpec, channel: socket.socket) -> None:
 
 
 async def _remove(client: Client, connector: Configured, spec: TaskSpec) -> None:
-    """Take away what a source has left in the other system."""
+    """Release a source's resources in the other system."""
     source = connector.make()
     if not isinstance(source, Source):
         return
@@ -135,7 +137,7 @@ async def _remove(client: Client, connector: Configured, spec: TaskSpec) -> None
 
 
 def listen(channel: socket.socket, stop: Callable[[], object]) -> None:
-    """Do what the worker says. If it has died, end at once, before others begin the same task."""
+    """Execute the worker's commands. If it has died, exit at once, before another worker starts the same task."""
     try:
         for line in channel.makefile("rb"):
             if line != STOP:
@@ -149,7 +151,7 @@ def listen(channel: socket.socket, stop: Callable[[], object]) -> None:
 
 
 class _Reports:
-    """Sends figures whenever they have changed."""
+    """Sends the task's metrics to the worker whenever they change."""
 
     def __init__(
         self,

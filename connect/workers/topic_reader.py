@@ -1,4 +1,4 @@
-"""Reads a topic from its beginning, and goes on."""
+"""Replays a topic from its beginning, and then follows it."""
 
 import asyncio
 import logging
@@ -40,12 +40,12 @@ class TopicReader:
                     for partition, offset in self._ends.items():
                         await consumer.seek(self._topic, partition, offset)
                     async for record in consumer.read_to_end():
-                        self._replay_batch(record)
+                        self._replay_record(record)
                     self.is_ready = True
                     self._notify()
                     async for batch in consumer.batches(1_000, 0):
                         for record in batch:
-                            self._replay_batch(record)
+                            self._replay_record(record)
                         self._notify()
             except OttlaError as error:
                 log.warning("%s cannot be read: %s", self._topic, error)
@@ -53,7 +53,7 @@ class TopicReader:
                     self._ends.clear()
             await asyncio.sleep(PAUSE_S)
 
-    def _replay_batch(self, record: Any) -> None:
+    def _replay_record(self, record: Any) -> None:
         self._ends[record.partition] = record.offset + 1
         replay(self._replay, record)
 

@@ -1,4 +1,26 @@
-"""A worker: it shares slots with the others of its group, and runs the tasks in its slots."""
+"""A Connect worker, like Kafka Connect's ``DistributedHerder`` and ``Worker`` in distributed mode.
+
+Workers communicate only through the cluster. Each one replays the config topic, which has the desired state of the
+connectors, and the status topic. It starts no task before it has read both to their ends.
+
+Kafka Connect has a rebalance protocol of its own. Here an ordinary consumer group assigns the work, in two steps:
+
+* A *slot* is a partition of an empty topic, which all workers consume. A rebalance assigns the slots to the workers.
+* The owner of slot 0 acts as the leader. It assigns each new task to a slot, and stores that in the config topic. It
+  also reports the statuses of connectors, and releases the resources of removed sources, such as replication slots.
+
+``_reconcile`` runs after each change. It starts a process for each task that is in one of this worker's slots and
+whose target state is STARTED. It stops those that are no longer wanted, have new settings, or were asked to restart.
+So on one worker a task is absent, running (``tasks``) or stopping (``_stopping``). ``TaskProcess`` handles failures.
+
+Invariants:
+
+* A worker starts a task again only after its previous process has ended.
+* When slots are revoked, their tasks are stopped before the rebalance continues.
+* A worker that is frozen or cut off loses its slots after SESSION_S, and may still run their tasks. Then a source is
+  fenced by its transactional id, and the commits of a sink by its consumer group.
+* Starting and stopping tasks never waits for a status to be written: reporting is a separate loop.
+"""
 
 import asyncio
 import logging
@@ -22,15 +44,14 @@ from .topic_reader import TopicReader
 log = logging.getLogger("ottla.connect")
 
 
-# --- removals ---------------------------------------------------------------------------------------------------------
-# Lets removed sources take away what other systems keep for them, such as replication slots.
+# --- removed sources --------------------------------------------------------------------------------------------------
 
 TRIES = 10
-"""After so many failures, in about five minutes, the other system counts as gone."""
+"""The cleanup is abandoned after this many failures, which take about five minutes."""
 
 
 class SourceRemover:
-    """Runs ``Source.remove`` in processes of their own. ``changed`` is called for news."""
+    """Runs ``Source.remove`` in processes of their own. ``changed`` is called when their state changes."""
 
     def __init__(self, servers: str, group: WorkerGroup, changed: Callable[[], None]) -> None:
         self._servers = servers
@@ -39,7 +60,7 @@ class SourceRemover:
         self._running: dict[str, TaskProcess] = {}
 
     async def reconcile(self, removed: Mapping[str, Properties]) -> list[str]:
-        """Begin what is missing, end what is not wanted any more, and return the names of those that are done."""
+        """Start missing cleanups, stop those that are no longer needed, and return the names of the finished ones."""
         for name in self._running.keys() - removed.keys():
             await self._running.pop(name).stop()
         for name in removed.keys() - self._running.keys():
@@ -56,12 +77,12 @@ def _is_done(process: TaskProcess) -> bool:
 # --- worker -----------------------------------------------------------------------------------------------------------
 
 SESSION_S = 6.0
-"""If a worker dies, others go on with its tasks after this time."""
+"""The session timeout: if a worker dies, its slots are rebalanced after this time."""
 PAUSE_S = 1.0
 
 
 class WorkerLocation(NamedTuple):
-    """Where a worker works. ``worker_id`` is the name that others see."""
+    """The cluster and the group of a worker. ``worker_id`` is its name in statuses."""
 
     servers: str
     group: WorkerGroup
@@ -69,7 +90,10 @@ class WorkerLocation(NamedTuple):
 
 
 class ConnectWorker:
-    """Runs tasks until it is cancelled. What should run is in ``configs``, and what does is in ``statuses``."""
+    """A worker, which runs tasks until it is cancelled.
+
+    ``configs`` has the desired state, ``statuses`` the reported one.
+    """
 
     def __init__(self, client: Client, location: WorkerLocation) -> None:
         self._client = client
@@ -81,14 +105,15 @@ class ConnectWorker:
         self.tasks: dict[ConnectorTaskId, TaskProcess] = {}
         self._stopping: dict[ConnectorTaskId, asyncio.Task[None]] = {}
         self._seen: dict[ConnectorTaskId, int] = {}  # up to which offset the configs were considered for each task
-        self._reported_topics: set[tuple[ConnectorTaskId, str]] = set()  # topics of running tasks that were written
+        # topics of running tasks that are in the status topic
+        self._reported_topics: set[tuple[ConnectorTaskId, str]] = set()
         self._needs_reconcile, self._needs_report = asyncio.Event(), asyncio.Event()
         self._removals = SourceRemover(location.servers, location.group, self._wake)
         self._producer: Producer[bytes, bytes] | None = None
 
     @property
     def is_ready(self) -> bool:
-        """Whether it knows all connectors."""
+        """Whether it has replayed the config topic and the status topic."""
         return self.config_reader.is_ready and self._status_reader.is_ready
 
     def _wake(self) -> None:
@@ -122,14 +147,14 @@ class ConnectWorker:
     # --- slots -------------------------------------------------------------------------------------------------------
 
     async def _run_membership(self) -> None:
-        """Be a member of the group."""
+        """Stay a member of the consumer group that assigns the slots."""
         while not self.is_ready:  # noqa: ASYNC110 - twice at most
             await asyncio.sleep(0.02)
         while True:
             consumer = self._client.consumer(
                 self.location.group.work,
                 group=self.location.group.name,
-                protocol="classic",  # sessions of the other one last 45 s
+                protocol="classic",  # the session timeout of the consumer protocol is 45 s
                 session_timeout_s=SESSION_S,
                 auto_commit=False,
                 on_assigned=self._on_assigned,
@@ -151,7 +176,7 @@ class ConnectWorker:
         self._wake()
 
     async def _on_revoked(self, slots: Iterable[Any]) -> None:
-        """End the tasks of these slots, before others begin them."""
+        """Stop the tasks of these slots, before other workers start them."""
         self._slots -= {slot.partition for slot in slots}
         self._reconcile()
         if self._stopping:
@@ -161,7 +186,7 @@ class ConnectWorker:
     # --- tasks -------------------------------------------------------------------------------------------------------
 
     async def _manage(self) -> None:
-        """Run what should run, also while the cluster does not answer."""
+        """Reconcile the tasks after each change, also while the cluster is unreachable."""
         while True:
             await self._needs_reconcile.wait()
             self._needs_reconcile.clear()
@@ -174,7 +199,7 @@ class ConnectWorker:
         return {task for task in self.configs.tasks() if assignment.get(task) in self._slots}
 
     def _reconcile(self) -> None:
-        """Begin and end tasks, so that those run that should."""
+        """Start and stop tasks to match the desired state."""
         wanted = {task for task in self._owned_tasks() if self.configs.target(task[0]) is TargetState.STARTED}
         for task, process in list(self.tasks.items()):
             if task not in wanted or self._needs_restart(task, process):
@@ -199,7 +224,7 @@ class ConnectWorker:
         del self._stopping[task]
         self._wake()
 
-    # --- what others see ---------------------------------------------------------------------------------------------
+    # --- status reporting ---------------------------------------------------------------------------------------------
 
     async def _report(self) -> None:
         while True:
@@ -224,12 +249,12 @@ class ConnectWorker:
         await self._write(self.config_reader, self.location.group.configs, records)
 
     async def _remove_sources(self) -> None:
-        """Let removed sources take away what they have left elsewhere. Only the owner of slot 0 does this."""
+        """Release the resources of removed sources in other systems. Only the owner of slot 0 does this."""
         done = await self._removals.reconcile(self.configs.removed if 0 in self._slots else {})
         await self._write(self.config_reader, self.location.group.configs, [(REMOVED + name, None) for name in done])
 
     async def _publish_statuses(self) -> None:
-        """Write what differs from the topic of statuses."""
+        """Write the statuses that differ from those in the status topic."""
         known, me = self.statuses, self.location.worker_id
         records: list[tuple[str, Any]] = []
         claim, now_ms = known.claims.get(me), time.time_ns() // 1_000_000
@@ -256,7 +281,7 @@ class ConnectWorker:
         return Status(process.state, me, VERSION, process.trace, process.waiting)
 
     async def write_statuses(self, records: Iterable[tuple[str, Any]]) -> None:
-        """Write into the topic of statuses."""
+        """Write into the status topic."""
         await self._write(self._status_reader, self.location.group.status, records)
 
     async def _write(self, reader: TopicReader, topic: str, records: Iterable[tuple[str, Any]]) -> None:
@@ -268,7 +293,7 @@ class ConnectWorker:
             await reader.reached(stored.partition, stored.offset or 0)
 
     async def _leave(self, producer: Producer[bytes, bytes]) -> None:
-        """End all tasks, and say that this worker has ended."""
+        """Stop all tasks, and delete this worker's claim from the status topic."""
         self._slots.clear()
         await self._on_revoked([])
         await self._removals.reconcile({})
@@ -280,7 +305,7 @@ class ConnectWorker:
 
 
 async def _run_until_first_exit(work: Coroutine[Any, Any, None], background: list["asyncio.Task[None]"]) -> None:
-    """Await work, or the error of a task beside it."""
+    """Await ``work``, or raise the error of a background task that fails first."""
     main = asyncio.create_task(work)
     try:
         done, _ = await asyncio.wait([main, *background], return_when=asyncio.FIRST_COMPLETED)

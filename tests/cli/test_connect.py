@@ -114,7 +114,7 @@ def test_a_source_that_was_reset_begins_anew(
         assert offsets("löwe", servers) == 0
         assert '"byte":8' in capsys.readouterr().out
         assert offsets("löwe", servers, "--reset", "--yes") == 0
-        assert "Forgot 1 position. löwe begins anew" in capsys.readouterr().err
+        assert "Forgot 1 position. löwe starts from the beginning" in capsys.readouterr().err
         with (configuration.parent / "in" / "a.log").open("a") as file:
             file.write("three\n")
         assert former.stderr is not None

@@ -19,4 +19,4 @@ def test_a_stopped_source_says_what_it_holds_back(url: str, capsys: pytest.Captu
     report_retained("logs", {"connector.class": "files-source", "files": "x", "topic": "t"})
     assert capsys.readouterr().err == ""
     report_retained("shop", {**settings, "url": "${env:ONLY_WORKERS_HAVE_IT}"})
-    assert "What shop holds back cannot be seen from here: ConfigError" in capsys.readouterr().err
+    assert "The data retained for shop cannot be determined from here: ConfigError" in capsys.readouterr().err

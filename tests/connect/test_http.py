@@ -151,7 +151,7 @@ async def test_statuses_decide_what_becomes_of_a_record(site: tuple[str, Site]) 
         server.statuses["v1"] = 422
         outcome = await write_bisecting(sink.write, Batch(records))  # type: ignore[arg-type]
         assert (outcome.done, outcome.error) == (5, None)
-        assert [str(bad) for bad in outcome.bad] == ["127.0.0.1/t/k/1 answered 422 Unprocessable Entity: no"]
+        assert [str(bad) for bad in outcome.bad] == ["127.0.0.1/t/k/1 returned 422 Unprocessable Entity: no"]
         assert sorted(server.requests) == [
             ("DELETE", "/t/k/0", ""),
             ("PUT", "/t/k/0", "v0"),
@@ -176,7 +176,7 @@ def test_paths_lead_through_lists_and_objects() -> None:
 @pytest.mark.parametrize(
     ("kind", "settings", "message"),
     [
-        (HttpSource, {"topic": "t", "listen": "0.0.0.0:80"}, "everybody who reaches"),
+        (HttpSource, {"topic": "t", "listen": "0.0.0.0:80"}, "any client that reaches"),
         (HttpSource, {"topic": "t", "listen": "80"}, "listen is '80'"),
         (HttpSource, {"topic": "t", "path": "in"}, "path is 'in'"),
         (HttpSink, {"url": "localhost"}, "url is not the address of a web server"),

@@ -131,7 +131,7 @@ async def test_a_group_goes_on_with_its_next_record(kafka: str, ottla_cluster: L
         done = await asyncio.to_thread(
             ottla, "connect", "cutover", str(file), "--yes", "--servers", next(iter(ottla_cluster))
         )
-        assert "1 group can go on here" in done.stderr
+        assert "1 group can resume here" in done.stderr
         rest = [number for number in expected if number % 2][5:]
         for topic, is_exact in (("old.orders", True), ("old.state", False)):
             values: list[int] = []

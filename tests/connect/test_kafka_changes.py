@@ -338,7 +338,7 @@ async def test_cutover_moves_each_group_that_it_can(kafka, ottla_cluster, tmp_pa
             "below has not read the offsets 0 to 1 of c.trimmed-0",
             "c.late-0 is copied only up to offset 3 of 4",
             "ottla topic set c.paid message.timestamp.type=LogAppendTime",
-            "2 groups can go on here",
+            "2 groups can resume here",
             "--group ahead --group mixed",
         ):
             assert line in done.stderr
@@ -390,7 +390,7 @@ async def test_cutover_of_other_workers_skips_no_record_for_those_of_another_pro
                 await other.send(topic, b"new", b"new")
     arguments = "connect", "cutover", str(file), "--yes", "--workers", "blue", "--servers", servers
     done = await asyncio.to_thread(ottla, *arguments)
-    for line in ("the copy of f.compact-0 differs", "the copy of f.end-0 differs", "f.clean-0 goes on at 1"):
+    for line in ("the copy of f.compact-0 differs", "the copy of f.end-0 differs", "f.clean-0 resumes at 1"):
         assert line in done.stderr
 
 

@@ -341,7 +341,7 @@ async def test_a_slot_that_was_made_again_is_a_gap_and_a_reset_replaces_all_rows
     await drop_slots(database)
     await database.execute("UPDATE things SET id = 2; DELETE FROM more")
     await database.execute("SELECT pg_create_logical_replication_slot('ottla', 'pgoutput')")
-    assert "so changes are missing. The slot was made again" in await source.refusal()
+    assert "so changes are missing. The slot was recreated" in await source.refusal()
     source.offset_store.stored.clear()
     async with source:
         await asyncio.gather(source.has([[2, "early"]]), source.has([], "more"))

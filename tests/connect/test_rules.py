@@ -466,7 +466,7 @@ async def test_check_source_finds_a_source_that_ignores_its_position():
         async def read(self, unit, position):
             yield Record("t", b"a", position=1)
 
-    with pytest.raises(AssertionError, match="must go on after its position"):
+    with pytest.raises(AssertionError, match="must resume after its position"):
         await check_source(Forgetting)
 
 

@@ -75,7 +75,7 @@ async def test_what_is_missing_is_named(file: str, tmp_path: Path) -> None:
         ({"file": str(tmp_path / "text.db")}, "text.db is no database of SQLite"),
         ({"tables": "persons"}, "there is no table persons"),
         ({"column": "when"}, "people has no column when"),
-        ({"tables": "names"}, "the rows of names have no numbers"),
+        ({"tables": "names"}, "names has no rowid"),
     ):
         with pytest.raises(ConfigError, match=message):
             await read_source(configured(SqliteSource, {"file": file, "tables": "people", **settings}))

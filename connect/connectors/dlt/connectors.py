@@ -1,4 +1,4 @@
-"""The connectors for dlt. It runs in a process of its own, which speaks as taps and targets of Singer do."""
+"""The connectors for dlt. It runs in a subprocess that uses the Singer protocol, as a tap or a target."""
 
 import asyncio
 import json
@@ -24,9 +24,9 @@ def _program(name: str) -> list[str]:
 
 
 class DltSource(Source):
-    """Runs a source or resource of dlt again and again. Its items become JSON objects.
+    """Runs a source or resource of dlt repeatedly. Its items become JSON objects.
 
-    dlt remembers how far incremental resources are. After a crash, the last run is repeated.
+    dlt's state has the cursors of incremental resources. After a crash, the last run is repeated.
     """
 
     resource: str
@@ -36,7 +36,7 @@ class DltSource(Source):
     every_s: float = 300.0
     """The pause in seconds after a run."""
     silence_s: float = 600.0
-    """A run that writes nothing for so many seconds has failed."""
+    """A run that writes nothing for this many seconds has failed."""
 
     async def open(self) -> None:
         self._command = _program("tap")
@@ -61,17 +61,17 @@ class DltSink(Sink):
     """
 
     destination: str
-    """Such as ``duckdb``, ``bigquery`` or ``snowflake``. dlt finds its login, such as in ``secrets.toml``."""
+    """Such as ``duckdb``, ``bigquery`` or ``snowflake``. dlt finds its credentials, such as in ``secrets.toml``."""
     dataset: str
     """The dataset, which most destinations call a schema."""
     keys: list[str] = []  # noqa: RUF012  # a default, which nobody changes
     """The fields that identify a row."""
     every_s: float = 30.0
-    """A batch ends so many seconds after its first record."""
+    """A batch ends this many seconds after its first record."""
     records: int = 100_000
-    """A batch has at most so many records."""
+    """A batch has at most this many records."""
     timeout_s: float = 3600.0
-    """A batch that is not written after so many seconds has failed."""
+    """A batch that is not written after this many seconds has failed."""
     tombstones: Literal["skip", "refuse"] = "skip"
     """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
 

@@ -24,8 +24,8 @@ RowsByTable = dict[str, dict[int, dict[str, Any]]]
 def main() -> None:
     """Load all rows of the input, or none. Those with key properties are merged.
 
-    If it loads none, the file ``report`` of the settings says why: ``refused`` has the reason for each line that would
-    not be stored exactly, and ``shared`` has streams that would replace each other's rows.
+    If it loads none, the file ``report`` of the settings has the reasons: ``refused`` has the reason for each line that
+    would not be stored exactly, and ``shared`` has streams that would replace each other's rows.
     """
     parser = argparse.ArgumentParser()
     parser.add_argument("--config", type=Path, required=True)

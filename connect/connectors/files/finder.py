@@ -23,7 +23,7 @@ HEAD_BYTES, TAIL_BYTES = 256, 4096
 VERIFIED_BYTES = 8 << 20
 """Up to this position, the checksum of all bytes is compared after each change. Beyond it, only head and tail are."""
 FORMER_MAX = 4
-"""A position keeps so many positions of earlier contents of its inode, from which their copies go on."""
+"""A position keeps this many positions of earlier contents of its inode, from which their copies continue."""
 COMPRESSIONS: dict[str, tuple[re.Pattern[bytes], Callable[[BinaryIO], Any]]] = {
     "gzip": (re.compile(rb"\x1f\x8b"), gzip.open),
     "bzip2": (re.compile(rb"BZh[1-9](?:1AY&SY|\x17rE8P\x90)"), bz2.open),
@@ -53,17 +53,17 @@ class FileOffset(NamedTuple):
 
     @classmethod
     def of(cls, position: StoredPosition) -> "FileOffset":
-        """Return the mark of a position."""
+        """Return the file offset in a stored position."""
         return cls(position["byte"], position["head"], position.get("tail"), position.get("crc"))
 
     @classmethod
     def at(cls, file: BinaryIO, byte: int) -> "FileOffset":
-        """Return the mark of an offset, without a checksum."""
+        """Return the FileOffset at a byte, without a checksum."""
         tail = min(byte, TAIL_BYTES)
         return cls(byte, _digest(file, 0, min(byte, HEAD_BYTES)), _digest(file, byte - tail, tail))
 
     def moved(self, file: BinaryIO, byte: int) -> "FileOffset":
-        """Return the mark of a later offset."""
+        """Return the FileOffset at a later byte."""
         begin, crc = (0, 0) if self.crc is None else (self.byte, self.crc)
         return FileOffset.at(file, byte)._replace(crc=_checksum(file, begin, byte, crc))
 
@@ -178,7 +178,7 @@ class FileFinder:
         self._lock = threading.Lock()
 
     def restore(self, positions: Iterable[Any]) -> None:
-        """Take the stored positions."""
+        """Load the stored positions."""
         for position in positions:
             if isinstance(position, dict) and "file" in position:
                 self._positions[position["file"]] = position
@@ -212,7 +212,7 @@ class FileFinder:
         by_name: dict[str, list[StoredPosition]] = {}
         for position in self._known():
             by_name.setdefault(position["path"], []).append(position)
-        series: dict[str, str] = {}  # by the form of a name such as app.1.log, the log whose content one has had
+        series: dict[str, str] = {}  # by name pattern, such as app.1.log: the log whose content such a file has had
         generations = {}
         for directory in {os.path.dirname(name) for name in by_name}:
             for path, stat in sorted(_listed(directory).items(), key=lambda item: item[1].st_mtime_ns):
@@ -255,7 +255,7 @@ class FileFinder:
         return path if path in self._matched else self._generations.get(path) or unrotated(path)
 
     def inherited(self, unit: str, path: str, file: BinaryIO, *, is_packed: bool) -> StoredPosition | None:
-        """Return the position of the file that this one replaces or is a copy of. Raises PendingFile and Duplicate."""
+        """Return the position of the file that this one replaces or copies. Raises PendingFile and DuplicateFile."""
         origins, known = _origins(path), self._known()
         whole = FileOffset.at(file, size_of(file))
         others = {self._paths.get(each["file"]) for each in known if each["path"] in origins} if origins else set()

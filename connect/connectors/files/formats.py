@@ -134,7 +134,7 @@ class FileParser:
         return first in ("[", "{") or not (second.startswith(first[0]) and _is_json(second))
 
     def document(self) -> Iterator[ParsedRecords]:
-        """Yield a record for each element of an array. A position lies behind an element, so the array may grow."""
+        """Yield a record for each element of an array. A position points after an element, so the array may grow."""
         size = size_of(self.file)
         if size > DOCUMENT_BYTES_MAX:
             raise Unreadable(f"it is one JSON document of more than {DOCUMENT_BYTES_MAX >> 20} MB. Use JSON lines")

@@ -18,7 +18,7 @@ SEP_LINE = re.compile(r"sep=(.)\s*", re.IGNORECASE)
 """The first line of some files for Excel."""
 
 END = "\x1e\x1e\x1e"
-"""A line behind the last one. If it becomes part of a cell, quotes are open."""
+"""A sentinel after the last line. If it becomes part of a cell, a quote is not closed."""
 csv.field_size_limit(1 << 20)
 
 
@@ -159,7 +159,7 @@ def _rows(lines: list[str], separator: str, trim: bool) -> list[SampleRow]:
 
 
 def _names(cells: list[str]) -> list[str]:
-    """Return a name for each column. Empty ones get a number, and a name that comes again, too."""
+    """Return a name for each column. Empty and duplicate names get a number."""
     names: list[str] = []
     for number, cell in enumerate(cells, 1):
         name = cell or f"column {number}"
@@ -176,7 +176,7 @@ class OpenQuote(csv.Error):
 def csv_rows(lines: Iterable[str], separator: str, trim: bool = False) -> Iterator[list[str]]:
     """Yield the rows of a table. Raises OpenQuote, and csv.Error for a cell that is longer than a record can be.
 
-    Text behind a closing quote belongs to the cell, as in ``"5" screen``.
+    Text after a closing quote belongs to the cell, as in ``"5" screen``.
     """
     for cells in csv.reader(chain(lines, (END,)), delimiter=separator, skipinitialspace=trim):
         if cells and cells[-1].endswith(END):

@@ -16,7 +16,7 @@ from ...model import Batch
 from ..rows import line_of
 
 STATE = ".ottla-connect.json"
-"""The file beside the others that says how far they are complete: their size, the offset, and the id of the topic.
+"""The state file. For each output file it has the committed size, the offset, and the id of the topic.
 
 Sizes belong to the files that are written, and offsets to the names of the partitions that are read. Routers make these
 differ.
@@ -30,15 +30,15 @@ log = logging.getLogger("ottla.connect")
 class FileSink(Sink):
     """Appends the values of a topic's records to ``DIRECTORY/TOPIC-PARTITION.SUFFIX``, each on a line.
 
-    Nothing is lost or repeated, even after ``kill -9``: a file that is longer than was noted is cut back.
-    Several processes may share the directory. A file that was moved or removed is followed by a new one.
-    The records of a topic that was created again are appended to the same files.
+    Nothing is lost or repeated, even after ``kill -9``: a file that is longer than its committed size is truncated.
+    Several processes may share the directory. A file that was moved or removed is followed by a new one. The records of
+    a topic that was created again are appended to the same files.
     """
 
     directory: str
     """It is created if it is missing."""
     suffix: str = "jsonl"
-    """The end of the names, behind a dot."""
+    """The file name extension, without the dot."""
 
     checks_topic_ids = refills_destination = only_appends = True
 
@@ -64,7 +64,7 @@ class FileSink(Sink):
             os.close(self._descriptor)
 
     def _reconcile(self, names: Iterable[str]) -> bool:
-        """Cut off unfinished writes, and take the sizes of new and rotated files. Returns whether the state changed."""
+        """Truncate unfinished writes, and record the sizes of new and rotated files. True if the state changed."""
         has_changed = False
         for name in names:
             path = self._directory / name
@@ -111,7 +111,7 @@ class FileSink(Sink):
                 topic_partition: max(end, ahead.get(topic_partition, 0)) for topic_partition, end in batch.ends.items()
             }
             if self._reconcile(lines.keys() | {self._name(*topic_partition) for topic_partition in ends}):
-                self._note()  # so that a crash cuts these back, too
+                self._note()  # so that these files are truncated after a crash, too
             for name, some in lines.items():
                 self._complete[name][0] = self._append(self._directory / name, b"".join(some))
             for topic_partition, end in ends.items():

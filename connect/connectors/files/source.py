@@ -38,7 +38,9 @@ STATE = ("separator", "columns", "elements")
 TIMESTAMP_S = 2.0
 """The coarsest resolution of modification times. Until then a file may change and keep its time."""
 REFUSED_S = 30.0
-"""A file that cannot be read for so long is in the status of the task. A document may only be incomplete before."""
+"""A file that has been unreadable this long is reported in the task's status. Until then a document may just be
+incomplete.
+"""
 
 
 class FileSource(Source):
@@ -53,7 +55,7 @@ class FileSource(Source):
     topic: str
     """The topic of all records."""
     format: Literal["auto", "lines", "json", "csv"] = "auto"
-    """``auto`` goes by the end of the name: .json, .jsonl, .csv and .tsv are read as such, all others as lines."""
+    """``auto`` goes by the extension: .json, .jsonl, .csv and .tsv are read as such, all others as lines."""
     key: str = ""
     """The field or column that becomes the key of a record."""
     encoding: str = ""
@@ -80,7 +82,7 @@ class FileSource(Source):
         self._finder = FileFinder(self.files)
         self._count: int | None = None  # of the units
         self._warned: dict[str, str] = {}
-        self._finished: dict[str, tuple[int, ...]] = {}  # the files that have nothing more until they change
+        self._finished: dict[str, tuple[int, ...]] = {}  # the files that are fully read until they change
         self._notes: list[str] | None = None  # only for a sample
         self._refused = 0
         self._unread: dict[str, tuple[float, str]] = {}  # the refused files: since when, and why
@@ -169,7 +171,7 @@ class FileSource(Source):
             self._finder.note(unit, None, is_reading=has_moved)
 
     def _refuse(self, unit: str, message: str, error: Exception, *, is_new: bool) -> None:
-        """Report a file that cannot be read. The others go on, unless the settings are at fault."""
+        """Report a file that cannot be read. The others continue, unless the settings are at fault."""
         self._refused += 1
         is_setting = isinstance(error, NoColumn) and is_new and self._count == 1 and not self.stored_positions
         if is_setting or self.errors_tolerance == "none" or (self._notes is not None and self._refused == self._count):
@@ -240,7 +242,7 @@ class FileSource(Source):
         state = {name: position[name] for name in STATE if name in position}
         name, encoding = os.path.basename(path), encoding_of(file, self.encoding)
         reader = FileParser(file, name, encoding, is_complete, self.topic, self.key, headers, state)
-        if file_offset.byte and position != own:  # store the position under this unit, and in today's form
+        if file_offset.byte and position != own:  # store the position under this unit, and in the current format
             file_offset = file_offset.moved(file, file_offset.byte)
             yield Position({**position, **file_offset._asdict(), "time": time.time_ns()})
         is_quiet = is_packed or self._age_s(stat) > self._wait_s(has_grown=False)

@@ -87,7 +87,7 @@ def has_writer(file: BinaryIO) -> bool:
 def chunks(
     file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool]
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield pieces of whole lines, each with the byte at which it begins. Raises TooLong.
+    """Yield chunks of whole lines, each with the byte at which it begins. Raises TooLong.
 
     The last line counts without a line end if the file is complete.
     """
@@ -149,7 +149,7 @@ def text_lines(text: str) -> list[str]:
 
 
 class TextLines:
-    """The lines of a file as text. ``end`` is the byte after the last one that was asked for."""
+    """The lines of a file as text. ``end`` is the byte after the last one that was returned."""
 
     def __init__(self, file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool]) -> None:
         self._lines = self._read(chunks(file, encoding, begin, is_complete), encoding)

@@ -1,4 +1,4 @@
-"""HTTP: requests that come in, answers of a URL, and records sent to a URL."""
+"""HTTP connectors: a webhook source, a polling source, and a sink."""
 
 from .poll import HttpPollSource
 from .sink import HttpSink

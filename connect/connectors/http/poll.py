@@ -1,4 +1,4 @@
-"""The source for what a URL answers."""
+"""The source that polls a URL."""
 
 import asyncio
 import hashlib
@@ -39,9 +39,10 @@ log = logging.getLogger("ottla.connect")
 
 CURSOR = "{cursor}"
 EMPTY_PAGES_MAX = 20
-"""The source pauses after so many successive pages without news. Some APIs have a new cursor in each response."""
+"""The source pauses after this many successive pages without new items. Some APIs have a new cursor in each response.
+"""
 DIGESTS_MAX = 20_000
-"""A position has the digests of at most so many items. A larger page is compared as a whole."""
+"""A position has the digests of at most this many items. A larger page is compared as a whole."""
 
 
 class _Page(NamedTuple):
@@ -52,10 +53,10 @@ class _Page(NamedTuple):
 
 
 class HttpPollSource(Source):
-    """Requests a URL again and again, and writes the items of its JSON answer.
+    """Requests a URL repeatedly, and writes the items of its JSON response.
 
     With ``cursor``, ``next_url`` or ``link_header`` it reads page after page, and then polls the last page for new
-    items. Without them, an answer is written whenever it has changed.
+    items. Without them, a response is written whenever it has changed.
     """
 
     url: str
@@ -63,17 +64,17 @@ class HttpPollSource(Source):
     topic: str
     """The topic of all records."""
     items: str = ""
-    """The place of the list of items in the answer, such as ``data.orders``. By default the whole answer."""
+    """The path of the list of items in the response, such as ``data.orders``. By default the whole response."""
     cursor: str = ""
-    """The place of the next cursor in the answer, such as ``next`` or ``data.orders.-1.id``. -1 is the last item."""
+    """The path of the next cursor in the response, such as ``next`` or ``data.orders.-1.id``. -1 is the last item."""
     start: str = ""
     """The cursor of the first request."""
     next_url: str = ""
-    """The place of the next page's URL in the answer, such as ``links.next``."""
+    """The path of the next page's URL in the response, such as ``links.next``."""
     link_header: bool = False
     """The next page's URL is in the header ``Link``, with ``rel="next"``."""
     key: str = ""
-    """The place of the record's key in an item, such as ``id``."""
+    """The path of the record's key in an item, such as ``id``."""
     every_s: float = 60.0
     """The pause in seconds before the next request if there was nothing new."""
     authorization: Secret = Secret("")
@@ -127,7 +128,7 @@ class HttpPollSource(Source):
         while empty < EMPTY_PAGES_MAX:
             page = await self._fetch(self._url_of(at))
             if isinstance(position, str) and self.key and self._item_cursor() == self.key:
-                seen = self._at_cursor(page.items, at)  # a key is unique, so this item has made the cursor
+                seen = self._at_cursor(page.items, at)  # a key is unique, so the cursor comes from this item
             new = _unseen(page.items, seen)
             if page.following is None or page.following in visited:
                 last = {"page": at, "seen": _digests(page.items)}
@@ -148,7 +149,7 @@ class HttpPollSource(Source):
         return bool(self.cursor) and not seen
 
     def _item_cursor(self) -> str | None:
-        """Return the place of the cursor in an item, if the cursor is a field of the last item."""
+        """Return the path of the cursor in an item, if the cursor is a field of the last item."""
         prefix = f"{self.items}.-1." if self.items else "-1."
         return self.cursor.removeprefix(prefix) if self.cursor.startswith(prefix) else None
 
@@ -188,14 +189,14 @@ class HttpPollSource(Source):
         try:
             document, is_valid = _document(body, response.charset)
         except ValueError as error:
-            raise RuntimeError(f"{response.url.host} answered with something else than JSON: {error}") from None
+            raise RuntimeError(f"{response.url.host} sent a response that is not JSON: {error}") from None
         items, following = self._items(document), self._following(response, document)
         if following and SURROGATE.search(following):
             raise RuntimeError(f"the cursor {following!r:.100} has a lone surrogate, which no URL can have")
         return _Page(items, following, hashlib.sha256(body).hexdigest(), is_valid)
 
     def _items(self, document: Any) -> list[Any]:
-        """Return the items of a response. Raises RuntimeError if they seem to be at another place."""
+        """Return the items of a response. Raises RuntimeError if they seem to be at another path."""
         found = find(document, self.items)
         if found is None and is_missing(document, self.items):
             if (other := _first_list_path(document)) is not None:

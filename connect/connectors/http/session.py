@@ -19,7 +19,7 @@ from ...secrets import Secret
 
 TEXT_MAX = 200
 BUSY = frozenset({408, 425, 429, 502, 503, 504})
-"""Statuses that say nothing about a request: the server takes no other one either."""
+"""Statuses that do not depend on the request: the server would reject any other one, too."""
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 KEEP_METHOD = frozenset({307, 308})
 REDIRECTS_MAX = 10
@@ -35,7 +35,7 @@ LINK_TARGET = re.compile(r"[\s,]*<([^>]*)>")
 
 @dataclass
 class Pause:
-    """What a connector remembers of ``Retry-After``."""
+    """The ``Retry-After`` state of a connector."""
 
     until_s: float = 0.0  # on the monotonic clock
     sent: set[str] = field(default_factory=set)  # the records of an unfinished batch that a sink has delivered
@@ -174,9 +174,9 @@ def _time_s(text: str) -> float | None:
 
 
 async def failed(response: ClientResponse) -> Exception:
-    """Return the error for an answer. It names no query, which may have a secret."""
+    """Return the error for a response. It omits the query, which may contain a secret."""
     text = " ".join((await response.text(errors="replace"))[:TEXT_MAX].split())
     if response.status in REDIRECTS and (target := resolved(response.url, response.headers.get("Location", ""))):
         text = f"the redirect to {target.origin()}{target.path} is not followed"
     kind = ConnectionError if response.status in BUSY else RuntimeError
-    return kind(f"{response.url.host}{response.url.path} answered {response.status} {response.reason}: {text}")
+    return kind(f"{response.url.host}{response.url.path} returned {response.status} {response.reason}: {text}")

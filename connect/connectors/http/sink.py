@@ -34,14 +34,14 @@ log = logging.getLogger("ottla.connect")
 MISCONFIGURED = frozenset({401, 402, 403, 405, 407, 415, 421, 426, 501, 505, 511})
 """Statuses that concern the settings or the account, not the record."""
 MISCONFIGURED_PAGE = re.compile(r"<title>400 (The plain HTTP request was sent to HTTPS|Request Header Or Cookie Too)")
-"""nginx answers 400 to these wrong settings."""
+"""nginx responds with 400 and these pages if the settings are wrong."""
 AMBIGUOUS = frozenset({404, 406, 423, 428, 431, 451})
 """Statuses that may concern one record or all. The record is a dead letter only if later ones are accepted."""
 TEMPORARY = frozenset({403, 409, 413, 423})
-"""With ``Retry-After``, these statuses ask for the request to be repeated."""
+"""With ``Retry-After``, these statuses mean that the request should be retried."""
 GONE = frozenset({404, 410})
 SHORT_PAUSE_S, ATTEMPTS = 2.0, 3
-"""``write`` itself waits for a ``Retry-After`` of up to so many seconds, and sends a request so many times."""
+"""The longest ``Retry-After`` that ``write`` itself waits for, in seconds, and the attempts for each request."""
 
 
 class HttpSink(Sink):
@@ -62,7 +62,7 @@ class HttpSink(Sink):
     headers: list[str] = []  # noqa: RUF012
     """Further headers of each request, such as ``["X-Api-Key: ${env:KEY}"]``."""
     concurrency: int = 20
-    """So many requests may be open at once."""
+    """The maximum number of requests in flight."""
 
     identifies_by_offset = True  # in Idempotency-Key
 
@@ -123,7 +123,7 @@ class HttpSink(Sink):
         for _ in range(ATTEMPTS):
             while (left_s := self._pause.until_s - time.monotonic()) > 0:
                 if left_s > SHORT_PAUSE_S:
-                    raise DestinationError(f"{url.host} has asked with Retry-After for a pause, which has not ended")
+                    raise DestinationError(f"{url.host} has sent a Retry-After, which has not expired")
                 await asyncio.sleep(left_s)
             async with request(self._session, method, url, url, headers, record.value or b"") as response:
                 if 200 <= response.status < 300 or (method == "DELETE" and response.status in GONE):

@@ -26,7 +26,7 @@ log = logging.getLogger("ottla.connect")
 
 BYTES_MAX = 1 << 20
 BUFFER_BYTES = 64 << 20
-"""While bodies of so many bytes are not stored yet, further requests get 503."""
+"""While bodies of this many bytes are not stored yet, further requests get 503."""
 HEADERS = ("content-type", "user-agent", "idempotency-key", "stripe-signature")
 """These headers of a request become headers of its record, and those that begin with ``x-``."""
 CREDENTIAL = re.compile(
@@ -38,7 +38,7 @@ HEADER_BYTES = 8
 """The most that a record needs for the lengths of one header."""
 SIGNATURE_AGE_MAX_S = 300
 PIECE_BYTES = 4096
-"""zlib copies the input after each member, so it gets a body in pieces."""
+"""zlib copies the input after each member, so it gets a body in chunks."""
 CODINGS = frozenset({"gzip", "x-gzip", "deflate", "br", "zstd"})
 """A body in one of these is decompressed. Any other is stored as it came, with its ``Content-Encoding``."""
 
@@ -51,7 +51,8 @@ class _Request(NamedTuple):
 class HttpSource(Source):
     """Listens for POST requests. The body of each one, at most 1 MB, becomes a record.
 
-    The answer is 204, and comes once the record is stored. If it is 503 or missing, the client has to send it again.
+    The response is 204, and is sent once the record is stored. If it is 503 or missing, the client has to send it
+    again.
     """
 
     topic: str
@@ -61,7 +62,7 @@ class HttpSource(Source):
     path: str = "/"
     """The path of the URL."""
     key: str = ""
-    """The place of the record's key in a JSON body, such as ``order.id``."""
+    """The path of the record's key in a JSON body, such as ``order.id``."""
     token: Secret = Secret("")
     """Requests must have the header ``Authorization: Bearer TOKEN``. An address beyond this machine needs it,
     or ``signature``."""
@@ -87,7 +88,7 @@ class HttpSource(Source):
         if is_signed != bool(self.signing_secret.reveal()):
             raise ConfigError("signature and signing_secret need each other.")
         if host not in ("127.0.0.1", "localhost", "[::1]") and not self.token.reveal() and not is_signed:
-            raise ConfigError(f"everybody who reaches {self.listen} could write.", hint="Set token or signature.")
+            raise ConfigError(f"any client that reaches {self.listen} could write.", hint="Set token or signature.")
         if not self.path.startswith("/"):
             raise ConfigError(f"path is {self.path!r}.", hint="It begins with /.")
         self._waiting: asyncio.Queue[_Request] = asyncio.Queue()
@@ -145,7 +146,7 @@ class HttpSource(Source):
         try:
             await stored
         except asyncio.CancelledError:
-            if not stored.cancelled():  # the client has gone
+            if not stored.cancelled():  # the client has disconnected
                 raise
             raise web.HTTPServiceUnavailable(text="The record was not stored. Send it again.\n") from None
         return web.Response(status=204)
@@ -198,7 +199,7 @@ class HttpSource(Source):
             yield request.record
 
     async def sample(self, unit: Any) -> AsyncIterator[Record]:
-        """See Source.sample. Nothing that comes now would be stored, so clients get 503."""
+        """Yield no records. Nothing that arrives during a sample would be stored, so clients get 503."""
         nothing: tuple[Record, ...] = ()
         for record in nothing:
             yield record

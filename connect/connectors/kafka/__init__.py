@@ -1,4 +1,4 @@
-"""Apache Kafka, and what speaks its protocol, as a source; and the move of consumer groups."""
+"""Apache Kafka and compatible brokers as a source, and the migration of consumer groups."""
 
 from .source import KafkaSource
 

@@ -1,10 +1,11 @@
-"""Moves consumer groups from a Kafka cluster whose topics are copied: each goes on with its next record.
+"""Translates the offsets of consumer groups from a mirrored Kafka cluster, so that each resumes at its next record.
 
-Offsets differ between the clusters, because logs have gaps. But the records are the same, in the same order. So if a
-group has N records before it up to the place that the copy has reached, it also has the last N records here before it.
+Offsets differ between the clusters, because logs have gaps. But the records are the same, in the same order. So if N
+records lie between a group's committed offset and the position that the copy has reached in Kafka, the group resumes N
+records before the end of the copy.
 
-Compaction removes records on each side at its own time, so they cannot be counted. A group of a compacted topic goes
-back as many records as there are offsets before it. It misses nothing, and may get some records again.
+Compaction removes records on each side at different times, so they cannot be counted. For a compacted topic, N is the
+difference of the two offsets. The group misses nothing, and may get duplicates.
 """
 
 import asyncio
@@ -38,7 +39,7 @@ class _Log(NamedTuple):
 
 
 async def groups_of(source: KafkaSource) -> list[str]:
-    """Return the consumer groups of the Kafka cluster. Raises OttlaError if it does not answer."""
+    """Return the consumer groups of the Kafka cluster. Raises OttlaError if it does not respond."""
     admin = await source.admin()
     found = await asyncio.to_thread(admin.list_consumer_groups(request_timeout=RESPONSE_TIMEOUT_S).result)
     if found.errors:
@@ -56,12 +57,14 @@ async def translated(
     compares: bool = False,
     offsets_topic: str = OFFSETS,
 ) -> CommittedOffsets:
-    """Return where a group of the Kafka cluster goes on here. ``name`` is that of the source's connector.
+    """Return the offsets at which a group of the Kafka cluster resumes in Ottla.
 
-    ``notes`` gets warnings for the user. With ``compares``, the records must be equal in both clusters.
-    Raises ConfigError if the copy does not reach the group's place, or goes on all the time, and OttlaError.
+    ``name`` is that of the source's connector.
+
+    ``notes`` gets warnings for the user. With ``compares``, the records must be equal in both clusters. Raises
+    ConfigError if the copy has not reached the group's offset, or keeps advancing, and OttlaError.
     """
-    admin = await source.admin()  # its answers come only while it lives
+    admin = await source.admin()  # its futures complete only while the client is referenced
     try:
         futures = admin.list_consumer_group_offsets(
             [ConsumerGroupTopicPartitions(group)], request_timeout=RESPONSE_TIMEOUT_S
@@ -120,7 +123,7 @@ class _Translation:
         self.notes: list[str] = []
 
     async def offsets(self, admin: AdminClient, committed: CommittedOffsets) -> CommittedOffsets:
-        """Return the offsets here for those that the group has committed there."""
+        """Return the offsets in Ottla that correspond to the group's committed offsets in Kafka."""
         names = {topic for topic, _ in committed if topic in self.copy_positions or self._source.matches(topic)}
         topics, compacted = await described(admin, names), set()
         for name, topic in topics.items():
@@ -228,7 +231,7 @@ def _records_between(
     limit: int | None,
     each: Callable[[Any], None] | None = None,
 ) -> tuple[int, Any]:
-    """Count the records in a part of a partition there, up to ``limit``. Also returns the first one, or None."""
+    """Count the records in a part of a partition in Kafka, up to ``limit``. Also returns the first one, or None."""
     count, first = 0, None
     if begin >= end:
         return count, first

@@ -24,7 +24,8 @@ BUFFER_BYTES = 16 << 20
 """The size of librdkafka's queue. A list of records has only what was in that queue."""
 REACH_S = 10.0
 PING_S, RESPONSE_S = 2.0, 5.0
-"""An idle source asks the cluster so often, which counts as silent if it does not respond in time."""
+"""The interval at which an idle source pings the cluster, and the time after which the cluster counts as unresponsive.
+"""
 REFRESH_S = 30.0
 """New topics and partitions, and leaders that do not respond, are found after this time."""
 PartitionPositions = dict[str, dict[str, Any]]
@@ -35,7 +36,7 @@ partitions of which no record was copied.
 """
 ID = "id"
 COPY_ID = "copy"
-"""The key of the id that the copy has here."""
+"""The key of the topic id of the copy."""
 STALE = (
     KafkaError._AUTO_OFFSET_RESET,
     KafkaError._UNKNOWN_PARTITION,
@@ -64,7 +65,7 @@ class KafkaSource(Source):
     password: Secret = Secret("")
     """The password for SASL."""
     skip_deleted: bool = False
-    """Whether to go on, with a warning, if Kafka has deleted records before they were copied. Otherwise it stops."""
+    """Whether to continue, with a warning, if Kafka has deleted records before they were copied. Otherwise it stops."""
     _client: Client | None = None
     _left_out: frozenset[str] = frozenset()
 
@@ -88,7 +89,7 @@ class KafkaSource(Source):
         more = {
             "group.id": "ottla-connect",
             "enable.auto.commit": False,
-            "auto.offset.reset": "error",  # records that are gone are no silent gap
+            "auto.offset.reset": "error",  # deleted records must not be skipped silently
             "isolation.level": "read_committed",
             "enable.partition.eof": True,
         }
@@ -99,12 +100,12 @@ class KafkaSource(Source):
             raise ConfigError(f"librdkafka refuses the options: {error.args[0].str()}") from None
 
     async def admin(self) -> AdminClient:
-        """Return a client for administration. Raises OttlaError if no broker answers."""
+        """Return a client for administration. Raises OttlaError if no broker responds."""
         admin = AdminClient(self.settings())
         try:
             await asyncio.to_thread(admin.list_topics, timeout=REACH_S)
         except KafkaException as error:
-            raise OttlaError(f"no broker of {self.servers} answers: {error.args[0].str()}") from error
+            raise OttlaError(f"no broker of {self.servers} responds: {error.args[0].str()}") from error
         return admin
 
     async def open(self) -> None:
@@ -158,7 +159,7 @@ def is_recreated(position: Mapping[str, Any], topic: KafkaTopic) -> bool:
 
 
 class _Reading:
-    """One consumer's reading of all topics, from a position on."""
+    """The state of one consumer that reads all topics from a position."""
 
     def __init__(
         self,
@@ -214,7 +215,7 @@ class _Reading:
                 headers, time_ms = tuple(message.headers() or ()), time_ms if kind and time_ms >= 0 else None
                 records.append(Record(names[topic], message.value(), message.key(), headers, time_ms, None, number))
                 ends[partition], at_end[partition] = message.offset() + 1, False
-            elif error.code() == KafkaError._PARTITION_EOF:  # which is behind transaction markers, too
+            elif error.code() == KafkaError._PARTITION_EOF:  # this offset is also past transaction markers
                 ends[partition], at_end[partition] = message.offset(), True
             elif error.code() in STALE:
                 log.warning("%s-%s is assigned again: %s", topic, number, error.str())
@@ -237,7 +238,7 @@ class _Reading:
         return all(name in topics and not is_recreated(self._positions[name], topics[name]) for name in names)
 
     async def _refresh_assignment(self) -> bool:
-        """Assign new partitions, and ask all leaders for their offsets. Returns False if the assignment is stale."""
+        """Assign new partitions, and request the offsets from all leaders. Returns False if the assignment is stale."""
         names = await asyncio.to_thread(self._source.partitions)
         topics = await described(self._admin, names.keys() | self._assigned.keys())
         if not self._are_unchanged(set(self._assigned), topics):
@@ -312,6 +313,6 @@ class _Reading:
         if offset < offsets.start:
             gap = f"Kafka has deleted the offsets {offset} to {offsets.start - 1} of {name}-{number} before the copy"
             if not self._source.skip_deleted:
-                raise ConfigError(f"{gap}.", hint=f"Set skip_deleted = true to go on without them, or {again}")
+                raise ConfigError(f"{gap}.", hint=f"Set skip_deleted = true to continue without them, or {again}")
             log.warning("%s; they are skipped", gap)
         return max(offset, offsets.start)

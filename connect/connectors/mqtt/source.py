@@ -22,17 +22,17 @@ from ...secrets import Secret
 log = logging.getLogger("ottla.connect")
 
 MqttEvent = MQTTMessage | Exception | None
-"""What the client's thread passes to the source. None says that the subscriptions are in place."""
+"""An event that the client's thread passes to the source. None means that the subscriptions are active."""
 RETAINED = (("mqtt.retained", b"true"),)
 CLIENT_MAX = 23
 """Every broker accepts a client id of this length."""
 PORTS = {"mqtt": 1883, "mqtts": 8883}
 REFUSED = {"Bad user name or password", "Not authorized", "Unsupported protocol version", "Client identifier not valid"}
-"""Reasons of a broker that time does not mend."""
+"""The broker's reason codes that are not retriable."""
 LOST = "%s may have lost %d messages of QoS 0: it ended before they were stored, and the broker does not repeat them."
 CONNECT_S = 10.0
 BUFFER_BYTES, MESSAGE_BYTES = 16 << 20, 500
-"""The connection is not read while messages of so many bytes wait. Each takes some memory beside its payload."""
+"""The connection is not read while messages of this many bytes wait. Each takes some memory beside its payload."""
 
 
 class MqttSource(Source):
@@ -85,7 +85,7 @@ class MqttSource(Source):
         self._mqtt.on_connect, self._mqtt.on_subscribe = self._connected, self._acknowledged
         self._wanted = [] if clean else self.filters
         self._mqtt.on_disconnect = lambda *about: self._enqueue(
-            ConnectionError(f"the MQTT broker has gone: {about[-2]}")
+            ConnectionError(f"the MQTT broker has disconnected: {about[-2]}")
         )
         self._mqtt.on_message = lambda _client, _data, message: self._received(message)
         await asyncio.to_thread(self._mqtt.connect, address.hostname or "", address.port or PORTS[address.scheme])
@@ -155,20 +155,23 @@ class MqttSource(Source):
         self._enqueue(None)
 
     def _received(self, message: MQTTMessage) -> None:
-        """Wait for room, in the client's thread. A broker does not limit the messages of QoS 0 that it sends."""
+        """Wait for buffer capacity, in the client's thread.
+
+        A broker does not limit the messages of QoS 0 that it sends.
+        """
         with self._has_capacity:
             self._has_capacity.wait_for(lambda: self._waiting_bytes < BUFFER_BYTES or self._is_closed)
             self._waiting_bytes += len(message.payload) + MESSAGE_BYTES
         self._enqueue(message)
 
     def _enqueue(self, event: "MqttEvent") -> None:
-        """Pass something from the client's thread to the source."""
+        """Pass an event from the client's thread to the source."""
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._waiting.put_nowait, event)
 
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | Bad | Position | CaughtUp]:
         """See Source.read. A position has the client id, its filters, and the number of the last message."""
-        if not isinstance(position, dict | None):  # a released one, whose filters are not known
+        if not isinstance(position, dict | None):  # a position of an earlier release, whose filters are not known
             position = {"number": position, "client": self.client, "filters": []}
         client = self.client
         if "client" not in vars(self):

@@ -28,17 +28,19 @@ from ..rows import line_of
 log = logging.getLogger("ottla.connect")
 
 
-# --- store ------------------------------------------------------------------------------------------------------------
-# Connects to an object store. Nothing asks a cloud's metadata service unless the configuration says so.
+# --- connecting to an object store ------------------------------------------------------------------------------------
+# A cloud's metadata service is contacted only if the configuration enables that.
 
 LOGINS: dict[str, list[tuple[str, ...]]] = {
     "s3": [("access_key_id", "secret_access_key")],
     "gs": [("service_account",), ("service_account_key",)],
     "az": [("account_key",), ("client_id", "client_secret", "tenant_id"), ("sas_key",), ("token",)],
 }
-"""By kind of URL: groups of credentials, of which one is needed. Without them the library asks the machine's cloud."""
+"""By kind of URL: groups of credentials, of which one is needed. Without them the library queries the cloud's metadata
+service.
+"""
 ANONYMOUS = "skip_signature"
-"""``true`` reads and writes what is open to everybody."""
+"""With ``true``, requests are unsigned, for public buckets."""
 EXAMPLES = {
     "s3": 'credentials = "access_key_id=${env:KEY_ID} secret_access_key=${env:KEY}"',
     "gs": 'credentials = "service_account_key=${env:KEY_JSON}"',
@@ -112,7 +114,7 @@ END = "ottla-end"
 AZURE_END = "ottla_end"
 """Azure takes only C# identifiers as names of metadata."""
 ORIGIN = "ottlapartition"
-"""The metadata with the topic and partition. A name such as ``{topic}{partition}`` does not tell them apart."""
+"""The metadata with the topic and partition. A name such as ``{topic}{partition}`` is ambiguous."""
 DAY_MS = 86_400_000
 TIMES_MS = range(-62_135_596_800_000, 253_402_300_800_000)
 """The years 1 to 9999."""
@@ -129,19 +131,20 @@ class ObjectSink(Sink):
     url: str
     """Such as ``s3://bucket/folder``, ``gs://bucket`` or ``az://account/container``."""
     name: str = "{topic}/{partition}/{offset}.jsonl"
-    """The name of an object. ``{date}`` is the day of all its records in UTC. With ``.gz`` at the end it is packed."""
+    """The name of an object. ``{date}`` is the day of all its records in UTC. With ``.gz`` at the end it is compressed.
+    """
     format: Literal["values", "records"] = "values"
     """A line is a record's value, or a JSON object with its offset, timestamp, key and value."""
     every_s: float = 60.0
-    """An object ends so many seconds after its first record was read."""
+    """An object ends this many seconds after its first record was read."""
     records: int = 100_000
-    """An object has at most so many records."""
+    """An object has at most this many records."""
     megabytes: int = 64
-    """An object has about so many megabytes at most before it is packed."""
+    """The approximate maximum size of an object in megabytes, before compression."""
     credentials: Secret = Secret("")
     """Such as ``access_key_id=${env:KEY_ID} secret_access_key=${env:KEY}``."""
     cloud_login: bool = False
-    """Use the login that the cloud gives this machine."""
+    """Use the credentials that the cloud provides to this machine."""
     endpoint: str = ""
     """The address of another server than the cloud's, such as ``https://storage.example.com``."""
     region: str = ""
@@ -179,13 +182,13 @@ class ObjectSink(Sink):
                 data = b"\n".join(lines[begin:end]) + b"\n"
                 self._ends[topic_partition] = await self._put(name, data, origin, offsets[end - 1] + 1)
             written[topic_partition] = self._ends[topic_partition]
-        # Transforms may spread a partition over several names, and the end of one says nothing about the others.
+        # Transforms may spread a partition over several names, and the end of one implies nothing about the others.
         return written if batch.read is None else batch.ends
 
     async def _end_before(self, topic_partition: TopicPartitionKey, origin: str, offset: int, time_ms: int) -> int:
         """Return the end of the last object that begins before ``offset``, or 0.
 
-        Behind transforms, the committed offset can be within an object that was written before a crash.
+        With transforms, the committed offset can be within an object that was written before a crash.
         """
         name = self._name(*topic_partition, offset, time_ms)
         lowest, highest = (self._name(*topic_partition, each, time_ms) for each in (0, 10**19 - 1))

@@ -19,9 +19,9 @@ from ..tables.destination import Column, DestinationTable, TableName, quoted
 from ..tables.records import RecordRun, RecordShape, decode_row, spelling, text_of
 
 AT_ONCE = 1_000
-"""The server inserts so many rows while the next ones are prepared."""
+"""The server inserts this many rows while the next ones are prepared."""
 PAUSE = 20
-"""After a failure, so many batches are written in the slower way before the faster one is tried again."""
+"""After a failure, this many batches take the general path before the fast path is tried again."""
 UNLIKE_CSV = b"\\", b"{", b"["
 END = b"\n\\."
 """Some servers take a line of this kind for the end of the data, even within quotes."""
@@ -41,9 +41,9 @@ class CopyBatch(NamedTuple):
 
 
 class BulkCopy:
-    """Copies rows to the server.
+    """Writes rows with COPY.
 
-    ``are_new`` is set unless a row has existed already. Then the next ones may, too.
+    ``are_new`` is true unless a recent row existed already, in which case the next ones may exist, too.
     """
 
     def __init__(self, database: psycopg.AsyncConnection[Any]) -> None:
@@ -56,15 +56,15 @@ class BulkCopy:
         return not self._exist
 
     def exist(self) -> None:
-        """Learn that a row exists already."""
+        """Record that a row existed already."""
         self._exist = PAUSE
 
     def fail(self) -> None:
-        """Learn that the server does not take the rows in this way."""
+        """Record that the server has rejected a COPY."""
         self._pause = PAUSE
 
     def rows_of(self, table: DestinationTable, runs: Sequence[RecordRun]) -> CopyBatch | None:
-        """Return what records of one topic and shape do, or None if they must be written in another way."""
+        """Return the deletions and rows for records of one topic and shape, or None if they need the general path."""
         if self._pause:
             self._pause -= 1
             return None
@@ -133,7 +133,7 @@ def upsert(table: DestinationTable, names: Sequence[str], select: str, key: Sequ
 
 
 def _is_plain(table: DestinationTable, shape: RecordShape) -> bool:
-    """Whether records of this shape mean no more than their JSON, and the primary key alone finds their rows."""
+    """Whether the headers of this shape add nothing to the JSON, and the primary key alone identifies the rows."""
     is_exact = shape.table is not None and any(table.columns[name].is_ambiguous for name in table.primary_key)
     has_more = shape.nulls or shape.blobs or shape.is_obsolete or shape.unavailable or shape.unset or is_exact
     return not has_more and frozenset(table.primary_key) in table.arbiters

@@ -26,7 +26,7 @@ class Attribute(msgspec.Struct, frozen=True, array_like=True):
     generated: str  # "", s(tored) or v(irtual)
     version: int
     is_readable: bool
-    labels: tuple[tuple[int, str], ...]  # of the enums in its type, and the fields of composite types, by object id
+    labels: tuple[tuple[int, str], ...]  # of the enums in its type, and the fields of composite types, by OID
 
 
 class PrimaryKey(msgspec.Struct, frozen=True, array_like=True):
@@ -50,7 +50,7 @@ class PublicationMember(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CatalogTable(msgspec.Struct, frozen=True, array_like=True):
-    """A row of pg_class with what belongs to it."""
+    """A row of pg_class, with its columns, key and publication entry."""
 
     oid: int
     schema: str
@@ -63,13 +63,13 @@ class CatalogTable(msgspec.Struct, frozen=True, array_like=True):
     file: int  # changes with TRUNCATE, VACUUM FULL, and an ALTER that rewrites the rows
     toast: int  # its TOAST table, or 0. Of these three, only the ALTER gives it another one.
     parents: tuple[tuple[int, int], ...]  # each with the transaction that has attached this table
-    began_attached: bool  # made by CREATE TABLE ... PARTITION OF and never unlogged, so the log has all its rows
+    began_attached: bool  # created by CREATE TABLE ... PARTITION OF and never unlogged, so the WAL has all its rows
     is_owned: bool
     may_use_schema: bool
     has_row_security: bool  # for this user
     key: PrimaryKey | None
     filled: tuple[str, ...]  # the columns that were added with a default for the rows that were there
-    columns: tuple[Attribute, ...]  # empty for partitions that were not asked for by name
+    columns: tuple[Attribute, ...]  # empty for partitions that were not requested by name
     member: PublicationMember | None
 
     def __str__(self) -> str:
@@ -179,7 +179,7 @@ FROM pg_type WHERE oid = %s::int8::oid
 async def read_tables(
     session: SourceConnection, condition: sql.Composable, publication: str
 ) -> dict[int, CatalogTable]:
-    """Return the tables that meet a condition, with their partitions and children, by object id."""
+    """Return the tables that meet a condition, with their partitions and children, by OID."""
     is_15 = session.version >= 150_000
     statement = sql.SQL(_TABLES).format(
         condition=condition,
@@ -226,7 +226,7 @@ class TypeInfo(NamedTuple):
 
 
 TypesByOid = Mapping[tuple[int, int], TypeInfo]
-"""Types by object id and modifier."""
+"""Types by OID and modifier."""
 
 
 class TypeCache:

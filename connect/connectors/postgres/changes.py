@@ -2,10 +2,10 @@
 
 The server describes a relation before its first change. A *binding* says which of the source's tables that relation
 belongs to (a partition belongs to its root), and how its rows become records. ``ChangeDecoder`` holds the states of all
-tables at the current place in the log, since TRUNCATE and a new primary key change them between two records.
+tables at the current LSN, since TRUNCATE and a new primary key change them between two records.
 
 A position inside a transaction counts its stored changes. After a restart the server sends the transaction again, and
-so many changes are skipped.
+that many changes are skipped.
 """
 
 import logging
@@ -66,7 +66,7 @@ class OutputSettings(NamedTuple):
 
 
 class TableWriter:
-    """Makes the records of one table with one set of columns, in one generation."""
+    """Creates the records of one table with one set of columns, in one generation."""
 
     def __init__(
         self,
@@ -116,7 +116,7 @@ class TableWriter:
         return produced
 
     def copied(self, chunk: SnapshotChunk, lsn: int) -> list[Item]:
-        """Return the rows of a piece that no change has replaced."""
+        """Return the rows of a chunk that no change has replaced."""
         rows = chunk.rows
         if self._format is self.rows:
             return self.many(rows)
@@ -144,10 +144,10 @@ class Binding(NamedTuple):
 
 
 class ChangeDecoder:
-    """The changes from a checkpoint on.
+    """Decodes the changes after a checkpoint.
 
-    ``tables`` has the newest known definitions, which may be newer than the log. ``records_done`` is the count of a
-    released position, which was in records.
+    ``tables`` has the newest known definitions, which may be newer than the WAL. ``records_done`` is the count in a
+    position of an earlier release, which counted records instead of changes.
     """
 
     def __init__(
@@ -161,15 +161,15 @@ class ChangeDecoder:
         self.committed = start.lsn  # the position after the last transaction
         self.states = start.tables
         self.tables: Mapping[str, SourceTable] = {}
-        self.chunk: SnapshotChunk | None = None  # learns which of its rows are changed
+        self.chunk: SnapshotChunk | None = None  # is notified of changes to its rows
         self.produced: list[Item | Incomplete] = []
         self.transactions: list[int] = []  # that were received, and that queries may not see yet
-        self.has_diverged = False  # whether the log has shown something that ``tables`` may lack
+        self.has_diverged = False  # whether the WAL has shown something that ``tables`` may lack
         self._output, self._selection, self._types = output, selection, types
         self._changes_done, self._records_done = start.changes, records_done
         self._count = 0  # of the changes of this transaction so far
         self._begun: BeginMessage | None = None
-        self._lsn = 0  # of the present change
+        self._lsn = 0  # of the current change
         self._relations: dict[int, Relation] = {}
         self._bindings: dict[int, list[Binding]] = {}
         self._fast: dict[bytes, Binding] = {}
@@ -183,7 +183,10 @@ class ChangeDecoder:
 
     @property
     def is_skipping(self) -> bool:
-        """Whether stored changes are still to come again. There is no new position until they have."""
+        """Whether changes that are already stored are still being resent.
+
+        There is no new position until they are skipped.
+        """
         return self._count < self._changes_done or self._records_done > 0
 
     @property
@@ -193,13 +196,13 @@ class ChangeDecoder:
 
     @property
     def checkpoint(self) -> Checkpoint:
-        """The position after all that was made."""
+        """The position after all produced records."""
         return Checkpoint(self.committed, self._count, self.states, bool(self._obsolete))
 
     def receive(self, messages: deque[bytes], starts: Sequence[bytes], pause_at: int | None) -> Relation | None:
-        """Take messages up to a commit at or after ``pause_at``, or up to a relation. Return that for ``bind``.
+        """Decode messages up to a commit at or after ``pause_at``, or up to a relation. Return that for ``bind``.
 
-        ``starts`` ends with the positions of the messages.
+        ``starts`` ends with the LSNs of the messages.
         """
         fast, found = self._fast, None
         while messages:
@@ -240,7 +243,7 @@ class ChangeDecoder:
         return [name for name, state in self.states.items() if state.oid == oid or oid in state.partitions]
 
     def bind(self, relation: Relation, ancestors: Iterable[int]) -> None:
-        """Learn what a relation is like from here on. A new partition comes with its ancestors."""
+        """Record the definition of a relation from this LSN on. A new partition comes with its ancestors."""
         self._relations[relation.number] = relation
         self._bindings.pop(relation.number, None)
         self._fast.pop(relation.number.to_bytes(4, "big"), None)
@@ -253,23 +256,23 @@ class ChangeDecoder:
                 self.has_diverged = True
 
     def set_state(self, name: str, state: TableState) -> None:
-        """Replace the state of a table. A piece that was read for the old one is void."""
+        """Replace the state of a table. A chunk that was read for the old state is discarded."""
         self.states = {**self.states, name: state}
         if self.chunk is not None and str(self.chunk.table) == name:
             self.chunk = None
         self.unbind()
 
     def unbind(self) -> None:
-        """Let the next change of each relation bind it again."""
+        """Discard all bindings, so that the next change of each relation binds it again."""
         self._bindings.clear()
         self._fast.clear()
 
     def announce(self, writer: TableWriter, lsn: int, transaction: int | None, time_us: int) -> None:
-        """Make the record that begins the generation of a writer."""
+        """Produce the record that begins the generation of a writer."""
         self.produced += writer.records(RowChange("t", None, None, lsn, transaction, time_us))
 
     def copy_again(self, name: str, reason: str) -> None:
-        """Let all rows of a table be copied again."""
+        """Schedule a new snapshot of a table."""
         state = self.states.get(name)
         if state is not None and state.oid:
             if state != state.copied_again():
@@ -388,7 +391,8 @@ class ChangeDecoder:
         keys = [writer.rows.key(row) for row in (old, new) if row is not None]
         self._note(writer.name, [key.encode() for key in keys])
         missing = () if new is None else tuple(name for name in writer.schema.columns if name not in new)
-        # A sink can keep a column only if it has the row: not under a new key, and not before the copy has brought it.
+        # A sink can keep a column only if it has the row: not under a new key, and not before the snapshot has
+        # delivered it.
         state, row = self.states[writer.name], (writer.name, keys[-1])
         is_copied = (
             not (state.copies or writer.name in self.migrating)
@@ -405,7 +409,7 @@ class ChangeDecoder:
             self.produced += writer.records(change)
 
     def complete(self, entry: Incomplete, found: TextRow | None) -> None:
-        """Make the records of a change with the values that were read, or None if the row is gone."""
+        """Create the records of a change with the values that were read, or None if the row is gone."""
         assert entry.change.new is not None
         change = entry.change._replace(new=entry.change.new | (found or {}))
         entry.records = entry.writer.records(change, is_obsolete=found is None)
@@ -413,13 +417,13 @@ class ChangeDecoder:
             self._obsolete.pop((entry.writer.name, entry.writer.rows.key(entry.change.new)), None)
 
     def expire_obsolete(self, end: int) -> None:
-        """Forget the obsolete rows whose removal was received. ``end`` is the end of the server's log now."""
+        """Forget the obsolete rows whose removal was received. ``end`` is the end of the server's WAL now."""
         if not any(isinstance(each, Incomplete) for each in self.produced):
             ends = {key: until or end for key, until in self._obsolete.items()}
             self._obsolete = {key: until for key, until in ends.items() if until > self.committed}
 
     def _end_run(self) -> None:
-        """Make records of the rows that wait."""
+        """Convert the buffered rows to records."""
         if self._run and self._run_of is not None:
             writer = self._run_of.writer
             rows, self._run = writer.rows.written(self._run, list(self._run_of.indexes.values())), []
@@ -433,7 +437,7 @@ class ChangeDecoder:
 
 
 def _key_of(relation: Relation, state: TableState, table: SourceTable | None) -> tuple[str, ...]:
-    """Return the primary key of a relation at this place in the log, or nothing if its changes do not have it."""
+    """Return the primary key of a relation at this LSN, or nothing if its changes do not have it."""
     marked = tuple(column.name for column in relation.columns if column.is_key)
     known = (state.key, () if table is None else table.key_names)
     if marked and relation.identity != "f":

@@ -1,4 +1,4 @@
-"""Connections to PostgreSQL: their session settings, their timeouts, and errors that say what to do."""
+"""Connections to PostgreSQL: their session settings, their timeouts, and errors with hints."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ from ottla.client import ConfigError
 from ...secrets import Secret
 
 SOURCE_SETTINGS = (
-    # Each value has the same text in a query and in the log.
+    # Each value has the same text in a query and in the WAL.
     "client_encoding=UTF8",
     "timezone=UTC",
     "datestyle=ISO",
@@ -43,7 +43,7 @@ DEFAULTS = {
 
 
 class Blocked(Exception):
-    """The source must wait. The message says for what, such as ``a lock on public.orders``."""
+    """The source must wait. The message names what it waits for, such as ``a lock on public.orders``."""
 
 
 async def connected(url: Secret, options: str | None = None, **parameters: str) -> psycopg.AsyncConnection[Any]:

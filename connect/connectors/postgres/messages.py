@@ -12,7 +12,7 @@ EPOCH_US = 946_684_800_000_000
 
 
 class RelationColumn(NamedTuple):
-    """A column. ``kind`` is the object id of its type. ``is_key`` is set if it is in the replica identity."""
+    """A column. ``kind`` is the OID of its type. ``is_key`` is set if it is in the replica identity."""
 
     name: str
     kind: int
@@ -21,7 +21,7 @@ class RelationColumn(NamedTuple):
 
 
 class Relation(NamedTuple):
-    """A table, as it is from here on. ``identity`` is as in pg_class.relreplident."""
+    """The definition of a table for the following changes. ``identity`` is as in pg_class.relreplident."""
 
     number: int
     schema: str
@@ -41,7 +41,7 @@ PlainRow = list[bytes | None]
 class RowMessage(NamedTuple):
     """A change of a row. An insert has no old row, a delete no new one, and an update an old one if its key changed.
 
-    ``is_whole`` says whether the old row has all columns, as with REPLICA IDENTITY FULL.
+    ``is_whole`` is true if the old row has all columns, as with REPLICA IDENTITY FULL.
     """
 
     relation: int
@@ -58,7 +58,7 @@ class TruncateMessage(NamedTuple):
 
 
 class BeginMessage(NamedTuple):
-    """The begin of a transaction, with the position and the time of its commit."""
+    """The start of a transaction, with the LSN and the time of its commit."""
 
     transaction: int
     lsn: int
@@ -66,7 +66,7 @@ class BeginMessage(NamedTuple):
 
 
 class CommitMessage(NamedTuple):
-    """The end of a transaction, and the position after it."""
+    """The end of a transaction, and the LSN after it."""
 
     end: int
 
@@ -75,7 +75,7 @@ PgoutputMessage = Relation | RowMessage | TruncateMessage | BeginMessage | Commi
 
 
 def decode(data: bytes) -> PgoutputMessage | None:
-    """Return a message, or None for one that says nothing about rows."""
+    """Return a message, or None for one that does not concern rows."""
     kind = data[:1]
     if kind == b"B":
         lsn, time_us, transaction = _BEGIN.unpack_from(data, 1)
@@ -179,7 +179,7 @@ def _row(data: bytes, position: int) -> tuple[TupleData, int]:
 
 
 def as_lsn(position: int) -> str:
-    """Return a position in the log as PostgreSQL writes it."""
+    """Format an LSN as PostgreSQL does."""
     return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"
 
 

@@ -1,9 +1,9 @@
-"""The position of a source: a place in the server's log, and what each table was like there.
+"""The position of a source: an LSN, and the state of each table at that LSN.
 
 The log has no record of what a migration does to existing rows. A column with a default, a new type, an attached
-partition or a table that takes another's name would make a copy differ in silence. So the position has a digest of each
-definition. ``reconcile`` compares it with the catalog, and decides whether the rows are copied again, and whether they
-replace all earlier ones as a new generation (see ``table_headers``). A needless copy only repeats records.
+partition or a table that takes another's name would make a copy diverge silently. So the position has a digest of each
+definition. ``reconcile`` compares it with the catalog, and decides whether the table gets a new snapshot, and whether
+its rows replace all earlier ones as a new generation (see ``table_headers``). A needless snapshot only repeats records.
 """
 
 import base64
@@ -24,14 +24,14 @@ from .selection import Publication, SourceTable
 WHOLE = 0
 """In ``TableState.copies``: all rows, as opposed to those of one partition."""
 INLINE_MAX, PARTS = 20, 64
-"""The states of more tables than the first number are stored in so many parts."""
+"""With more than INLINE_MAX tables, their states are stored in PARTS separate parts."""
 DIGEST = 4
 UNSENT, EXCLUDED = "....", "----"
 """In ``TableState.columns``, in place of the digest of a type: the column is in no record."""
 
 
 class RelationStorage(NamedTuple):
-    """Where a table, or one of its partitions, has its rows. All is 0 if only the log has shown the partition."""
+    """Where a table, or one of its partitions, has its rows. All is 0 if only the WAL has shown the partition."""
 
     attachment: int = 0
     file: int = 0
@@ -46,22 +46,22 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     generation: int = 0
     truncated: bool = False  # as in TableHeader
     key: tuple[str, ...] = ()  # in the order of a record's key
-    constraint: int = 0  # the object id of the primary key
-    member: int = 0  # the object id of its entry in the publication
+    constraint: int = 0  # the OID of the primary key
+    member: int = 0  # the OID of its entry in the publication
     columns: str = ""  # for each column number, the digests of its name and of its type
     former: tuple[str, ...] = ()  # digests of the names of columns that are gone; a copy may still have their values
     versions: tuple[int, int] = (0, 0)  # change with each ALTER of a column of the key, and of any column
-    labels: tuple[int, int] = (0, 0)  # the highest object id in ``Attribute.labels``, and their digest
+    labels: tuple[int, int] = (0, 0)  # the highest OID in ``Attribute.labels``, and their digest
     partitions: dict[int, RelationStorage] = {}
     output: int = 0  # the digest of its topic's name and of the format, or 0 if it is unknown
     topic_id: str = ""  # empty until the topic is known to exist
     options: int = 0  # the version of the publication, or 0 if it is unknown
     snapshot: str = ""  # its item of the setting ``snapshots``
-    copies: tuple[int, ...] = ()  # what is left to copy: WHOLE, or object ids of partitions
-    after: tuple[str, ...] | None = None  # the primary key up to which ``copies[0]`` is copied
+    copies: tuple[int, ...] = ()  # what the snapshot has yet to read: WHOLE, or OIDs of partitions
+    after: tuple[str, ...] | None = None  # the primary key up to which ``copies[0]`` is read
 
     def copied_again(self) -> "TableState":
-        """Return this state with a copy of all rows ahead."""
+        """Return this state with a snapshot of all rows pending."""
         return replace(self, copies=(WHOLE,), after=None)
 
     def next_generation(self, now_us: int) -> "TableState":
@@ -87,7 +87,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class SlotIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a position belongs to."""
+    """The server, slot and publication that a position belongs to."""
 
     slot: str
     publication: str
@@ -207,14 +207,14 @@ def state_of(table: SourceTable, old: TableState | None = None) -> TableState:
 
 
 class TableDecision(NamedTuple):
-    """The next state of a table. ``reason`` is set if rows have changed without a record in the log."""
+    """The next state of a table. ``reason`` is set if rows have changed without a record in the WAL."""
 
     state: TableState
     reason: str = ""
 
 
 class SnapshotPolicy(NamedTuple):
-    """The settings that decide when a table is copied again."""
+    """The settings that decide when a table gets a new snapshot."""
 
     label_of: Callable[[SourceTable], str]  # its item of ``snapshots``
     snapshots_replace: bool

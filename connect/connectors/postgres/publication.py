@@ -1,4 +1,4 @@
-"""What a source keeps on the server: its replication slot and, unless an administrator has made one, its publication.
+"""Manages a source's replication slot and, unless an administrator has created one, its publication.
 
 A publication whose comment names the connector is the source's own, and so is the slot of the same name. The source
 changes no other publication, and takes no slot that another source is known to have.
@@ -66,7 +66,7 @@ async def own_publication(session: SourceConnection, comment: str) -> str | None
 
 
 async def mark_publication(session: SourceConnection, name: str, comment: str, *, creates: bool) -> None:
-    """Make a publication the source's own. Within a transaction."""
+    """Mark a publication as the source's own. Must be called within a transaction."""
     publication = sql.Identifier(name)
     if creates:
         await session.execute(sql.SQL("CREATE PUBLICATION {}").format(publication))
@@ -110,7 +110,7 @@ class Slot(NamedTuple):
     """A replication slot."""
 
     is_local: bool  # whether it is one of pgoutput in this database
-    process: int | None  # that reads it
+    process: int | None  # the pid of its WAL sender
     confirmed: int
     is_lost: bool
     held_bytes: int | None
@@ -149,7 +149,7 @@ async def free_slot(session: SourceConnection, name: str) -> Slot | None:
 async def check_position(
     replication: Replication, server: Server, origin: SlotIdentity, slot: Slot | None, lsn: int
 ) -> None:
-    """Check that the server has every change after a stored position, and all before it. Raises ConfigError."""
+    """Check that the server has every change after a stored LSN, and all before it. Raises ConfigError."""
     if origin.system not in ("", server.system):
         raise ConfigError(f"the position in the slot {origin.slot} belongs to another server.", hint=RESET)
     if slot is None or slot.is_lost:
@@ -158,7 +158,7 @@ async def check_position(
     if slot.confirmed > lsn:
         raise ConfigError(
             f"the slot {origin.slot} is at {as_lsn(slot.confirmed)}, and the source at {as_lsn(lsn)}, so changes are "
-            "missing. The slot was made again, or another client has read it.",
+            "missing. The slot was recreated, or another client has read it.",
             hint=RESET,
         )
     end: int | None = server.flushed

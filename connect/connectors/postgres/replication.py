@@ -1,4 +1,4 @@
-"""A replication connection: it creates slots, receives what is committed from a position on, and confirms it."""
+"""A replication connection: it creates slots, streams committed changes from an LSN, and confirms LSNs."""
 
 import asyncio
 import struct
@@ -16,14 +16,14 @@ from .messages import EPOCH_US, as_lsn, position_of
 
 _KEEPALIVE, _STATUS = struct.Struct(">cqqb"), struct.Struct(">cqqqqb")
 DATA_AT = 25
-"""A message comes after a letter and three numbers."""
+"""The offset of the payload in XLogData, after the type byte and three 64-bit fields."""
 STATUS_S = 5.0
 BYTES_MAX = 4 << 20
-"""``receive`` returns no more messages once it has so many bytes."""
+"""``receive`` returns no more messages once it has this many bytes."""
 
 
 class Server(NamedTuple):
-    """The identity of a server's log. Positions of another system, or of an abandoned timeline, mean nothing in it."""
+    """The identity of a server's WAL. LSNs of another system, or of an abandoned timeline, are meaningless in it."""
 
     system: str
     timeline: int
@@ -31,28 +31,28 @@ class Server(NamedTuple):
 
 
 class ReceivedMessages(NamedTuple):
-    """Messages of pgoutput, and the keepalive behind them."""
+    """Messages of pgoutput, and the keepalive that follows them."""
 
     messages: list[bytes]
-    reached: int = 0  # all that was committed before this position has been sent; 0 without a keepalive
+    reached: int = 0  # all that was committed before this LSN has been sent; 0 without a keepalive
     wants_reply: bool = False
-    starts: tuple[bytes, ...] = ()  # the position of each message in the log, in big-endian order
+    starts: tuple[bytes, ...] = ()  # the LSN of each message, big-endian
 
 
 class Replication:
-    """A connection to PostgreSQL's log. It fails if the server is silent for ``timeout_s``."""
+    """A logical replication connection. It fails if the server is silent for ``timeout_s``."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], timeout_s: float) -> None:
         self._session = SourceConnection(connection, timeout_s)
         self._connection = connection.pgconn
         self._timeout_s = timeout_s
-        self._flushed: int | None = None  # up to which the server may forget its log; None before the start
+        self._flushed: int | None = None  # the LSN up to which the server may recycle WAL; None before the start
         self._status_s = self._silent_s = 0.0
 
     @classmethod
     async def open(cls, url: Secret, timeout_s: float) -> "Replication":
         """Connect. Raises psycopg.Error."""
-        # A sender that is busy replies after half of its own timeout.
+        # A busy WAL sender replies after half of its own timeout.
         options = f"{OPTIONS} -c lock_timeout=0 -c statement_timeout=0 -c wal_sender_timeout={int(timeout_s * 1000)}"
         return cls(await connected(url, options, replication="database"), timeout_s)
 
@@ -66,7 +66,7 @@ class Replication:
         self._session.abort()
 
     async def identify(self) -> Server:
-        """Return which log this is."""
+        """Return the result of IDENTIFY_SYSTEM."""
         system, timeline, flushed, _ = await self._session.row("IDENTIFY_SYSTEM")
         return Server(system, int(timeline), position_of(flushed))
 
@@ -87,7 +87,7 @@ class Replication:
         await self._session.connection.execute(command.encode())
 
     async def start(self, slot: str, publication: str, position: int) -> None:
-        """Ask for what was committed from a position on. Raises psycopg.Error, and TimeoutError."""
+        """Start streaming the changes committed from an LSN on. Raises psycopg.Error, and TimeoutError."""
         connection, name = self._connection, publication.replace('"', '""').replace("'", "''")
         options = f"proto_version '1', publication_names '\"{name}\"'"
         connection.send_query(f'START_REPLICATION SLOT "{slot}" LOGICAL {as_lsn(position)} ({options})'.encode())
@@ -112,7 +112,7 @@ class Replication:
         return received
 
     def confirm(self, position: int) -> None:
-        """Let the server forget its log up to a position. A server that shuts down waits for this."""
+        """Confirm an LSN, so that the server may recycle the WAL before it. A server that shuts down waits for this."""
         if self._flushed is not None and position > self._flushed:
             self._flushed = position
             with suppress(psycopg.OperationalError):  # ``receive`` raises it, too
@@ -173,7 +173,7 @@ def _error_of(result: Any) -> Exception:
     state = None if result is None else result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
     if state == b"42704" and "publication" in message:
         return ConfigError(
-            f"the server's log has changes from a time without the publication: {message.splitlines()[0]}",
+            f"the server's WAL has changes from a time without the publication: {message.splitlines()[0]}",
             hint="Copy the tables again: ottla connect offsets NAME --reset",
         )
     return psycopg.OperationalError(message or "PostgreSQL has ended the replication")

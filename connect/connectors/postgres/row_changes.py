@@ -1,4 +1,4 @@
-"""The changes of a table's rows as the server reports them, and the interface of the formats that make records."""
+"""Row changes as the server reports them, the interface of record formats, and the conversion of values to JSON."""
 
 from collections.abc import Mapping
 from typing import Any, Literal, NamedTuple, Protocol
@@ -50,7 +50,7 @@ class RowChange(NamedTuple):
 
 
 class RecordFormat(Protocol):
-    """Makes the records of one table. The source adds the headers ``ottla.key`` and ``ottla.table``."""
+    """Creates the records of one table. The source adds the headers ``ottla.key`` and ``ottla.table``."""
 
     key_names: tuple[str, ...]
     """The key's columns, in the order of the record's key."""
@@ -59,11 +59,10 @@ class RecordFormat(Protocol):
         """Return the records of a change. The last one has the new row, if there is one."""
 
 
-# --- values -----------------------------------------------------------------------------------------------------------
-# Turns the text that PostgreSQL writes for a value into JSON, digit by digit.
+# --- PostgreSQL's text output as JSON, without loss of digits ---------------------------------------------------------
 
 BOOL, NUMBERS, JSON, TIMES = 16, frozenset({20, 21, 23, 26, 700, 701, 1700}), frozenset({114, 3802}), (1114, 1184)
-"""Object ids of PostgreSQL's types: boolean, all numbers, json and jsonb, timestamps without and with a time zone."""
+"""OIDs of PostgreSQL's types: boolean, all numbers, json and jsonb, timestamps without and with a time zone."""
 TEXT = 25
 UNCHANGED: Any = object()
 """A large column that an update did not touch. PostgreSQL does not send it."""

@@ -18,7 +18,7 @@ from .row_changes import BOOL, JSON, NUMBERS, TEXT, TIMES, RowChange, TableSchem
 
 ESCAPED = re.compile(rb'[\x01-\x1f"\\]')
 BETWEEN = b"\0"
-"""No text of PostgreSQL has this byte."""
+"""A separator byte that no PostgreSQL text contains."""
 
 
 class EncodedRows(NamedTuple):
@@ -30,6 +30,8 @@ class EncodedRows(NamedTuple):
 
 
 class RowFormat:
+    """The default ``RecordFormat``, which writes each row as a JSON object."""
+
     def __init__(self, table: TableSchema, key_names: tuple[str, ...]) -> None:
         self.key_names = key_names
         self._topic = table.topic
@@ -83,7 +85,7 @@ def nulls_header(columns: Sequence[str]) -> Headers:
 
 
 def _column(values: Sequence[bytes | None], kind: int) -> tuple[bytes, Sequence[bytes]]:
-    """Return a format for the values of a column, and what it gets."""
+    """Return a format string for the values of a column, and the arguments for it."""
     present = [value for value in values if value is not None]
     form, texts = _texts(present, kind)
     if len(present) == len(values):

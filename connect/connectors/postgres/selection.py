@@ -114,7 +114,7 @@ class TableSelection:
         return SourceTable(entry, tuple(_partitions(entry, children, 0, True)), columns, excluded)
 
     def one(self, catalog: Mapping[int, CatalogTable], oid: int) -> SourceTable | None:
-        """Return the table with this object id, if it exists."""
+        """Return the table with this OID, if it exists."""
         return self.table(catalog[oid], catalog, _children(catalog)) if oid in catalog else None
 
     def excludes(self, schema: str, table: str, column: str) -> bool:

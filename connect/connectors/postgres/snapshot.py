@@ -1,10 +1,10 @@
-"""Reads rows from tables while their changes go on: pieces of a copy, and the columns that a change lacks.
+"""Reads rows from tables while they change: the chunks of a table snapshot, and the columns that a change lacks.
 
-Each piece has the rows after the last key as one snapshot sees them. It is written once the changes have reached a
-place behind that snapshot. Until then, rows that were changed by transactions which the snapshot does not see are left
-to the changes, since these are newer. Positions in the log alone do not tell this: with a synchronous standby, a commit
-can be in the log long before other transactions see it. For the same reason, nothing is read before queries see all
-transactions that were received.
+This corresponds to Debezium's incremental snapshots. Each chunk has the rows after the last key, as one transaction
+snapshot sees them. It is written once the change stream has reached a watermark, an LSN after that snapshot. Until
+then, rows changed by transactions which the snapshot does not see are dropped from the chunk, since the changes are
+newer. LSNs alone do not determine this: with a synchronous standby, a commit can be in the WAL long before other
+transactions see it. For the same reason, nothing is read before queries see all transactions that were received.
 """
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
@@ -24,12 +24,12 @@ from .row_format import EncodedRows, keys_of
 from .selection import SourceTable, TableSelection
 
 ROWS, FIRST_ROWS, BYTES = 20_000, 200, 8 << 20
-"""A query returns at most so many rows, and none after the one with which they have so many bytes."""
+"""The maximum rows of a query, the rows of the first one, and the bytes after which a query returns no further row."""
 OID, CHARACTERS, VARCHAR = 26, 1042, 1043
 SAME_IN_JSON = (NUMBERS | JSON | {BOOL, CHARACTERS, *TIMES}) - {OID}
-"""Object ids of the types that the server writes into JSON as ``json_value`` does."""
+"""OIDs of the types that the server writes into JSON as ``json_value`` does."""
 XIDS = 1 << 32
-"""Changes have the lower half of a transaction's number."""
+"""Changes carry only the lower 32 bits of a transaction id."""
 _STATUS = """
 SELECT txid_current_snapshot()::text, pg_is_in_recovery(), (extract(epoch FROM clock_timestamp()) * 1e6)::int8,
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END::text
@@ -59,13 +59,13 @@ class TransactionSnapshot(NamedTuple):
         return cls(int(oldest), int(end), frozenset(map(int, filter(None, rest.split(",")))))
 
     def sees(self, transaction: int) -> bool:
-        """Whether a transaction is in the snapshot. Its number may lack the upper half."""
+        """Whether a transaction is visible in the snapshot. Its id may lack the epoch."""
         number = self.end + (transaction - self.end + XIDS // 2) % XIDS - XIDS // 2
         return number < self.end and number not in self.open
 
 
 class ServerStatus(NamedTuple):
-    """The server at one moment. ``lsn`` is the end of the log that it can send."""
+    """The status of the server at one point in time. ``lsn`` is the end of the WAL that it can send."""
 
     snapshot: TransactionSnapshot
     is_standby: bool
@@ -80,19 +80,19 @@ async def read_status(session: SourceConnection) -> ServerStatus:
 
 
 async def watermark(session: SourceConnection) -> int:
-    """Return a position behind all that earlier queries have seen, which the server will send without delay."""
+    """Return an LSN after everything that earlier queries have seen, which the server will send without delay."""
     statement = """
         SELECT pg_is_in_recovery() OR NOT bool_and(has_function_privilege(oid, 'EXECUTE')) FROM pg_proc
         WHERE proname = 'pg_logical_emit_message'
     """
     if await session.value(statement):
         return (await read_status(session)).lsn
-    # The commit of this message flushes the log, also that of transactions with synchronous_commit = off.
+    # The commit of this message flushes the WAL, also that of transactions with synchronous_commit = off.
     return position_of(await session.value("SELECT pg_logical_emit_message(true, 'ottla', '')::text"))
 
 
 class SnapshotChunk:
-    """Rows of a table by key, which wait until the changes have reached ``until``.
+    """A chunk of a table snapshot: rows by key, held until the changes have reached ``until``.
 
     ``last`` is the primary key of the last row, or None if there are no more.
     """
@@ -110,7 +110,7 @@ class SnapshotChunk:
         self._changed: set[bytes] = set()
 
     def changed(self, keys: Iterable[bytes], transaction: int) -> None:
-        """Note changes. Rows of this piece that are older are left out."""
+        """Note changes. Rows of this chunk that are older are left out."""
         if not self._snapshot.sees(transaction):
             if self._keys is None:
                 self._keys = frozenset(self._rows.keys)
@@ -128,7 +128,7 @@ class SnapshotChunk:
 
 
 class TableChanged(Blocked):
-    """A table is no longer as the source knows it."""
+    """A table's definition differs from the one that the source knows."""
 
 
 class SnapshotReader:
@@ -145,13 +145,13 @@ class SnapshotReader:
     ) -> None:
         self._session, self._selection, self._types, self._publication = session, selection, types, publication
         self._as_texts = as_texts
-        self._counts: dict[tuple[str, bool], int] = {}  # rows for the next query, by table and whether it is a piece
-        self._writers: dict[tuple[int, int], tuple[set[str], int]] = {}  # open when the copy of a table began
+        self._counts: dict[tuple[str, bool], int] = {}  # rows for the next query, by table and whether it is a chunk
+        self._writers: dict[tuple[int, int], tuple[set[str], int]] = {}  # open when the snapshot of a table began
 
     async def read_chunk(
         self, table: SourceTable, state: TableState, on_query_sent: Callable[[], object]
     ) -> SnapshotChunk:
-        """Read the next piece. ``on_query_sent`` is called when the server is asked for its rows. Raises Blocked."""
+        """Read the next chunk. ``on_query_sent`` is called when its rows are requested. Raises Blocked."""
         await self._check_writers(table, state)
         async with self._locked(table, is_unchanged=True):
             status = await read_status(self._session)
@@ -172,7 +172,7 @@ class SnapshotReader:
     async def columns(
         self, table: SourceTable, key: Sequence[str], rows: Sequence[TextRow], names: Sequence[str]
     ) -> list[TextRow | None]:
-        """Return the present values of some columns for the first of these rows, or None for a row that is gone.
+        """Return the current values of some columns for the first of these rows, or None for a row that is gone.
 
         Raises Blocked, and TableChanged if a migration has made that impossible.
         """
@@ -234,7 +234,7 @@ class SnapshotReader:
             raise Blocked(f"the right to read {table}: {error.diag.message_primary}") from error
 
     async def _check_writers(self, table: SourceTable, state: TableState) -> None:
-        """Raise Blocked while a transaction is open that has written to the table before its copy began.
+        """Raise Blocked while a transaction is open that has written to the table before its snapshot began.
 
         The server does not send what such a transaction did before the table was published.
         """
@@ -312,7 +312,10 @@ class SnapshotReader:
         return rows, tuple(column[-1].decode() for column in found[: len(key)])
 
     def _adapt(self, table: SourceTable, values: Sequence[bytes | str], *, is_chunk: bool) -> int:
-        """Choose how many rows the next query asks for, so that the server reads few in vain. Return their bytes."""
+        """Choose the row limit of the next query, so that the server reads few rows in vain.
+
+        Return the rows' size in bytes.
+        """
         size = sum(map(len, values))
         self._counts[str(table), is_chunk] = max(1, min(ROWS, BYTES * len(values) // size if size else FIRST_ROWS))
         return size
@@ -337,7 +340,7 @@ class SnapshotReader:
         return json_kind(self._types.known[column.type, column.modifier].type)
 
     def _text(self, column: Attribute) -> sql.Composable:
-        """Return the text that the log has for a column. A cast gives another one for types such as inet."""
+        """Return the text that the WAL has for a column. A cast gives another one for types such as inet."""
         if column.type in (TEXT, VARCHAR, *NUMBERS):
             return sql.SQL("{}::text").format(_name(column))
         text = "CASE WHEN num_nulls({0}) = 0 THEN format('%s', {0}) END COLLATE \"C\""

@@ -48,7 +48,7 @@ OWN = "Each source needs its own slot and publication."
 
 
 class PostgresSource(Source):
-    """Copies tables into topics: the present rows, and then each change as it is committed.
+    """Copies tables into topics: a snapshot of the existing rows, and then each change as it is committed.
 
     A row is a JSON object, its primary key the record's key, and a deleted row a record without a value. The server
     needs ``wal_level=logical``.
@@ -85,9 +85,9 @@ class PostgresSource(Source):
     snapshots_replace: bool = False
     """Whether such a copy begins a generation, so that sinks also delete the rows that the table does not have."""
     failover: bool = False
-    """Whether standbys synchronize the slot, so that the source goes on after a failover. It needs PostgreSQL 17."""
+    """Whether standbys synchronize the slot, so that the source resumes after a failover. It needs PostgreSQL 17."""
     timeout_s: float = 60.0
-    """The source connects again if the server is silent for so many seconds."""
+    """The source connects again if the server is silent for this many seconds."""
 
     _client: Client | None = None
     _session: SourceConnection | None = None
@@ -99,7 +99,7 @@ class PostgresSource(Source):
     async def open(self) -> None:
         """Check the settings, and connect. Raises ConfigError."""
         if not re.fullmatch(r"[a-z0-9_]{1,63}", self.slot):
-            raise ConfigError(f"slot is {self.slot!r:.100}.", hint="Use small letters, digits and underscores.")
+            raise ConfigError(f"slot is {self.slot!r:.100}.", hint="Use lowercase letters, digits and underscores.")
         if len(self.publication.encode()) > 63 or self.timeout_s <= 0:
             raise ConfigError("publication has more than 63 bytes, or timeout_s is not positive.")
         if any("." not in each for each in self.exclude_columns):
@@ -440,7 +440,7 @@ async def _topic_ids(client: Client | None, names: Collection[str]) -> dict[str,
     try:
         async with asyncio.timeout(METADATA_S):
             await client.cluster.refresh(valid)
-    except (OttlaError, TimeoutError):  # then writing fails, too, and says why
+    except (OttlaError, TimeoutError):  # then writing fails, too, and reports the cause
         return {}
     found = {name: client.cluster.known_topic(name) for name in valid}
     absent = {name: "" for name, it in found.items() if it is None or it.error.name == "UNKNOWN_TOPIC_OR_PARTITION"}

@@ -1,14 +1,15 @@
-"""The loop of a source: it merges the server's changes, the pieces of copies, and migrations into one order.
+"""The main loop of the PostgreSQL source: it merges changes, snapshot chunks and migrations into one order.
 
-Three things happen at a place in the log, between two transactions:
+Three things happen at an LSN between two transactions:
 
-* A *piece* of a copy is written once the log has passed the snapshot that has read it (see ``pieces``).
-* The catalog is read every second. The source's own publication follows it at once, since the application may depend
-  on that. What it means for the records (see ``position``) is a *migration*, and is applied once the log has passed
-  the reading, so that no change of an old definition comes after a new generation or a copy.
-* The position of a keepalive is stored, so that the server can delete its log, or shut down.
+* A *chunk* of a table snapshot (a "copy" in positions and log lines) is written once the change stream has passed the
+  transaction snapshot that read it (see ``snapshot``).
+* The catalog is read every second. The source's own publication is updated at once, since the application may depend
+  on that. The effect on the records (see ``position``) is a *migration*. It is applied once the stream has passed the
+  LSN of that read, so that no change with an old definition follows a new generation or a snapshot.
+* The LSN of a keepalive is stored, so that the server can recycle WAL, or shut down.
 
-Every item has a position, and the slot is never confirmed beyond a stored one.
+Invariant: every item has a position, and the replication slot is never confirmed beyond a stored one.
 """
 
 import asyncio
@@ -46,22 +47,23 @@ from .snapshot import SnapshotReader, TableChanged, TransactionSnapshot, read_st
 log = logging.getLogger("ottla.connect")
 
 RECORDS = 2_000
-"""So many messages of the server are decoded at once."""
+"""This many messages of the server are decoded at once."""
 RESPONSE_S = 5.0
-"""The server counts as silent if a check is overdue by so long."""
+"""The server counts as silent if a check is overdue by this long."""
 CHECK_S = 1.0
 """The pause between two readings of the catalog. It is longer if they would take more than 2 % of the time."""
 RETRY_S, REPORT_S, VISIBLE_S = 0.05, 1.0, 0.5
-"""What is blocked is tried again after the first time, and reported after the second. Commits are awaited so long."""
+"""The retry interval of a blocked activity, the time until it is reported, and the wait for commits to become visible.
+"""
 ADVANCE_BYTES, ADVANCE_S = 16 << 20, 10.0
-"""If only other tables change, the position moves on after so much, so that the server may delete its log."""
+"""If only other tables change, the position advances after this much WAL or time, which bounds the retained WAL."""
 PAGE = 8192
 FORGOTTEN_MAX = 100
-"""The position keeps the generations of so many tables that are no longer read."""
+"""The position keeps the generations of this many tables that are no longer read."""
 
 
 class CatalogSnapshot(NamedTuple):
-    """The tables that the settings name, at one moment."""
+    """The tables that the settings name, as one read of the catalog has found them."""
 
     publication: Publication
     tables: dict[str, SourceTable]  # that exist
@@ -152,7 +154,7 @@ class Migration(NamedTuple):
 
 
 class ChangeStream:
-    """Reads a slot that has been started."""
+    """The stream of items from a replication slot on which replication has been started."""
 
     def __init__(
         self, context: SourceContext, replication: Replication, changes: ChangeDecoder, codec: PositionCodec
@@ -164,17 +166,18 @@ class ChangeStream:
         self._snapshot: TransactionSnapshot | None = (
             None  # with which the catalog was read; None if it must be read again
         )
-        self._settled: tuple[CatalogSnapshot, Mapping[str, TableState]] | None = None  # the last ones that have agreed
+        # the last catalog and states that matched
+        self._settled: tuple[CatalogSnapshot, Mapping[str, TableState]] | None = None
         self._migration: Migration | None = None
         self._reading: asyncio.Task[None] | None = None
         self._blocked: dict[str, tuple[str, float]] = {}  # for each activity, what it waits for, and since when
         self._reported = ""
-        self._end = 0  # of the server's log at the last check
+        self._end = 0  # of the server's WAL at the last check
         self._check_s = self._copy_s = 0.0  # when these are due
         self._stored = changes.committed, time.monotonic()
 
     async def items(self) -> AsyncGenerator[Items, None]:
-        """Yield for ever."""
+        """Yield items indefinitely."""
         changes = self._changes
         watching = asyncio.create_task(self._watch_for_shutdown())
         try:
@@ -215,7 +218,7 @@ class ChangeStream:
         self._replication.abort()
 
     async def _step(self, *, has_progress: bool) -> AsyncIterator[Items]:
-        """Yield what was made, and do what is due at this place in the log."""
+        """Yield the produced records, and do the work that is due at this LSN."""
         changes = self._changes
         async for item in self._completed():
             yield item
@@ -287,7 +290,7 @@ class ChangeStream:
         return [] if is_busy or is_copying or not self._has_reached(self._end) else [CaughtUp(valid_s)]
 
     async def _retry_while_blocked(self, attempt: Callable[[], Awaitable[None]]) -> AsyncIterator[Items]:
-        """Try until it is not blocked. No later change may pass it."""
+        """Retry while the attempt is blocked. No later change may overtake it."""
         while True:
             try:
                 await attempt()
@@ -344,7 +347,7 @@ class ChangeStream:
             self._replication.send_status(request_reply=True)
 
     async def _published(self, catalog_snapshot: CatalogSnapshot) -> CatalogSnapshot:
-        """Let the source's own publication follow the catalog, and return the catalog after that."""
+        """Update the source's own publication to match the catalog, and return the catalog after that."""
         if not catalog_snapshot.publication.exists:
             raise ConfigError(f"the publication {catalog_snapshot.publication.name} was dropped.", hint=RESET)
         if not catalog_snapshot.publication.is_ours:
@@ -366,7 +369,7 @@ class ChangeStream:
         return catalog_snapshot._replace(tables=tables, missing=catalog_snapshot.missing | waiting)
 
     def _update_definitions(self, catalog_snapshot: CatalogSnapshot) -> None:
-        """Note the newest definitions. Raises ConfigError."""
+        """Record the latest table definitions. Raises ConfigError."""
         changes, known = self._changes, {} if self._catalog_snapshot is None else self._catalog_snapshot.problems
         by_oid = {table.entry.oid: table for table in catalog_snapshot.tables.values()}
         for name, state in changes.states.items():
@@ -392,7 +395,7 @@ class ChangeStream:
 
     def _migrate(self, migration: Migration) -> None:
         changes, self._migration = self._changes, None
-        if changes.has_diverged:  # the log is ahead of that catalog
+        if changes.has_diverged:  # the WAL is ahead of that catalog
             self._check_s = 0.0
             return
         changes.migrating = set()
@@ -450,7 +453,7 @@ class ChangeStream:
         return next(self._to_copy(), None) is not None
 
     async def _read_chunk(self, query_sent: asyncio.Event) -> None:
-        """Read a piece of the first table that is not blocked."""
+        """Read a chunk of the first table that is not blocked."""
         began_s, first = time.monotonic(), None
         try:
             await self._until_visible()
@@ -500,7 +503,7 @@ class ChangeStream:
             changes.complete(entry, row)
 
     def _copy_again(self, name: str, waiting: list[Incomplete]) -> None:
-        """Let a copy bring the rows that could not be completed, also after a restart from an earlier position."""
+        """Schedule a snapshot for rows that could not be completed, even after a restart from an earlier position."""
         self._changes.copy_again(name, "a migration has come between a change and the reading of its large values")
         for entry in waiting:
             if entry.before is not None and (state := entry.before.tables.get(name)) is not None and state.oid:

@@ -76,7 +76,7 @@ HINTS = {
 
 
 class PostgresTables:
-    """See Database. ``copied`` is the fast path."""
+    """The ``Database`` for PostgreSQL. ``copied`` is the fast path."""
 
     dialect = "postgresql"
 
@@ -173,7 +173,7 @@ class PostgresTables:
         return {b'"': "text", b"t": "boolean", b"f": "boolean", b"{": "jsonb", b"[": "jsonb"}.get(value[:1], "numeric")
 
     def changed_type(self, table: DestinationTable, column: Column, declared: str, dialect: str) -> str | None:
-        """See Database.changed_type. The declared types of SQLite say too little about the values."""
+        """See Database.changed_type. The declared types of SQLite imply too little about the values."""
         return None if dialect == "sqlite" else widened(column.type, declared)
 
     def key_type(self, column: Column) -> str:

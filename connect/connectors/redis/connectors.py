@@ -1,4 +1,4 @@
-"""The source for streams of Redis."""
+"""The source and the sink for Redis streams. The sink writes exactly once."""
 
 import logging
 import re
@@ -20,15 +20,14 @@ from ...secrets import Secret
 log = logging.getLogger("ottla.connect")
 
 
-# --- server -----------------------------------------------------------------------------------------------------------
-# Connects to Redis.
+# --- connection -------------------------------------------------------------------------------------------------------
 
 TIMEOUT_S = 60.0
-"""A server that is silent for so long counts as gone."""
+"""The timeout for a response of the server."""
 
 
 def connected(url: Secret) -> "Redis":
-    """Return a client. Raises ConfigError if the URL is none."""
+    """Return a client. Raises ConfigError if the URL is invalid."""
     try:
         return Redis.from_url(url.reveal(), socket_timeout=TIMEOUT_S, socket_connect_timeout=TIMEOUT_S)
     except ValueError:  # its message may have parts of the URL
@@ -164,12 +163,11 @@ def _id(text: bytes | str) -> tuple[int, ...]:
 
 
 # --- sink -------------------------------------------------------------------------------------------------------------
-# The sink for streams of Redis, exactly once.
 
 OFFSET_MAX = 10**12
 """Redis numbers entries by the time in milliseconds, which is larger."""
 OLDER = "equal or smaller"
-"""Redis refuses an entry so if the stream has it, or a later one."""
+"""Part of the error with which Redis rejects an entry if the stream has it, or a later one."""
 RESERVED = re.compile(r"(header\.)*(key|value)")
 """Names of headers that get the prefix ``header.``, so that no two names become the same."""
 FOREIGN = "another program writes to the stream {}."
@@ -178,7 +176,7 @@ FOREIGN = "another program writes to the stream {}."
 class RedisSink(Sink):
     """Appends records to streams. Each entry has the fields ``key``, ``value`` and those of the headers.
 
-    The number of an entry is the record's offset and 1, so that Redis refuses a record that it has.
+    The id of an entry is the record's offset plus 1, so that Redis rejects duplicates.
     """
 
     url: Secret
@@ -186,7 +184,7 @@ class RedisSink(Sink):
     stream: str = "{topic}-{partition}"
     """The key of the stream of a partition. No other program may write to it."""
     length: int = 0
-    """Redis keeps about so many entries of each stream. By default it keeps all."""
+    """The approximate number of entries that Redis keeps in each stream. By default it keeps all."""
 
     only_appends = refills_destination = True
     merges_partitions = False
@@ -233,7 +231,7 @@ class RedisSink(Sink):
                 ):
                     raise DestinationError(f"Redis refuses entries: {response}") from response
         for name in {name for name, response in zip(names, responses, strict=True) if isinstance(response, Exception)}:
-            if await self._last(name) > OFFSET_MAX:  # the refused entries are no repetitions
+            if await self._last(name) > OFFSET_MAX:  # the rejected entries are not duplicates
                 raise DestinationError(FOREIGN.format(name))
 
     def describe(self, batch: Batch) -> Iterable[str]:

@@ -37,7 +37,7 @@ OF_INDEX = (
     "routing_missing_exception",
     "security_exception",
 )
-"""The types of errors that say nothing about a document."""
+"""The error types that concern the index, not a document."""
 OF_TARGET = ("op_type of create", "no write index is defined", "pipeline with id [")
 """Parts of the reasons with which a data stream, an alias or an index without its pipeline refuses every document."""
 
@@ -45,8 +45,8 @@ OF_TARGET = ("op_type of create", "no write index is defined", "pipeline with id
 class SearchSink(Sink):
     """Writes JSON objects as documents, whose identifiers are the keys of the records.
 
-    A record without a value deletes its document. The version of a document is the record's offset and 1, so records
-    that come twice, or late, change nothing.
+    A record without a value deletes its document. The version of a document is the record's offset plus 1, so duplicate
+    or late records change nothing.
     """
 
     url: str
@@ -129,7 +129,7 @@ class SearchSink(Sink):
     async def _newer(self, conflicts: Sequence[Versioned], read: Batch) -> list[Versioned]:
         """Return the conflicts that no later record of the same key and partition explains, with the next version.
 
-        Their documents come from another partition, as after partitions were added, so the offsets say nothing.
+        Their documents come from another partition, as after partitions were added, so the offsets are not comparable.
         """
         if self._client is None or not conflicts:
             return []
@@ -209,5 +209,5 @@ def _check(record: Record, result: dict[str, Any], target: str) -> None:
     if kind in OF_INDEX or status in (401, 403) or is_of_target or is_misnamed:
         raise DestinationError(f"the index refuses all documents: {kind}: {reason}")
     if status == BUSY or status >= 500:
-        raise ConnectionError(f"the index answered {status}: {reason}")
+        raise ConnectionError(f"the index returned {status}: {reason}")
     raise Bad(record, f"the index refuses it: {reason}")

@@ -1,4 +1,4 @@
-"""The source for taps of Singer."""
+"""The source for Singer taps, and the sink for Singer targets."""
 
 import asyncio
 import shlex
@@ -12,9 +12,9 @@ from .protocol import file_of, messages, note_tombstones, read_tap, run_target, 
 
 
 class SingerTap(Source):
-    """Runs a tap again and again. Its records become JSON objects, with their key properties as the record's key.
+    """Runs a tap repeatedly. Its records become JSON objects, with their key properties as the record's key.
 
-    A tap says from time to time how far it is. After a crash, it writes again what came after that.
+    A tap emits its state periodically. After a crash, the records since the last state are written again.
     """
 
     command: str
@@ -28,7 +28,7 @@ class SingerTap(Source):
     every_s: float = 300.0
     """The pause in seconds after a run."""
     silence_s: float = 600.0
-    """A tap that writes nothing for so many seconds has failed."""
+    """A tap that writes nothing for this many seconds has failed."""
 
     async def open(self) -> None:
         self._files = {"config": settings_of(self.config)}
@@ -48,8 +48,7 @@ class SingerTap(Source):
         self._due_s = loop.time() + self.every_s
 
 
-# --- target -----------------------------------------------------------------------------------------------------------
-# The sink for targets of Singer.
+# --- sink -------------------------------------------------------------------------------------------------------------
 
 
 class SingerTarget(Sink):
@@ -65,11 +64,11 @@ class SingerTarget(Sink):
     keys: list[str] = []  # noqa: RUF012  # a default, which nobody changes
     """The fields that identify a row, for targets that update rows."""
     every_s: float = 30.0
-    """A batch ends so many seconds after its first record."""
+    """A batch ends this many seconds after its first record."""
     records: int = 50_000
-    """A batch has at most so many records."""
+    """A batch has at most this many records."""
     timeout_s: float = 3600.0
-    """A batch that is not written after so many seconds has failed."""
+    """A batch that is not written after this many seconds has failed."""
     tombstones: Literal["skip", "refuse"] = "skip"
     """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
 

@@ -1,4 +1,4 @@
-"""Reads what a tap writes: records, and how far it is."""
+"""The Singer protocol: runs taps and targets, parses a tap's records and states, and encodes a target's input."""
 
 import asyncio
 import codecs
@@ -28,8 +28,7 @@ from ..rows import key_of
 log = logging.getLogger("ottla.connect")
 
 
-# --- program ----------------------------------------------------------------------------------------------------------
-# Runs a tap or a target, and ends it with everything that it has started.
+# --- subprocesses -----------------------------------------------------------------------------------------------------
 
 LINE_BYTES_MAX = 16 << 20
 LAST_LINES = 5
@@ -57,12 +56,12 @@ class Running:
             self.log_tail = [*self.log_tail[1 - LAST_LINES :], text]
 
     async def feed(self, data: bytes) -> None:
-        """Write the program's whole input, and leave its output."""
+        """Write the program's whole input, and discard its output."""
         stdin, stdout = self.process.stdin, self.process.stdout
         assert stdin is not None
         assert stdout is not None
         output = asyncio.create_task(stdout.read())
-        with suppress(ConnectionError):  # it has ended, and its code says why
+        with suppress(ConnectionError):  # it has exited, and its exit code is reported
             stdin.write(data)
             await stdin.drain()
         stdin.close()
@@ -73,14 +72,15 @@ class Running:
         code = await self.process.wait()
         await self.reading
         if code:
-            raise RuntimeError(f"the program ended with {code}: {' / '.join(self.log_tail) or 'it says nothing'}")
+            raise RuntimeError(f"the program ended with {code}: {' / '.join(self.log_tail) or 'no error output'}")
 
 
 @asynccontextmanager
 async def running(command: Sequence[str], files: Mapping[str, Any]) -> AsyncIterator[Running]:
     """Run a command until the end of the block. ``files`` has the content or Path of each option's JSON file.
 
-    The settings of a tap may have passwords, so nobody else can read these files, and they go with the program.
+    The settings of a tap may have passwords, so only the owner can read these files, and they are deleted when the
+    program ends.
     """
     with tempfile.TemporaryDirectory(prefix="ottla-singer-") as directory:
         arguments = list(command)
@@ -99,7 +99,7 @@ async def running(command: Sequence[str], files: Mapping[str, Any]) -> AsyncIter
         try:
             yield program
         finally:
-            with suppress(ProcessLookupError):  # also what it has started
+            with suppress(ProcessLookupError):  # also its child processes
                 os.killpg(process.pid, signal.SIGKILL)
             program.reading.cancel()
             await process.wait()
@@ -131,7 +131,7 @@ def settings_of(config: str) -> Any:
         raise ConfigError("config is no JSON object.", hint='Write {"start_date": "2026-01-01"}, or a file.') from None
 
 
-# --- reading ----------------------------------------------------------------------------------------------------------
+# --- reading from a tap -----------------------------------------------------------------------------------------------
 
 EXACT_STATE = "ottla.state"
 """The only field of a position whose state has numbers that a float would change. It has the state as JSON text."""
@@ -257,8 +257,7 @@ def _key_text(value: Any) -> str:
     return str(float(value) if isinstance(value, Decimal) and Decimal(repr(float(value))) == value else value)
 
 
-# --- writing ----------------------------------------------------------------------------------------------------------
-# Writes records as a target reads them.
+# --- writing to a target ----------------------------------------------------------------------------------------------
 
 TYPES: dict[type, str] = {bool: "boolean", int: "integer", float: "number", Decimal: "number"}
 TYPES |= {str: "string", list: "array", dict: "object"}

@@ -1,4 +1,4 @@
-"""Opens databases of SQLite, and looks at their tables."""
+"""Opens SQLite databases, and inspects their tables."""
 
 import sqlite3
 from pathlib import Path
@@ -10,7 +10,7 @@ WAIT_S = 30.0
 
 
 def open_database(file: str, *, writes: bool) -> sqlite3.Connection:
-    """Open a database that exists. Raises ConfigError if it is none."""
+    """Open an existing database. Raises ConfigError if the file is missing or is not a database."""
     path = Path(file)
     if not path.is_file():
         raise ConfigError(f"there is no file {file}.", hint="Create the database first.")
@@ -32,7 +32,7 @@ def open_database(file: str, *, writes: bool) -> sqlite3.Connection:
 
 
 def columns_of(database: sqlite3.Connection, table: str) -> dict[str, int]:
-    """Return each column of a table with its place in the primary key, from 1, or 0. Raises ConfigError."""
+    """Return each column of a table with its position in the primary key, from 1, or 0. Raises ConfigError."""
     found = dict(database.execute("SELECT name, pk FROM pragma_table_xinfo(?) WHERE hidden <> 1", (table,)).fetchall())
     if not found:
         tables = [

@@ -33,8 +33,8 @@ from ..tables.records import RecordRun, RecordShape, key_value, text_of
 from ..tables.writer import DatabaseWriter, TableSink
 from .database import open_database
 
-# --- definition -------------------------------------------------------------------------------------------------------
-# Edits the text of a CREATE TABLE statement, since SQLite's ALTER TABLE cannot change a column or a key.
+# --- table definitions ------------------------------------------------------------------------------------------------
+# The text of a CREATE TABLE statement is edited, since SQLite's ALTER TABLE cannot change a column or a key.
 
 _TOKEN = re.compile(
     r"""--[^\n]*|/\*.*?\*/|"(?:[^"]|"")*"|'(?:[^']|'')*'|`(?:[^`]|``)*`|\[[^]]*]|[(),]|(?:(?!--|/\*)[^\s(),"'`[])+""",
@@ -123,10 +123,8 @@ def _unquoted(word: str) -> str:
     return word[1:-1].replace(word[0] * 2, word[0]) if word[0] in "\"'`" else word
 
 
-# --- tables -----------------------------------------------------------------------------------------------------------
-# The tables of an SQLite database as the destination of a sink.
-#
-# A table has no object id. The sink gives it one as the name of an empty partial index, which is dropped with the
+# --- the tables of the destination ------------------------------------------------------------------------------------
+# An SQLite table has no OID. The sink gives it an id in the name of an empty partial index, which is dropped with the
 # table, and survives VACUUM and a dump.
 
 MARKER = re.compile(r"ottla_table_([0-9]{1,18})")
@@ -164,6 +162,8 @@ def explained(table: DestinationTable | None = None) -> Iterator[None]:
 
 
 class SqliteTables:
+    """The ``Database`` for SQLite."""
+
     dialect = "sqlite"
 
     def __init__(self, connection: sqlite3.Connection) -> None:
@@ -184,7 +184,7 @@ class SqliteTables:
             if self._connection.in_transaction:
                 for statement in ("ROLLBACK TO ottla", "RELEASE ottla") if is_nested else ("ROLLBACK",):
                     self._run(statement)
-            elif isinstance(error, ConflictError | RefusedError):  # its caller would go on without a transaction
+            elif isinstance(error, ConflictError | RefusedError):  # its caller would continue without a transaction
                 raise TableError(f"SQLite has rolled the transaction back: {error}.") from error
             raise
 

@@ -27,18 +27,18 @@ log = logging.getLogger("ottla.connect")
 # --- new rows ---------------------------------------------------------------------------------------------------------
 # Finds the new rows of a table, by their rowids or by a column that grows.
 #
-# Neither only grows. SQLite uses the rowids of deleted rows again, VACUUM renumbers them, and a file or a table may be
-# replaced. So a position also has *anchors*, the digests of the last rows and of a few earlier ones, and the number of
-# rows before it. If the table contradicts them, it is read again from a point that is still valid: rows may then come
-# twice, but are not missed.
+# Neither is strictly monotonic. SQLite uses the rowids of deleted rows again, VACUUM renumbers them, and a file or a
+# table may be replaced. So a position also has *anchors*, the digests of the last rows and of a few earlier ones, and
+# the number of rows before it. If the table contradicts them, it is read again from a point that is still valid: rows
+# may then come twice, but are not missed.
 #
 # Positions of earlier releases, a rowid or ``{"value", "seen"}``, get their anchors from the table as it is.
 
 ROWS_AT_ONCE, BYTES_AT_ONCE = 1_000, 1 << 20
 SAME_MAX = 10_000
-"""At most so many rows may have the same value in a column that grows."""
+"""At most this many rows may have the same value in a column that grows."""
 RECENT = 16
-"""So many of the last rows are anchors. Before them, the distance between anchors doubles."""
+"""This many of the last rows are anchors. Before them, the distance between anchors doubles."""
 
 SqliteRow = dict[str, Any]
 Anchor = list[Any]
@@ -63,7 +63,7 @@ def rowid_name(database: sqlite3.Connection, table: str) -> str | None:
 
 
 class NewRows:
-    """One step of reading, within one transaction. ``cursor_sql`` is the expression that orders the rows."""
+    """One poll of a table for new rows, in one transaction. ``cursor_sql`` is the expression that orders the rows."""
 
     def __init__(self, database: sqlite3.Connection, table: str, cursor_sql: str, warn: Callable[[str], None]) -> None:
         self._database, self._table, self._cursor_sql, self._warn = database, table, cursor_sql, warn
@@ -267,8 +267,8 @@ WARN_S = 60.0
 class SqliteSource(Source):
     """The rows of tables as JSON objects, each with its primary key as the record's key, and later rows.
 
-    New rows are found by the number that SQLite gives each row. If rows change, name a column that grows with each
-    change. Deleted rows are not noticed. If numbers are used again, rows may come twice.
+    New rows are found by their rowid. If rows change, name a column that grows with each change. Deleted rows are not
+    noticed. If rowids are reused, rows may come twice.
     """
 
     file: str
@@ -323,7 +323,7 @@ class SqliteSource(Source):
                 yield records
 
     def _check_keys(self, database: sqlite3.Connection, table: str, keys: list[str], rows: list[SqliteRow]) -> None:
-        """Warn about keys that only SQLite tells apart: several NULLs, and values such as 1 and '1'."""
+        """Warn about keys that only SQLite distinguishes: several NULLs, and values such as 1 and '1'."""
         for name in keys if rows else ():
             values = [row[name] for row in rows]
             if (table, name) not in self._key_types:  # values are ordered by their types first
@@ -342,7 +342,7 @@ class SqliteSource(Source):
             raise ConfigError(f"{table} has no column {self.column}.", hint=f"It has {', '.join(columns)}.")
         cursor_sql = quoted(self.column) if self.column else rowid_name(database, table)
         if cursor_sql is None:
-            raise ConfigError(f"the rows of {table} have no numbers.", hint="Set column to one that grows.")
+            raise ConfigError(f"{table} has no rowid.", hint="Set column to one that grows.")
         return cursor_sql
 
     def _headers(self, database: sqlite3.Connection, table: str, keys: list[str]) -> Headers:
@@ -367,7 +367,7 @@ def _definition(database: sqlite3.Connection, table: str) -> dict[str, Any]:
 
 
 def _outdated(database: sqlite3.Connection, table: str, position: Any, definition: dict[str, Any]) -> str:
-    """Return why the rows before a position must be read again, or nothing. Released positions note no definition."""
+    """Return why the rows before a position must be read again, or nothing. Old positions have no definition."""
     if position is None:
         return ""
     known = definition | (position if isinstance(position, dict) else {})

@@ -27,7 +27,7 @@ HAVE_EMPTY_TEXT = frozenset((*TEXTS, *JSONS, "bytea", "citext", "name"))
 
 
 class Keying(NamedTuple):
-    """How records name their rows: by the columns ``names``. ``order`` is that of the record's key, if it is known."""
+    """How records identify their rows: by the columns ``names``. ``order`` is that of the record's key, if known."""
 
     names: tuple[str, ...]
     order: tuple[str, ...]
@@ -134,7 +134,7 @@ class Decoder:
         return self._layouts[fields]
 
     def _with_unset_fields(self, row: RawRow, key: bytes | None) -> RawRow:
-        """Return a row without those defaults of Protobuf for which the table has no place."""
+        """Return a row without those defaults of Protobuf for which the table has no column."""
         row = dict(row)
         for name in filter(row.__contains__, self._shape.unset):
             column = self._table.column(name)
@@ -241,7 +241,7 @@ class TableChanges:
         self._rows: dict[tuple[str, bytes | None], str] = {}  # the identity that a record's key had last
 
     def add(self, run: RecordRun, decoder: Decoder, *, is_empty: bool) -> None:
-        """Add records. ``is_empty`` says that the table has no rows. Raises RecordError and what the decoder raises."""
+        """Add records. ``is_empty`` means that the table is empty. Raises RecordError and what the decoder raises."""
         records = run.records
         for index, (key, value) in enumerate(zip(records.keys, records.values, strict=True)):
             try:

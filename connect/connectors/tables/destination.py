@@ -80,7 +80,7 @@ class DestinationTable:
     has_row_security: bool = False  # whether policies apply to the sink's user
     has_children: bool = False  # by inheritance. Its unique indexes do not cover their rows.
     is_unlogged: bool = False  # or one of its partitions is
-    conflict_clauses: frozenset[str] = frozenset()  # see sqlite.definition.Definition.conflict_clauses
+    conflict_clauses: frozenset[str] = frozenset()  # see sqlite.sink.Definition.conflict_clauses
 
     def column(self, name: str) -> Column | None:
         """Return the column that a field of this name is written to."""
@@ -112,7 +112,8 @@ class KeyChange(msgspec.Struct, omit_defaults=True):
     is_exact: bool = False  # whether keys that are equal, but written differently, belong to different rows
     is_mistyped: bool = False  # whether a column's type differs from the source's
     reason: str = ""  # why it is pending
-    is_restricted: bool = False  # whether the deletion waits for rows that refer to it, whatever their ON DELETE says
+    # whether the deletion waits for rows that refer to it, regardless of their ON DELETE action
+    is_restricted: bool = False
 
 
 Origins = dict[str, tuple[Columns, int]]
@@ -137,7 +138,7 @@ class Database(Protocol):
         """Take a lock that all sinks of a table respect, until the transaction ends."""
 
     async def describe(self, name: TableName) -> DestinationTable | None:
-        """Return the present definition of a table."""
+        """Return the current definition of a table."""
 
     def column_type(self, declared: str, dialect: str) -> str | None:
         """Return the type for a source's column, or None if ``declared`` is no type."""
@@ -176,7 +177,7 @@ class Database(Protocol):
         """Whether a table has no rows."""
 
     async def delete_all(self, table: DestinationTable) -> None:
-        """Delete all rows. Raises ConflictError if other tables refer to some, whatever their ON DELETE says."""
+        """Delete all rows. Raises ConflictError if other tables refer to some, regardless of their ON DELETE action."""
 
     async def keys(self, table: DestinationTable, names: Sequence[str]) -> list[Sequence[str]]:
         """Return these columns of all rows, as the texts that keys have."""

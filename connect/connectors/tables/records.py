@@ -1,4 +1,4 @@
-"""Reads what the headers of a batch say about its rows, and the keys of its records."""
+"""Parses the headers that describe the rows of a batch, and the keys of its records."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -77,7 +77,7 @@ class RecordRun(NamedTuple):
 
     @property
     def has_only_keys(self) -> bool:
-        """Whether these are tombstones that declare no other columns than the key's, as those behind a transform."""
+        """Whether these are tombstones that declare no other columns than the key's, as after a transform."""
         return self.shape.types.keys() <= set(self.shape.key) and not any(self.records.values)
 
 
@@ -193,7 +193,7 @@ def key_value(text: str, declared: str) -> msgspec.Raw:
 
 
 def spelling(part: object) -> object:
-    """Return the same for parts of keys that may be one value, such as a UUID in upper and in lower case."""
+    """Return a normal form of a key part, equal for spellings of one value, such as a UUID in upper or lower case."""
     if not isinstance(part, bytes | str):
         return part
     text = (part if isinstance(part, str) else part.decode(errors="replace")).strip('" {}').lower()
@@ -209,7 +209,7 @@ def named_key(key: bytes | None) -> RawRow:
 
 
 def listed_key(key: bytes | None, count: int) -> list[str] | None:
-    """Return the texts of a key that is a JSON list of so many values, or None."""
+    """Return the texts of a key that is a JSON list of this many values, or None."""
     try:
         found = msgspec.json.decode(key or b"", type=list[msgspec.Raw])
         return [text_of(each) for each in found] if len(found) == count else None

@@ -1,4 +1,4 @@
-"""Creates a table, and lets its definition follow that of the source. No column is ever dropped."""
+"""Creates a destination table, and evolves its schema with that of the source. No column is ever dropped."""
 
 from collections.abc import Callable, Mapping, Sequence
 
@@ -24,7 +24,7 @@ class TableDefinition:
         self.table = table
 
     async def follow(self, run: RecordRun, facts: Facts, *, follows_key: bool, is_new: bool) -> None:
-        """Prepare the table for the records of a run. ``is_new`` says that a generation begins. Raises TableError."""
+        """Prepare the table for the records of a run. ``is_new`` means that a generation begins. Raises TableError."""
         shape, topic = run.shape, run.records.topic
         before = facts.key(topic)
         is_rekeyed = (

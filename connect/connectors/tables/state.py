@@ -36,13 +36,13 @@ _STORE = (
 
 
 class Fact(IntEnum):
-    """The kinds of facts. The comments say what ``topic`` lists, and what ``next`` is."""
+    """The kinds of facts. The comments state what ``topic`` lists, and what ``next`` is."""
 
     TABLE_ID = -1  # topic, connector, setting: the id of the table that they have written to
     OFFSETS_ID = -2  # the same: the id that ottla_connect_offsets had. Restoring a dump changes both.
     GENERATION = -3  # source, schema, table: the highest generation
     TRUNCATED_MS = -4  # topic: the timestamp of the record that brought the last truncated generation
-    KEY = -5  # topic, and the columns of its keys in their order: a counter, which is highest for the present ones
+    KEY = -5  # topic, and the columns of its keys in their order: a counter, which is highest for the current ones
     PENDING = -6  # nothing: the number of pending changes
     ORIGIN = -7  # source, schema, table, topic: 1 if the topic has had records of this origin
 
@@ -177,7 +177,7 @@ class StoredOffsets:
         return sorted(TableName(*msgspec.json.decode(name)) for (name,) in rows)
 
     async def released_topics(self, database: Database) -> set[str]:
-        """Return the topics whose positions an earlier release has stored for this table, and that nobody adopted."""
+        """Return the topics whose positions an earlier release stored for this table, and that no sink adopted."""
         return {
             topic for (topic,) in await database.query(f"SELECT topic FROM {OFFSETS} WHERE sink = ?", self.owner[1])
         }

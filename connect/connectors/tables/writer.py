@@ -4,7 +4,7 @@ A batch is one transaction. It stores the positions, and then for each table it
 
 1. reads the table's definition and the facts about it, so that nothing is cached across other programs' changes;
 2. empties the table if a record begins a new generation, and skips superseded records;
-3. lets the definition follow the source, if that is allowed;
+3. evolves the table's schema with that of the source, if that is allowed;
 4. applies the records, together with the changes that are pending from earlier batches.
 
 Several processes may write to one table. They hold a shared lock on it while they only write rows. A transaction that
@@ -63,7 +63,7 @@ log = logging.getLogger("ottla.connect")
 PLACEHOLDER = re.compile(r"\{(topic|schema|table)\}")
 REPORT_S = 60.0
 SAMPLES = 200
-"""So many records of a run are compared with their keys, to find the order of the key's columns."""
+"""This many records of a run are compared with their keys, to find the order of the key's columns."""
 
 Routes = dict[tuple[str, int, int], set[str]]
 """The topics from which transformed records were read, by their new topic, partition and offset."""
@@ -288,7 +288,7 @@ class _TableWrite:
             self.lines.append(line)
 
     def _topics(self, *runs: RecordRun) -> set[str]:
-        """Return the topics from which records were read. Positions have these names, also behind a router."""
+        """Return the topics from which records were read. Positions have these names, even if transforms route."""
         if not self._routes:
             return {run.records.topic for run in runs}
         coordinates = ((records.topic, records.partition, offset) for _, records in runs for offset in records.offsets)
@@ -449,7 +449,7 @@ class _TableWrite:
         return await self._database.is_empty(self._schema.table)
 
     def _keying(self, topic: str, runs: Sequence[RecordRun]) -> Keying:
-        """Return how the records of a topic name their rows. Raises TableError."""
+        """Return how the records of a topic identify their rows. Raises TableError."""
         table, given, order = self._schema.table, tuple(self._sink.key_columns), runs[0].shape.key
         names = given or order or table.primary_key
         if not names:
@@ -522,7 +522,7 @@ class _TableWrite:
                 change.reason, self.left[identity] = reason, change
 
     async def _explain(self, failed: ChangeError, changes: TableChanges) -> None:
-        """Remove the cause of a refusal, or raise the error that says whose fault it is."""
+        """Remove the cause of a rejected write, or raise an error that blames either the record or the destination."""
         change, error = changes.by_row[failed.identity], failed.error
         if change.is_typed and error.null_in in self._schema.table.columns:
             return await self._schema.allow_null(error.null_in)

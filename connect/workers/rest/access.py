@@ -1,6 +1,6 @@
 """Decides which callers may use the HTTP port.
 
-A connector can run code and read files, so strangers must not create one.
+A connector can run code and read files, so unauthenticated callers must not create one.
 """
 
 import hmac
@@ -50,11 +50,11 @@ def read_secret(host: str, file: str | None) -> str | None:
 
 
 def guard(secret: str | None, authenticator: HttpAuthenticator) -> Middleware:
-    """Return the middleware that asks for the secret, or for a login of the cluster.
+    """Return the middleware that requires the secret, or a login of the cluster.
 
     A user needs ``describe`` or, for changes, ``alter`` on the cluster. A port without a secret is only for programs of
-    this machine, which need no login unless the cluster is in mode ``on``. Web pages of others, which a browser shows
-    here, are none of them.
+    this machine, which need no login unless the cluster is in mode ``on``. Cross-origin requests from a local browser
+    are rejected.
     """
 
     @web.middleware
@@ -82,7 +82,7 @@ def guard(secret: str | None, authenticator: HttpAuthenticator) -> Middleware:
 
 
 async def _authorize(request: web.Request, authenticator: HttpAuthenticator, *, needs_login: bool) -> None:
-    """Let in whoever has the permission in the cluster. Raises the errors of ``HttpAuthenticator.check``."""
+    """Check that the caller has the permission on the cluster. Raises the errors of ``HttpAuthenticator.check``."""
     operation = "describe" if request.method in READING else "alter"
     header, host = request.headers.get("authorization"), request.remote or ""
     caller = await authenticator.check(

@@ -1,4 +1,4 @@
-"""The requests about connectors."""
+"""The REST handlers for connectors and their tasks."""
 
 import asyncio
 from collections.abc import Collection, Mapping
@@ -21,18 +21,18 @@ from .access import check_allowed
 from .problems import RestError, body_of, json_response, unknown
 
 LATE_S = 10.0
-"""After a change, a worker waits at most so long until it has read the change itself."""
+"""After a change, a worker waits at most this long until it has read the change itself."""
 
 
 class ConnectorHandlers:
-    """Answers requests. ``allowed`` restricts what connectors may use, unless it is None."""
+    """The handlers of /connectors. ``allowed`` restricts what connectors may use, unless it is None."""
 
     def __init__(self, worker: ConnectWorker, allowed: Collection[str] | None) -> None:
         self._worker = worker
         self._allowed = allowed
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the paths."""
+        """Return the routes."""
         one = "/connectors/{name}"
         return [
             web.get("/connectors", self.all),
@@ -76,7 +76,7 @@ class ConnectorHandlers:
         configs, statuses = self._worker.configs, self._worker.statuses
         unassigned = Status(ConnectorStatus.UNASSIGNED, self._worker.location.worker_id, VERSION)
         found, target = _shown(statuses.present(statuses.connectors.get(name, unassigned))), configs.target(name)
-        if target is not TargetState.STARTED:  # its statuses may still be on their way
+        if target is not TargetState.STARTED:  # the workers may not have reported the new status yet
             found["state"] = STATES[target]
         tasks = [
             {"id": task[1], **_shown(statuses.present(statuses.tasks.get(task, unassigned)))}
@@ -131,7 +131,7 @@ class ConnectorHandlers:
     # --- changing ----------------------------------------------------------------------------------------------------
 
     async def _change(self, decide: DecideConfigChange) -> None:
-        """Change connectors, and wait until this worker knows it."""
+        """Change connectors, and wait until this worker has replayed the change."""
         location = self._worker.location
         offset = await change(location.servers, location.group, decide)
         try:
@@ -150,7 +150,7 @@ class ConnectorHandlers:
         may_exist: bool = True,
         before: Properties | None = None,
     ) -> web.Response:
-        """Store the settings of a connector. With ``before``, they are an answer to these former ones."""
+        """Store the settings of a connector. With ``before``, the stored settings must still equal those."""
         properties = {key: _text(key, value) for key, value in config.items() if value is not None}
         properties.setdefault("name", name)
         if self._allowed is not None:
@@ -165,7 +165,7 @@ class ConnectorHandlers:
             if not is_new and not may_exist:
                 raise RestError(409, f"Connector {name} already exists", hint="Change it: PUT /connectors/NAME/config")
             if before not in (None, now):
-                raise RestError(409, f"Connector {name} was changed by somebody else", hint="Send the request again.")
+                raise RestError(409, f"Connector {name} was changed concurrently", hint="Send the request again.")
             return created(name, properties, target)
 
         await self._change(decide)
@@ -260,7 +260,7 @@ def _shown(status: Status) -> dict[str, Any]:
 
 
 def _text(name: str, value: Any) -> str:
-    """Return a setting as text. Numbers and truth values may be given as such."""
+    """Return a setting as a string. Numbers and booleans are accepted, too."""
     if isinstance(value, bool):
         return str(value).lower()
     if not isinstance(value, str | int | float):

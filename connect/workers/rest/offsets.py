@@ -1,4 +1,4 @@
-"""The requests about how far a connector has read: positions of a source, and committed offsets of a sink."""
+"""The REST handlers for offsets: the positions of a source, and the committed offsets of a sink."""
 
 import asyncio
 from collections.abc import Mapping
@@ -30,19 +30,19 @@ def keeps_offsets(use: str) -> bool:
 
 
 class OffsetHandlers:
-    """Answers requests."""
+    """The handlers of /connectors/NAME/offsets."""
 
     def __init__(self, worker: ConnectWorker, connectors: ConnectorHandlers) -> None:
         self._worker = worker
         self._find = connectors.find
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the paths."""
+        """Return the routes."""
         path = "/connectors/{name}/offsets"
         return [web.get(path, self.show), web.patch(path, self.alter), web.delete(path, self.reset)]
 
     async def show(self, request: web.Request) -> web.Response:
-        """Show how far a connector has read."""
+        """Show the offsets of a connector."""
         name = self._find(request)
         async with connect(self._worker.location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
@@ -59,7 +59,7 @@ class OffsetHandlers:
         return json_response({"offsets": found})
 
     async def alter(self, request: web.Request) -> web.Response:
-        """Let a stopped connector go on elsewhere."""
+        """Alter the offsets of a stopped connector."""
         body = await body_of(request)
         name = await self._stopped(request)
         changes = body.get("offsets")
@@ -77,7 +77,7 @@ class OffsetHandlers:
         return json_response({"message": "The offsets for this connector have been altered successfully"})
 
     async def reset(self, request: web.Request) -> web.Response:
-        """Let a stopped connector begin anew."""
+        """Reset the offsets of a stopped connector."""
         name, location = await self._stopped(request), self._worker.location
         async with connect(location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
@@ -119,7 +119,7 @@ async def _committed(client: Client, name: str) -> dict[tuple[str, int], int]:
 
 
 async def _commit(client: Client, name: str, offsets: Mapping[tuple[str, int], int | None]) -> None:
-    """Change the offsets of a sink's group. None forgets one."""
+    """Change the offsets of a sink's group. None deletes one."""
     kept = {topic_partition: offset for topic_partition, offset in offsets.items() if offset is not None}
     for attempt in range(TRIES):
         try:

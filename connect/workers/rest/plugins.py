@@ -1,4 +1,4 @@
-"""The requests about the connectors that are installed, and their settings."""
+"""The REST handlers for connector plugins: the installed connectors and their settings."""
 
 from typing import Any, get_args, get_origin
 
@@ -29,7 +29,7 @@ TEXTS = {
 
 
 def routes() -> list[web.RouteDef]:
-    """Return the paths."""
+    """Return the routes."""
     return [
         web.get("/connector-plugins", _all),
         web.get("/connector-plugins/{plugin}/config", _config),

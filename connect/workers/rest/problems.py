@@ -13,7 +13,7 @@ log = logging.getLogger("ottla.connect")
 
 
 class RestError(OttlaError):
-    """A request that cannot be done. ``status`` is that of the response."""
+    """An error of a request. ``status`` is the HTTP status of the response."""
 
     code = "OTTLA-INVALID-REQUEST"
 

@@ -1,4 +1,4 @@
-"""Serves the HTTP port of a worker."""
+"""The HTTP server of a worker, with its endpoints for metrics, loggers and health."""
 
 import errno
 import logging
@@ -26,8 +26,7 @@ from .offsets import OffsetHandlers
 from .plugins import routes as plugin_routes
 from .problems import RestError, body_of, json_response, problems
 
-# --- figures ----------------------------------------------------------------------------------------------------------
-# A worker's figures for Prometheus.
+# --- metrics ----------------------------------------------------------------------------------------------------------
 
 
 class WorkerMetrics:
@@ -60,21 +59,20 @@ class WorkerMetrics:
         return generate_latest(self._registry)
 
 
-# --- loggers ----------------------------------------------------------------------------------------------------------
-# The requests about the levels of loggers, which apply to a worker and its tasks.
+# --- log levels, which apply to a worker and its tasks ----------------------------------------------------------------
 
 LEVELS = {"TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERROR": 40, "FATAL": 50, "OFF": 60}
 
 
 class LoggerHandlers:
-    """Answers requests."""
+    """The handlers of /admin/loggers."""
 
     def __init__(self, worker: ConnectWorker) -> None:
         self._worker = worker
         self._changed_ms: dict[str, int] = {}
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the paths."""
+        """Return the routes."""
         one = "/admin/loggers/{logger}"
         return [web.get("/admin/loggers", self._all), web.get(one, self._one), web.put(one, self._set)]
 
@@ -113,7 +111,7 @@ class LoggerHandlers:
 DEFAULT = "127.0.0.1:8083"
 TEXT = "text/plain; version=0.0.4; charset=utf-8"
 LAST_REQUESTS_S = 1.0
-"""A worker that stops waits this long for requests that are not answered yet."""
+"""A worker that stops waits this long for requests in progress."""
 
 
 def parse_address(text: str) -> tuple[str, int]:
@@ -149,7 +147,7 @@ async def serve(
     authenticator: HttpAuthenticator,
     tls: WorkerTls | None = None,
 ) -> AsyncIterator[None]:
-    """Answer requests at a port. The arguments are those of ``guard`` and ``ConnectorHandlers``."""
+    """Serve requests on a port. The arguments are those of ``guard`` and ``ConnectorHandlers``."""
     connectors, samples = ConnectorHandlers(worker, allowed), WorkerMetrics(worker)
 
     async def metrics(request: web.Request) -> web.Response:
