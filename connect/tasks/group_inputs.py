@@ -37,8 +37,8 @@ READ_BYTES = 16 << 20
 """The bytes that a sink reads at once, unless its batches are larger."""
 
 
-class SinkGroupInputs:
-    """The ``SinkInputs`` of a group consumer.
+class BatchReader:
+    """Reads the batches of a sink from a group consumer.
 
     ``readable`` converts records with a schema to JSON, which all sinks accept.
     """
@@ -48,27 +48,29 @@ class SinkGroupInputs:
     ) -> None:
         self._consumer = consumer
         self._readable, self._writes_rows = readable, sink.writes_rows
-        self._batches = self._column_batches(sink)
+        bytes_max = max(READ_BYTES, sink.batch_bytes)
+        self._batches = consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
         self._bytes_max = sink.batch_bytes
-        self._left: Sequence[Columns] = ()
-        self._is_fetching = False  # then all records that were returned are committed
+        self.buffered: Sequence[Columns] = ()  # fetched, but not returned yet
+        self.is_fetching = False  # then all records that were returned are committed
 
-    def _column_batches(self, sink: Sink) -> AsyncIterator[list[Columns]]:
-        return self._consumer.column_batches(sink.batch_records, sink.batch_s)
+    def discard(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
+        """Drop the buffered records of these partitions."""
+        self.buffered = [each for each in self.buffered if (each.topic, each.partition) not in topic_partitions]
 
     async def read(self) -> Batch:
         """Return the next batch.
 
         A rebalance can revoke a partition once the next batch is requested. So nothing is prefetched during a write.
         """
-        while not (found := self._still_owned(self._left)):
-            self._left, self._is_fetching = (), True
+        while not (found := self._still_owned(self.buffered)):
+            self.buffered, self.is_fetching = (), True
             try:
                 fetched = await anext(self._batches)
             finally:
-                self._is_fetching = False
-            self._left = [await self._plain(columns) for columns in fetched]
-        some, self._left = _cut(found, self._bytes_max)
+                self.is_fetching = False
+            self.buffered = [await self._plain(columns) for columns in fetched]
+        some, self.buffered = _cut(found, self._bytes_max)
         return Batch.of(some)
 
     async def _plain(self, columns: Columns) -> Columns:
@@ -91,12 +93,6 @@ class SinkGroupInputs:
         owned = self._consumer.assignment
         return [columns for columns in found if (columns.topic, columns.partition) in owned]
 
-    async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        owned = self._consumer.assignment
-        await self._consumer.commit(
-            {topic_partition: end for topic_partition, end in ends.items() if topic_partition in owned}
-        )
-
 
 def _row_headers(headers: Headers, raw_key: bytes | None, key: JsonRow, value: JsonRow) -> Headers:
     if key.data and key.data != raw_key and key.data.startswith(b'"'):
@@ -105,7 +101,7 @@ def _row_headers(headers: Headers, raw_key: bytes | None, key: JsonRow, value: J
     return (*headers, *((name, msgspec.json.encode(fields)) for name, fields in described if fields))
 
 
-class CheckedInputs(SinkGroupInputs):
+class SinkGroupInputs:
     """The ``TrackedInputs`` of a sink: it joins the group, and validates its positions against the topics."""
 
     def __init__(
@@ -126,26 +122,21 @@ class CheckedInputs(SinkGroupInputs):
             auto_commit=False,
             on_assigned=self._begin,
         )
-        super().__init__(self.consumer, sink, Readable().bound(client.cluster, "value"))
+        self._reader = BatchReader(self.consumer, sink, Readable().bound(client.cluster, "value"))
         self._client = client
         self._positions = positions
         self._progress = progress
         self._begun: set[TopicPartitionKey] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
         self._has_new_topic = self._is_reading = False
-        self._blocked_s: dict[
-            tuple[TopicPartitionKey, int | None], float
-        ] = {}  # since when a last stable offset has not moved
-
-    def _column_batches(self, sink: Sink) -> AsyncIterator[list[Columns]]:
-        bytes_max = max(READ_BYTES, sink.batch_bytes)
-        return self._consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
+        # Since when each last stable offset has not moved.
+        self._blocked_s: dict[tuple[TopicPartitionKey, int | None], float] = {}
 
     async def _begin(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         self._begun.difference_update(topic_partitions)
-        self._left = [columns for columns in self._left if (columns.topic, columns.partition) not in topic_partitions]
+        self._reader.discard(topic_partitions)
         with self._progress.calling("the positions of the sink"):
-            await self._positions.begin(self._consumer, topic_partitions)
+            await self._positions.begin(self.consumer, topic_partitions)
         self._begun.update(topic_partitions)
 
     async def read(self) -> Batch:
@@ -157,7 +148,7 @@ class CheckedInputs(SinkGroupInputs):
 
     async def _read(self) -> Batch:
         try:
-            batch = await super().read()
+            batch = await self._reader.read()
         except CallbackFailed as error:
             if isinstance(error.__cause__, Exception):
                 raise error.__cause__ from error.__cause__.__cause__
@@ -171,30 +162,30 @@ class CheckedInputs(SinkGroupInputs):
                 raise TopicsChanged from error
             raise
         firsts = {(columns.topic, columns.partition): columns.offsets[0] for columns in reversed(batch.columns)}
-        await self._positions.claim(self._consumer, firsts)
+        await self._positions.claim(self.consumer, firsts)
         return batch
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
-        await self._positions.commit(self._consumer, ends)
+        await self._positions.commit(self.consumer, ends)
 
     def is_behind(self) -> bool:
-        consumer = self._consumer
+        consumer = self.consumer
         if self._progress.is_waiting("transactions"):
             return True
         if not consumer.assignment:
             return consumer.member_id is None or self._progress.now_s() < self._joined_by_s
-        is_holding = has_unfinished(consumer) if self._is_fetching else self._is_reading  # records in flight
-        return bool(self._left) or is_holding or has_backlog(consumer)
+        is_holding = has_unfinished(consumer) if self._reader.is_fetching else self._is_reading  # records in flight
+        return bool(self._reader.buffered) or is_holding or has_backlog(consumer)
 
     def wrote(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         self._positions.wrote(ends)
 
     async def suspect(self, records: Sequence[Record]) -> None:
-        await self._positions.suspect(self._consumer, records)
+        await self._positions.suspect(self.consumer, records)
 
     def _report_transactions(self) -> None:
         now_s = self._progress.now_s()
-        self._blocked_s = {each: self._blocked_s.get(each, now_s) for each in stable_offsets(self._consumer).items()}
+        self._blocked_s = {each: self._blocked_s.get(each, now_s) for each in stable_offsets(self.consumer).items()}
         blocked = {
             topic_partition: since_s
             for (topic_partition, _), since_s in self._blocked_s.items()
@@ -207,15 +198,15 @@ class CheckedInputs(SinkGroupInputs):
 
     async def watch(self, missing: Sequence[str]) -> None:
         """Commit the positions of an idle sink. Close the consumer between two batches if a missing topic appears."""
-        while not (self._has_new_topic and self._is_fetching) and not self._consumer.closed:
+        while not (self._has_new_topic and self._reader.is_fetching) and not self.consumer.closed:
             await asyncio.sleep(CHECK_INTERVAL_S / 100 if self._has_new_topic else CHECK_INTERVAL_S)
             self._report_transactions()
             with suppress(OttlaError):  # it is tried again, and the sink's own commits report errors
-                if self._is_fetching:
-                    await self._positions.advance(self._consumer, self._begun & self._consumer.assignment)
+                if self._reader.is_fetching:
+                    await self._positions.advance(self.consumer, self._begun & self.consumer.assignment)
                 if missing and not self._has_new_topic:
                     self._has_new_topic = bool(await _existing(self._client, missing))
-        await self._consumer.close()
+        await self.consumer.close()
 
 
 @asynccontextmanager
@@ -240,7 +231,7 @@ async def group_inputs(
     with progress.calling(f"open transactions in {offsets} to end"):
         await ids.load()
     positions = SinkPositions(client, name, sink, ids, partial(_write_dead_letters, client, name, progress))
-    inputs = CheckedInputs(client, name, present, sink, positions, progress)
+    inputs = SinkGroupInputs(client, name, present, sink, positions, progress)
     async with inputs.consumer:
         watching = asyncio.create_task(inputs.watch(missing))
         try:

@@ -107,9 +107,7 @@ class SinkTask:
         self._is_dropped = self._is_gone = False  # its connection was reset; reconnecting has failed
         self._replays = not stores_offsets(sink)
         self._tracked: TrackedInputs | None = None
-        self._routes: dict[
-            TopicPartitionKey, TopicPartitionKey
-        ] = {}  # from which partition the records of a routed one come
+        self._routes: dict[TopicPartitionKey, TopicPartitionKey] = {}  # the input partition of each routed one
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
         self._dead_letters_written = 0

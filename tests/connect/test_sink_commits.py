@@ -3,12 +3,15 @@
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from ottla.client import RecordColumns
 from ottla.connect import Bad, Batch, Sink
-from ottla.connect.tasks.group_inputs import SinkGroupInputs
+from ottla.connect.tasks import sink_positions
+from ottla.connect.tasks.group_inputs import BatchReader
 from ottla.connect.tasks.sink_task import SinkTask
 from tests.client.time_limit import limited
 
@@ -24,15 +27,22 @@ class Member:
         self.asked: tuple[int, float] | None = None
         self.requests = 0  # for another list, after which the partitions of the last one may move to other members
 
-    async def column_batches(self, count: int, linger_s: float) -> AsyncIterator[list[RecordColumns[bytes, bytes]]]:
+    async def column_batches(
+        self, count: int, linger_s: float, max_bytes: int
+    ) -> AsyncIterator[list[RecordColumns[bytes, bytes]]]:
         self.asked = count, linger_s
         for offset in (0, 1):
             self.requests += 1
             yield [RecordColumns("t", partition, [offset], [0], [None], [b"x"], [()]) for partition in (0, 1)]
         await asyncio.Event().wait()
 
-    async def commit(self, ends: Mapping[Place, int]) -> None:
-        self.committed.update(ends)
+    async def commit(self, commits: Mapping[Place, tuple[int, str]]) -> None:
+        self.committed.update({key: offset for key, (offset, _) in commits.items()})
+
+
+@pytest.fixture(autouse=True)
+def commit_to_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sink_positions, "commit_with_metadata", Member.commit)
 
 
 class Slow(Sink):
@@ -49,8 +59,9 @@ class Slow(Sink):
 
 def begin(sink: Slow, member: Member) -> "asyncio.Task[None]":
     @asynccontextmanager
-    async def join(opened: Sink) -> AsyncIterator[SinkGroupInputs]:
-        yield SinkGroupInputs(member, opened)  # type: ignore[arg-type]
+    async def join(opened: Sink) -> AsyncIterator[SimpleNamespace]:
+        positions = sink_positions.SinkPositions(None, "slow", opened, None, write_dead_letters)
+        yield SimpleNamespace(read=BatchReader(member, opened).read, commit=partial(positions.commit, member))
 
     async def write_dead_letters(bad: list[Bad]) -> None:
         raise AssertionError(bad)
