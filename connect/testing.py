@@ -369,9 +369,7 @@ async def _check_recreated_topics(
     sink.topic_ids = {topic: NEW_ID for topic, _ in partitions}
     try:
         await call(sink.open)
-        stale = {
-            coordinates: offset for coordinates, offset in (await call(sink.offsets, partitions)).items() if offset
-        }
+        stale = {partition: offset for partition, offset in (await call(sink.offsets, partitions)).items() if offset}
     finally:
         await call(sink.close)
     await _write(make(), _MemoryInputs(_numbered([replace(each) for each in new]), _Cluster(NEW_ID), batch), None)
