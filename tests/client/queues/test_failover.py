@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 import ottla.client as ottla
-from ottla.broker.coordinator.share.persister import place
+from ottla.broker.coordinator.share.persister import state_partition_of
 from ottla.broker.peers.share_messages import SharePartitionKey
 from ottla.client.testing import cluster
 
@@ -28,7 +28,7 @@ async def keeper_of(client, topic):
     """Return the node that stores the progress of the group in partition 0."""
     found = await client.cluster.current_topic(topic)
     state = await client.cluster.current_topic("__share_group_state")
-    number = place(SharePartitionKey("workers", found.topic_id, 0), len(state.partitions))
+    number = state_partition_of(SharePartitionKey("workers", found.topic_id, 0), len(state.partitions))
     return client.cluster.leader(state.topic_id, number).broker
 
 
