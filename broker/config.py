@@ -59,10 +59,11 @@ def check(settings: Settings) -> None:
         if kafka[1] and kafka == settings.http_address:
             raise ConfigError(f"http and kafka are both {settings.kafka}.", hint="Give each listener its own port.")
     _check_external(settings)
-    for door, other in {"http": settings.http_address, "kafka": kafka}.items():
+    for listener, other in {"http": settings.http_address, "kafka": kafka}.items():
         if other == settings.schemas_address and other is not None and other[1]:
             raise ConfigError(
-                f"{door} and schemas.http are both {settings.schemas_http}.", hint="Give each listener its own port."
+                f"{listener} and schemas.http are both {settings.schemas_http}.",
+                hint="Give each listener its own port.",
             )
     if settings.secret_file_previous and not settings.secret_file:
         raise ConfigError("secret.file.previous is set, but secret.file is not.", hint="Set both, or none.")
@@ -103,10 +104,10 @@ def _check_protection(settings: Settings) -> None:
         "kafka_external_listen": settings.kafka_external_address,
         "schemas_http": settings.schemas_address,
     }
-    for door, address in environment.items():
+    for listener, address in environment.items():
         if address is not None and not is_loopback(address[0]):
             raise ConfigError(
-                f"{setting_name(door)} {getattr(settings, door)} is reachable from the network, "
+                f"{setting_name(listener)} {getattr(settings, listener)} is reachable from the network, "
                 "and no secret protects the nodes.",
                 code="OTTLA-INSECURE",
                 hint="Use --secret-file FILE (the same on every node), or --insecure on a private network.",
@@ -145,10 +146,10 @@ def _check_external(settings: Settings) -> None:
             f"kafka.external.listen is {text}, but kafka is off.",
             hint="Set kafka to the HOST:PORT for the clients inside. For clients of one kind, set only kafka.",
         )
-    for door, other in (("http", settings.http_address), ("kafka", settings.kafka_address)):
+    for listener, other in (("http", settings.http_address), ("kafka", settings.kafka_address)):
         if address[1] and address == other:
             raise ConfigError(
-                f"{door} and kafka.external.listen are both {text}.", hint="Give each listener its own port."
+                f"{listener} and kafka.external.listen are both {text}.", hint="Give each listener its own port."
             )
     if address[0] in WILDCARDS and not settings.kafka_external_advertise:
         raise ConfigError(
@@ -166,7 +167,7 @@ def is_machine_name(text: str) -> bool:
 # --- settings file ----------------------------------------------------------------------------------------------------
 # Reads names and values of settings from TOML. The error for other text quotes the line.
 
-_PLACE = re.compile(r"line ([0-9]+), column [0-9]+")
+_ERROR_LOCATION = re.compile(r"line ([0-9]+), column [0-9]+")
 _BARE_VALUE = re.compile(r"\s*[^=#]+=\s*[^\s\"'\[{]")
 _IN_QUOTES = 'Write text in straight quotes, such as "off" or "30s", and true and false in small letters.'
 _NAME_IN_NAME = (
@@ -189,8 +190,8 @@ def read_settings_file(content: bytes, name: str) -> list[tuple[str, Any]]:
 
 
 def _explained(error: ValueError, text: str, name: str) -> ConfigError:
-    place = _PLACE.search(str(error))
-    line = text.split("\n")[int(place[1]) - 1] if place else ""
+    location = _ERROR_LOCATION.search(str(error))
+    line = text.split("\n")[int(location[1]) - 1] if location else ""
     hint = _NAME_IN_NAME if "overwrite" in str(error) else _IN_QUOTES if _BARE_VALUE.match(line) else ""
     return ConfigError(f"{name} is not TOML: {error}{f': {line[:80]!r}' if line else ''}.", hint=hint)
 
@@ -269,9 +270,9 @@ def origins_of(
     ):
         merged.update(values)
         origins.update(dict.fromkeys(values, origin))
-    for door, port in (("http", 7080), ("kafka", 9092)):
-        if merged.get("advertise") and door not in merged:
-            merged[door] = f"[::]:{port}" if ":" in str(merged["advertise"]) else f"0.0.0.0:{port}"
+    for listener, port in (("http", 7080), ("kafka", 9092)):
+        if merged.get("advertise") and listener not in merged:
+            merged[listener] = f"[::]:{port}" if ":" in str(merged["advertise"]) else f"0.0.0.0:{port}"
     try:
         merged = {field: _plain(field, value) for field, value in merged.items()}
         settings = msgspec.convert(merged, Settings, strict=False)
@@ -313,21 +314,21 @@ def _is_service_link(name: str, value: str) -> bool:
 
 
 def _from_file(content: bytes, name: str) -> dict[str, Any]:
-    return {_field(key, place=f" in {name}"): value for key, value in read_settings_file(content, name)}
+    return {_field(key, location=f" in {name}"): value for key, value in read_settings_file(content, name)}
 
 
-def _field(name: str, shown: str | None = None, place: str = "") -> str:
+def _field(name: str, shown: str | None = None, location: str = "") -> str:
     field = name.replace(".", "_").replace("-", "_")
     if field in Settings.__struct_fields__:
         return field
-    if (hint := _place_of(name.replace("_", ".").replace("-", "."))) is not None:
-        raise ConfigError(f"{shown or name!r}{place} is not a setting of a node.", hint=hint)
+    if (hint := _hint_for_foreign_setting(name.replace("_", ".").replace("-", "."))) is not None:
+        raise ConfigError(f"{shown or name!r}{location} is not a setting of a node.", hint=hint)
     near = difflib.get_close_matches(field, Settings.__struct_fields__, n=1)
     hint = f"Did you mean {setting_name(near[0])}?" if near else "See docs/configuration.md."
-    raise ConfigError(f"{shown or name!r}{place} is not a setting.", hint=hint)
+    raise ConfigError(f"{shown or name!r}{location} is not a setting.", hint=hint)
 
 
-def _place_of(name: str) -> str | None:
+def _hint_for_foreign_setting(name: str) -> str | None:
     """Return where a setting belongs that is none of a node's. None if it does not exist."""
     from ottla.raft.metadata.config_tables import NEWEST_TABLES
 

@@ -54,32 +54,32 @@ async def _run(
     collections: GcFreezer,
 ) -> int:
     files_max = raise_file_limit()
-    asked = _SignalledStop()
+    stop_signal = _SignalledStop()
     if lifeline is not None:
-        asked.follow_pipe(lifeline)
+        stop_signal.follow_pipe(lifeline)
     while True:
-        node = Node(settings, version=version, report=_tell, set_log_level=set_log_level, files_max=files_max)
+        node = Node(settings, version=version, report=_print_status, set_log_level=set_log_level, files_max=files_max)
         returning = asyncio.create_task(return_freed_memory(node.budgets.memory, collections.collect_all))
-        asked.follow(_reader_of_certificates(node))
+        stop_signal.follow(_reader_of_certificates(node))
         try:
-            return await _live(node, asked, announce)
+            return await _live(node, stop_signal, announce)
         except RestartRequired as reason:
-            if asked.first.done():
+            if stop_signal.first.done():
                 return EXIT_DONE
-            _tell(f"{reason.code}: {reason}. This node starts again.")
+            _print_status(f"{reason.code}: {reason}. This node starts again.")
         finally:
             returning.cancel()
 
 
-async def _live(node: Node, asked: "_SignalledStop", announce: Callable[[Node], None] | None) -> int:
+async def _live(node: Node, stop_signal: "_SignalledStop", announce: Callable[[Node], None] | None) -> int:
     starting = asyncio.create_task(node.start())
     try:
-        await _first_of(starting, asked.first, node.failed)
+        await _first_of(starting, stop_signal.first, node.failed)
         if starting.done():
             await starting
             if announce is not None:
                 announce(node)
-            await _first_of(asked.first, node.failed)
+            await _first_of(stop_signal.first, node.failed)
     except Exception as error:
         await node.stop(drain=False)
         if isinstance(error, OSError) and error.errno in DISK_ERRORS:
@@ -98,7 +98,7 @@ async def _first_of(*futures: asyncio.Future[Any]) -> None:
     await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
 
 
-def _tell(line: str) -> None:
+def _print_status(line: str) -> None:
     """Print a line about the start for the operator."""
     with contextlib.suppress(OSError):
         print(line, file=sys.stderr, flush=True)
@@ -108,7 +108,7 @@ def _reader_of_certificates(node: Node) -> Callable[[], None] | None:
     """Return what SIGHUP does in place of stopping the node, or None."""
     if node.certificates is None or not reads_certificates_at_hangup(node.settings):
         return None
-    return node.certificates.look_now
+    return node.certificates.request_reload
 
 
 def reads_certificates_at_hangup(settings: Settings) -> bool:

@@ -324,14 +324,14 @@ class Node:
             leads_recovered = components.generation != FIRST_GENERATION and components.quorum.is_leader
             return components.members(silent=True) if leads_recovered else []
 
-        async def look_around() -> None:
+        async def probe_peers() -> None:
             components.quorum.found(await handler.locate(session, components.quorum.voters, components.members()))
 
         watch = GenerationWatch(
             handler.directory,
             handler.known,
             self._workers.run_for_raft,
-            query_all=look_around,
+            query_all=probe_peers,
             notify=lambda addresses: handler.query_nodes(session, addresses),
             silent=silent_members,
             has_leader=lambda: components.quorum.leader_id is not None,

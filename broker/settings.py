@@ -222,10 +222,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         assert self.kafka_external_address is not None
         return self.kafka_external_address[0], port
 
-    def kafka_address_told(self, port: int) -> str:
+    def describe_kafka_address(self, port: int) -> str:
         """Return the advertised Kafka address as text for people."""
-        host, told = self.advertised_kafka(port)
-        return str(Address(host or "any address of this machine", told))
+        host, advertised_port = self.advertised_kafka(port)
+        return str(Address(host or "any address of this machine", advertised_port))
 
     @property
     def advertised_host(self) -> str:

@@ -151,8 +151,8 @@ def _add_records(app: typer.Typer) -> None:
     app.add_typer(generate_app(), name="generate")
 
 
-def _print_version(asked: bool) -> None:
-    if asked:
+def _print_version(requested: bool) -> None:
+    if requested:
         print(f"ottla {VERSION}")
         raise typer.Exit
 
@@ -296,7 +296,7 @@ def _top(
 # --- words of other tools ---------------------------------------------------------------------------------------------
 # Names that other tools have for Ottla's commands and options, to answer an unknown one with the right one.
 
-WORDS = {
+COMMAND_ALIASES = {
     "show": ("describe", "desc", "info", "get", "view", "inspect", "lag"),
     "ls": ("list",),
     "rm": ("delete", "del", "remove", "drop"),
@@ -339,7 +339,7 @@ OPTIONS = {
 }
 """By Ottla's option, those of the same tools."""
 
-_IN_PLAIN_WORDS = (
+_REWORDINGS = (
     (r"\s+", " "),
     (r"Got unexpected extra arguments? ?\(?s?\)? \((.*)\)", r"There are too many arguments: \1"),
     (r"is not a valid int(eger)?( range)?", "is not a whole number"),
@@ -352,11 +352,11 @@ _IN_PLAIN_WORDS = (
 def ours_for(word: str, group: Any) -> str | None:
     """Return the command of a click or typer ``group`` that means the same as ``word``, or None."""
     commands = getattr(group, "commands", {})
-    if getattr(group, "name", None) == "config" and word.lower() in WORDS["show"]:
+    if getattr(group, "name", None) == "config" and word.lower() in COMMAND_ALIASES["show"]:
         return "ls"  # `config show` is about the settings of a node that is not running
     if f"{word}s" in commands:
         return f"{word}s"
-    return next((ours for ours, others in WORDS.items() if ours in commands and word.lower() in others), None)
+    return next((ours for ours, others in COMMAND_ALIASES.items() if ours in commands and word.lower() in others), None)
 
 
 def our_option_for(option: str, command: Any) -> str | None:
@@ -369,8 +369,8 @@ def our_option_for(option: str, command: Any) -> str | None:
     return next((ours for ours, others in OPTIONS.items() if ours.split()[0] in known and option in others), None)
 
 
-def in_plain_words(said: str) -> str:
+def reword_click_message(message: str) -> str:
     """Reword a message of click about wrong arguments."""
-    for pattern, words in _IN_PLAIN_WORDS:
-        said = re.sub(pattern, words, said)
-    return said
+    for pattern, replacement in _REWORDINGS:
+        message = re.sub(pattern, replacement, message)
+    return message

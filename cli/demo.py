@@ -92,13 +92,13 @@ def _run(cluster: DevNodes) -> None:
         cluster.start(node.number)
     cluster.wait_ready()
     addresses = ", ".join(node.address for node in cluster.state.nodes)
-    _tell(f"{NODES} nodes are ready after {clock.monotonic() - started_s:.1f} s: {addresses}")
+    _report(f"{NODES} nodes are ready after {clock.monotonic() - started_s:.1f} s: {addresses}")
     sources = list(read_sources(Path(sysconfig.get_path("stdlib"))))
     servers = ",".join(node.address for node in cluster.state.nodes)
     with_client(servers, lambda client: _Demo(client, cluster, sources).run())
 
 
-def _tell(line: str) -> None:
+def _report(line: str) -> None:
     print(line, flush=True)
 
 
@@ -141,7 +141,7 @@ class _Demo:
         await self._client.admin.create_topic(
             TOPIC, partitions=PARTITIONS, replication=NODES, config={"min.insync.replicas": 2}
         )
-        _tell(f"Topic {TOPIC}: {PARTITIONS} partitions, {NODES} replicas; 2 must be in sync to acknowledge a record")
+        _report(f"Topic {TOPIC}: {PARTITIONS} partitions, {NODES} replicas; 2 must be in sync to acknowledge a record")
         await self._stream()
         await self._until_in_sync()
         await self._prove()
@@ -149,7 +149,7 @@ class _Demo:
     # --- sending records ---------------------------------------------------------------------------------------------
 
     async def _stream(self) -> None:
-        _tell(f"Streaming {self._total:,} lines of {len(self._sources):,} files, acks=all")
+        _report(f"Streaming {self._total:,} lines of {len(self._sources):,} files, acks=all")
         started_s = self._clock.monotonic()
         size = 0
         async with self._client.producer() as producer:
@@ -159,7 +159,7 @@ class _Demo:
                 elif number == int(self._total * RESTART_AT):
                     await self._await_failover()
                     self._cluster.start(self._victim)
-                    _tell(f"  n{self._victim} is started again")
+                    _report(f"  n{self._victim} is started again")
                 await self._send(producer, source, line)
                 size += len(line)
                 if number % SLICE == 0:
@@ -168,7 +168,7 @@ class _Demo:
             await producer.flush()
             self._settle()
         seconds = self._clock.monotonic() - started_s
-        _tell(
+        _report(
             f"All {self._total:,} records were acknowledged in {seconds:.1f} s, including the failover: "
             f"{self._total / seconds:,.0f} records/s, {size / 1e6 / seconds:.1f} MB/s"
         )
@@ -213,12 +213,12 @@ class _Demo:
         self._victim = int(leader)
         self._killed_s = self._clock.monotonic()
         self._cluster.kill(self._victim)
-        _tell(f"  kill -9 n{self._victim}, the leader of partition {VICTIM_PARTITION}, while the stream goes on")
+        _report(f"  kill -9 n{self._victim}, the leader of partition {VICTIM_PARTITION}, while the stream goes on")
 
     def _note_failover(self, future: "RecordFuture") -> None:
         if not future.cancelled() and future.exception() is None:
             self._failover_s = self._clock.monotonic() - self._killed_s
-            _tell(
+            _report(
                 f"  failover: partition {VICTIM_PARTITION} acknowledges again {self._failover_s:.2f} s after the kill"
             )
 
@@ -233,7 +233,7 @@ class _Demo:
         while True:
             topic = await self._client.admin.describe_topic(TOPIC)
             if all(len(partition.state.isr) == NODES for partition in topic.partitions):
-                _tell(f"n{self._victim} has caught up: every partition has {NODES} replicas in sync")
+                _report(f"n{self._victim} has caught up: every partition has {NODES} replicas in sync")
                 return
             if self._clock.monotonic() > deadline_s:
                 raise DemoFailed(f"n{self._victim} did not catch up within {BACK_IN_SYNC_S:g} s")
@@ -249,11 +249,11 @@ class _Demo:
                 found.add((record.key or b"").decode(), record.value or b"")
                 records += 1
         seconds = self._clock.monotonic() - started_s
-        _tell(f"Read back {records:,} records in {seconds:.1f} s: {records / seconds:,.0f} records/s")
+        _report(f"Read back {records:,} records in {seconds:.1f} s: {records / seconds:,.0f} records/s")
         check_tallies(self._sent.result(), found.result())
         if self._failover_s is None:
             raise DemoFailed("no record of the killed leader's partition was acknowledged after the kill")
-        _tell(f"Proved by SHA-256: every line of {len(self._sources):,} files is there, once, and in order")
+        _report(f"Proved by SHA-256: every line of {len(self._sources):,} files is there, once, and in order")
 
 
 def check_tallies(sent: dict[str, tuple[str, int]], found: dict[str, tuple[str, int]]) -> None:

@@ -109,27 +109,27 @@ def _end_of_typer(error: Exception) -> int:
     describe = getattr(error, "format_message", None)
     if describe is None:
         return code  # typer.Exit
-    said, hint = _explained(str(describe()), getattr(error, "ctx", None))
-    return _fail(show_problem(UsageProblem(said, hint=hint)), code)
+    message, hint = _explained(str(describe()), getattr(error, "ctx", None))
+    return _fail(show_problem(UsageProblem(message, hint=hint)), code)
 
 
-def _explained(said: str, context: Any) -> tuple[str, str]:
+def _explained(message: str, context: Any) -> tuple[str, str]:
     """Return a message of click in plain words, and what to type instead."""
     import re
 
-    from .app import in_plain_words, our_option_for, ours_for
+    from .app import our_option_for, ours_for, reword_click_message
 
-    said = in_plain_words(said)
+    message = reword_click_message(message)
     if context is None:
-        return said, "Try: ottla --help"
+        return message, "Try: ottla --help"
     ours = None
-    if unknown := re.match(r"No such command '([^']+)'\.?", said):
+    if unknown := re.match(r"No such command '([^']+)'\.?", message):
         ours = ours_for(unknown[1], context.command)
-    elif unknown := re.match(r"No such option:? '?(--?[\w-]+)", said):
+    elif unknown := re.match(r"No such option:? '?(--?[\w-]+)", message):
         ours = our_option_for(unknown[1], context.command)
     if unknown and ours:
-        said = unknown[0]  # without click's guess
-    return said, f"Try: {context.command_path} {ours or '--help'}"
+        message = unknown[0]  # without click's guess
+    return message, f"Try: {context.command_path} {ours or '--help'}"
 
 
 def _fail(line: str, code: int) -> int:

@@ -314,8 +314,8 @@ def _program(request: web.Request) -> str:
 def _unauthorized(request: web.Request, reason: str) -> web.Response:
     response = problem(401, FAILED, reason, hint=HINT)
     response.headers["Ottla-Problem"] = reason  # for the SDK, which reads no body
-    asks_browser = "Sec-Fetch-Mode" not in request.headers  # otherwise a page shows its own form
-    response.headers["WWW-Authenticate"] = 'Basic realm="ottla"' if asks_browser else 'Bearer realm="ottla"'
+    prompts_browser = "Sec-Fetch-Mode" not in request.headers  # otherwise a page shows its own form
+    response.headers["WWW-Authenticate"] = 'Basic realm="ottla"' if prompts_browser else 'Bearer realm="ottla"'
     return response
 
 

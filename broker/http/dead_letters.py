@@ -31,24 +31,32 @@ class DeadLetterWriter:
         self._producer: Producer | None = None
         self._known: set[str] = set()  # topics that exist
 
-    async def bury(self, served: SharePartition, offset: Offset) -> None:
+    async def write_dead_letter(self, share_partition: SharePartition, offset: Offset) -> None:
         """Write the dead letter of a job. This is tried until it is stored, or another broker has to do it."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
-        while served.leads and served.in_flight is not None and (job := served.in_flight.dying.get(offset)) is not None:
-            topic = served.limits().dead_letter_topic
+        while (
+            share_partition.leads
+            and share_partition.in_flight is not None
+            and (job := share_partition.in_flight.dying.get(offset)) is not None
+        ):
+            topic = share_partition.limits().dead_letter_topic
             if not topic:
                 return
             try:
-                await self._write(served, offset, job, topic)
+                await self._write(share_partition, offset, job, topic)
             except OttlaError as error:
                 log.warning(
-                    "queue.dead_letter_failed", topic=topic, group=served.key.group, offset=offset, problem=str(error)
+                    "queue.dead_letter_failed",
+                    topic=topic,
+                    group=share_partition.key.group,
+                    offset=offset,
+                    problem=str(error),
                 )
             else:
                 return
             await asyncio.sleep(backoff.next_s())
 
-    async def _write(self, served: SharePartition, offset: Offset, job: InFlightRecord, topic: str) -> None:
+    async def _write(self, share_partition: SharePartition, offset: Offset, job: InFlightRecord, topic: str) -> None:
         client = await self._client()
         if self._producer is None:
             self._producer = client.producer(linger_ms=0, delivery_timeout_s=30)
@@ -56,12 +64,12 @@ class DeadLetterWriter:
             with suppress(TopicExists):
                 await client.admin.create_topic(topic)
             self._known.add(topic)
-        record = served.reader.record(offset) if served.limits().copy_dead_records else None
+        record = share_partition.reader.record(offset) if share_partition.limits().copy_dead_records else None
         about = {
-            "topic": served.replica.name.topic,
-            "partition": str(served.replica.partition),
+            "topic": share_partition.replica.name.topic,
+            "partition": str(share_partition.replica.partition),
             "offset": str(offset),
-            "group": served.key.group,
+            "group": share_partition.key.group,
             "delivery.count": str(job.attempts),
             "message": job.reason or "it was given up",
         }

@@ -47,7 +47,11 @@ class GroupLagSample(NamedTuple):
     @property
     def lags(self) -> dict[str, int]:
         """The lag by topic. Topics with a partition whose lag is not known are missing."""
-        unknown = {place[0] for place in (*self.committed, *self.uncommitted) if place not in self.lag_of}
+        unknown = {
+            topic_partition[0]
+            for topic_partition in (*self.committed, *self.uncommitted)
+            if topic_partition not in self.lag_of
+        }
         sums: dict[str, int] = {}
         for (topic, _), lag in self.lag_of.items():
             if topic not in unknown:
@@ -56,7 +60,7 @@ class GroupLagSample(NamedTuple):
 
 
 async def metrics_of(
-    groups: Sequence[GroupProgress], image: MetadataImage, ask: SendListOffsets
+    groups: Sequence[GroupProgress], image: MetadataImage, send: SendListOffsets
 ) -> dict[str, GroupLagSample]:
     """Return the figures of these groups by name.
 
@@ -66,15 +70,20 @@ async def metrics_of(
     """
     uncommitted = [_uncommitted(group, image) for group in groups]
     positions = [
-        {**dict.fromkeys(places, Offset(0)), **group.committed}
-        for group, places in zip(groups, uncommitted, strict=True)
+        {**dict.fromkeys(topic_partitions, Offset(0)), **group.committed}
+        for group, topic_partitions in zip(groups, uncommitted, strict=True)
     ]
-    ends = await _look_up({place for each in positions for place in each}, LATEST, image, ask)
-    behind = {place for each in positions for place, offset in each.items() if offset < ends.get(place, Offset(0))}
-    starts = await _look_up(behind, EARLIEST, image, ask)
+    ends = await _look_up({topic_partition for each in positions for topic_partition in each}, LATEST, image, send)
+    behind = {
+        topic_partition
+        for each in positions
+        for topic_partition, offset in each.items()
+        if offset < ends.get(topic_partition, Offset(0))
+    }
+    starts = await _look_up(behind, EARLIEST, image, send)
     return {
-        group.group_id: GroupLagSample(group.members, group.committed, _lags(each, ends, starts), places)
-        for group, each, places in zip(groups, positions, uncommitted, strict=True)
+        group.group_id: GroupLagSample(group.members, group.committed, _lags(each, ends, starts), topic_partitions)
+        for group, each, topic_partitions in zip(groups, positions, uncommitted, strict=True)
     }
 
 
@@ -92,40 +101,42 @@ def _lags(
     starts: Mapping[TopicPartitionKey, Offset],
 ) -> dict[TopicPartitionKey, int]:
     lags: dict[TopicPartitionKey, int] = {}
-    for place, offset in committed.items():
-        end = ends.get(place)
-        start = starts.get(place) if end is not None and offset < end else offset
+    for topic_partition, offset in committed.items():
+        end = ends.get(topic_partition)
+        start = starts.get(topic_partition) if end is not None and offset < end else offset
         if end is not None and start is not None:
-            lags[place] = max(0, end - max(offset, start))
+            lags[topic_partition] = max(0, end - max(offset, start))
     return lags
 
 
 async def _look_up(
-    places: Iterable[TopicPartitionKey], position: str, image: MetadataImage, ask: SendListOffsets
+    topic_partitions: Iterable[TopicPartitionKey], position: str, image: MetadataImage, send: SendListOffsets
 ) -> dict[TopicPartitionKey, Offset]:
     """Return the offsets at ``position``, as far as they are known."""
     found: dict[TopicPartitionKey, Offset] = {}
 
-    async def ask_leader(leader: BrokerId, led: list[TopicPartitionKey]) -> None:
+    async def query_leader(leader: BrokerId, led: list[TopicPartitionKey]) -> None:
         for first in range(0, len(led), BATCH):
             batch = led[first : first + BATCH]
             queries = tuple(OffsetQuery(image.topics[topic].topic_id, number, position) for topic, number in batch)
-            results = await ask(leader, ListOffsetsRequest(queries))
+            results = await send(leader, ListOffsetsRequest(queries))
             if not results:
                 return  # the other batches would wait as long
             found.update(
-                (place, result.offset)
-                for place, result in zip(batch, results, strict=True)
+                (topic_partition, result.offset)
+                for topic_partition, result in zip(batch, results, strict=True)
                 if not result.error and result.offset is not None
             )
 
-    await asyncio.gather(*(ask_leader(*asked) for asked in _by_leader(places, image).items()))
+    await asyncio.gather(*(query_leader(*led_by) for led_by in _by_leader(topic_partitions, image).items()))
     return found
 
 
-def _by_leader(places: Iterable[TopicPartitionKey], image: MetadataImage) -> dict[BrokerId, list[TopicPartitionKey]]:
+def _by_leader(
+    topic_partitions: Iterable[TopicPartitionKey], image: MetadataImage
+) -> dict[BrokerId, list[TopicPartitionKey]]:
     led: dict[BrokerId, list[TopicPartitionKey]] = {}
-    for name, number in places:
+    for name, number in topic_partitions:
         topic = image.topics.get(name)
         leader = topic.partitions[number].leader if topic is not None and number < len(topic.partitions) else None
         if leader is not None:

@@ -37,7 +37,7 @@ from .sdk_handlers import SdkHandlers
 
 REQUEST_TIMEOUT_S = 5.0
 
-NOT_ASKED = f"it was not asked, since nodes tell each other their figures from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
+NOT_QUERIED = f"it was not asked, since nodes tell each other their figures from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
 
 
 class KafkaMetrics:
@@ -61,13 +61,13 @@ class KafkaMetrics:
         """Return the figures of this node, or with ``of_cluster`` of all nodes that answer, piece by piece."""
         page = await self._built(self._own)
         if of_cluster:
-            await _do(_merge(page, await self._ask_others(KafkaMetricsRequest())))
+            await _do(_merge(page, await self._query_others(KafkaMetricsRequest())))
         return _encoded(page)
 
     async def of_cluster(self) -> tuple[dict[str, dict[str, int]], dict[int, str]]:
         """Return the sums of all nodes by topic, and the reason for each node that is missing."""
         page = await self._built(self._sums)
-        responses = await self._ask_others(KafkaMetricsRequest(sums=True))
+        responses = await self._query_others(KafkaMetricsRequest(sums=True))
         await _do(_merge(page, responses))
         return page.families, {broker: response for broker, response in responses.items() if isinstance(response, str)}
 
@@ -81,16 +81,18 @@ class KafkaMetrics:
         await _do(add(page))
         return page
 
-    async def _ask_others(self, request: KafkaMetricsRequest) -> dict[int, KafkaMetricsResponse | str]:
+    async def _query_others(self, request: KafkaMetricsRequest) -> dict[int, KafkaMetricsResponse | str]:
         """Return the answer of each other node, or the reason why there is none."""
         image = self._manager.image
         others = [broker for broker, known in image.brokers.items() if known.active and broker != self._manager.local]
         if level_to_use(image) < NODE_REQUESTS_LEVEL:
-            return dict.fromkeys(others, NOT_ASKED)  # their release may not know the request
-        return dict(zip(others, await asyncio.gather(*(self._ask(broker, request) for broker in others)), strict=True))
+            return dict.fromkeys(others, NOT_QUERIED)  # their release may not know the request
+        return dict(
+            zip(others, await asyncio.gather(*(self._query(broker, request) for broker in others)), strict=True)
+        )
 
-    async def _ask(self, broker: int, request: KafkaMetricsRequest) -> KafkaMetricsResponse | str:
-        response = await self._sdk.ask_or_say_why(BrokerId(broker), request, REQUEST_TIMEOUT_S)
+    async def _query(self, broker: int, request: KafkaMetricsRequest) -> KafkaMetricsResponse | str:
+        response = await self._sdk.send_or_explain(BrokerId(broker), request, REQUEST_TIMEOUT_S)
         if isinstance(response, KafkaMetricsResponse | str):
             return response
         return response.message if isinstance(response, ErrorResponse) else "it has answered something else"

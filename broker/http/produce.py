@@ -93,14 +93,14 @@ class RecordWriter:
     async def _with_warning(self, shown: list[dict[str, Any]], results: Sequence[SendResult]) -> list[dict[str, Any]]:
         """Add a warning to the oldest record if its topic deletes records of that age."""
         stored = [
-            (result.timestamp_ms, place) for place, result in enumerate(results) if not isinstance(result, OttlaError)
+            (result.timestamp_ms, index) for index, result in enumerate(results) if not isinstance(result, OttlaError)
         ]
         if stored:
-            oldest_ms, place = min(stored)
-            topic = shown[place].get("topic") or shown[place]["topic_name"]
+            oldest_ms, index = min(stored)
+            topic = shown[index].get("topic") or shown[index]["topic_name"]
             client = await self._get_client()
             if warning := await expiry_reason(client.admin, topic, oldest_ms, client.cluster.clock.now_ms()):
-                shown[place]["warning"] = warning
+                shown[index]["warning"] = warning
         return shown
 
     async def _send(self, topic: str, records: Sequence[Outgoing]) -> list[SendResult]:
@@ -184,14 +184,14 @@ def read_transaction(body: bytes) -> list[TopicRecord]:
     return [_placed(f"records[{number}]", record) for number, record in enumerate(records)]
 
 
-def _placed(place: str, body: RecordBody) -> TopicRecord:
+def _placed(index: str, body: RecordBody) -> TopicRecord:
     reason = "topic is missing" if body.topic is None else topic_name_error(body.topic)
     if body.topic in INTERNAL_TOPICS:
         reason = f"{body.topic} is an internal topic"
     if reason is not None or body.topic is None:
-        raise ValueError(f"{place}: {reason}")
+        raise ValueError(f"{index}: {reason}")
     try:
-        return TopicRecord(place, body.topic, outgoing(body, f"{place}: "))
+        return TopicRecord(index, body.topic, outgoing(body, f"{index}: "))
     except OttlaError as error:  # of its timestamp
         raise ValueError(str(error.args[0])) from error
 
@@ -200,7 +200,7 @@ def _placed(place: str, body: RecordBody) -> TopicRecord:
 # Writes the records in the body of an HTTP request as one transaction, over any topics.
 
 HINT = 'Send {"records": [{"topic": "orders", "value": {"data": 1}}]}. See docs/http.md.'
-AT_ONCE = 16
+CONCURRENCY = 16
 """Transactions that a node writes at the same time. Each needs a transactional id of its own, and others wait."""
 TIMEOUT_S = 30.0
 
@@ -216,7 +216,7 @@ class TransactionWriter:
         self._timeout_s = min(TIMEOUT_S, timeout_s_max)
         self._names = (f"{name}-{number}" for number in itertools.count())
         self._free: list[str] = []  # used before, and again as soon as possible: the cluster remembers each for days
-        self._room = asyncio.Semaphore(AT_ONCE)
+        self._slots = asyncio.Semaphore(CONCURRENCY)
 
     async def write(self, request: web.Request) -> web.Response:
         """Write all records of the body or none, and return their positions once the transaction is committed."""
@@ -229,7 +229,7 @@ class TransactionWriter:
         client = await self._client()
         if (missing := await _missing_partition(client, records)) is not None:
             return problem(404, "OTTLA-UNKNOWN-TOPIC-OR-PARTITION", missing, hint="Nothing was written.")
-        async with self._room:
+        async with self._slots:
             stored = await self._send(client, records)
         if isinstance(stored, web.Response):
             return stored
@@ -275,9 +275,9 @@ def _first_failure(results: Sequence[RecordMetadata | BaseException]) -> tuple[i
 async def _missing_partition(client: Client, records: Sequence[TopicRecord]) -> str | None:
     """Return what is wrong if a record names a partition that its topic lacks. Topics may be created later."""
     await client.cluster.refresh({each.topic for each in records})
-    for place, topic, record in records:
+    for index, topic, record in records:
         known = client.cluster.known_topic(topic)
         count = 0 if known is None else len(known.partitions)
         if record.partition is not None and 0 < count <= record.partition:
-            return f"{place}: {topic} has partitions 0 to {count - 1}, not {record.partition}"
+            return f"{index}: {topic} has partitions 0 to {count - 1}, not {record.partition}"
     return None

@@ -134,11 +134,13 @@ class QueueHandlers:
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            words = _words(_read(await read_body(request), SettleBody))
+            acknowledgements = _acknowledgements(_read(await read_body(request), SettleBody))
         except ValueError as error:
             hint = 'Send {"ack": ["3.17.2.19b4c0f1e2a"]}, or retry, reject, renew.'
             return problem(400, "OTTLA-INVALID-REQUEST", f"the body is wrong: {error}", hint=hint)
-        lost = await (await self._leases()).settle(request.match_info["topic"], request.match_info["group"], words)
+        lost = await (await self._leases()).settle(
+            request.match_info["topic"], request.match_info["group"], acknowledgements
+        )
         count_errors(["INVALID_RECORD_STATE"] * len(lost))
         return _json({"lost": [str(lock) for lock in lost]})
 
@@ -160,25 +162,25 @@ def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Outgoing]]:
     return jobs, [outgoing(job, "") for job in jobs]
 
 
-def _read(text: bytes | str, kind: Any, place: str = "") -> Any:
+def _read(text: bytes | str, kind: Any, location: str = "") -> Any:
     """Decode JSON. Raises ValueError in plain words."""
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(f"{place}{describe_decode_error(error)}") from error
+        raise ValueError(f"{location}{describe_decode_error(error)}") from error
 
 
-def _words(body: SettleBody) -> list[LeaseAcknowledgement]:
+def _acknowledgements(body: SettleBody) -> list[LeaseAcknowledgement]:
     """Return everything that the body says. Raises ValueError for something that is no lease."""
-    words = [LeaseAcknowledgement(Lock.parse(lease), ACK) for lease in body.ack]
+    acknowledgements = [LeaseAcknowledgement(Lock.parse(lease), ACK) for lease in body.ack]
     for retried in body.retry:
         given = RetriedJob(retried) if isinstance(retried, str) else retried
         delay_ms = None if given.delay_s is None else int(given.delay_s * 1000)
-        words.append(LeaseAcknowledgement(Lock.parse(given.lease), RETRY, delay_ms, given.reason))
+        acknowledgements.append(LeaseAcknowledgement(Lock.parse(given.lease), RETRY, delay_ms, given.reason))
     for rejected in body.reject:
         refused = RejectedJob(rejected) if isinstance(rejected, str) else rejected
-        words.append(LeaseAcknowledgement(Lock.parse(refused.lease), REJECT, None, refused.reason))
-    return words + [LeaseAcknowledgement(Lock.parse(lease), RENEW) for lease in body.renew]
+        acknowledgements.append(LeaseAcknowledgement(Lock.parse(refused.lease), REJECT, None, refused.reason))
+    return acknowledgements + [LeaseAcknowledgement(Lock.parse(lease), RENEW) for lease in body.renew]
 
 
 def _show(job: AcquiredJob, now_s: float) -> dict[str, Any]:

@@ -112,14 +112,14 @@ def read_records(body: bytes) -> list[Outgoing]:
     return [_read_record(document, f"line {document.line}: " if len(found) > 1 else "") for document in found]
 
 
-def _read_record(document: JsonDocument, place: str) -> Outgoing:
+def _read_record(document: JsonDocument, location: str) -> Outgoing:
     try:
-        return outgoing(msgspec.json.decode(document.text, type=RecordBody), place)
+        return outgoing(msgspec.json.decode(document.text, type=RecordBody), location)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(f"{place}{describe_decode_error(error)}") from error
+        raise ValueError(f"{location}{describe_decode_error(error)}") from error
 
 
-def outgoing(body: RecordBody, place: str) -> Outgoing:
+def outgoing(body: RecordBody, location: str) -> Outgoing:
     """Return a record that can be sent. Raises ValueError, which names the place, and RequestFailed for a timestamp."""
     try:
         return Outgoing(
@@ -127,17 +127,17 @@ def outgoing(body: RecordBody, place: str) -> Outgoing:
             key=key_bytes(body.key),
             headers=[(header.name, _header_bytes(header)) for header in body.headers],
             partition=partition_number(body.partition if body.partition_id is None else body.partition_id),
-            timestamp_ms=None if body.timestamp is None else _read_timestamp(body.timestamp, place),
+            timestamp_ms=None if body.timestamp is None else _read_timestamp(body.timestamp, location),
         )
     except (msgspec.MsgspecError, RecursionError, ValueError) as error:
-        raise ValueError(f"{place}{error}") from error
+        raise ValueError(f"{location}{error}") from error
 
 
-def _read_timestamp(given: int | float | str, place: str) -> int:
+def _read_timestamp(given: int | float | str, location: str) -> int:
     try:
         return to_timestamp_ms(given)
     except ValueError as error:
-        message = f"{place}timestamp is {str(given)[:50]}, {error}."
+        message = f"{location}timestamp is {str(given)[:50]}, {error}."
         raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, message) from error
 
 

@@ -50,13 +50,13 @@ class SchemaHandlers:
         parts = tuple(unquote(part) for part in path.split("/") if part)
         pairs = zip(request.query.getall("key", []), request.query.getall("value", []), strict=False)
         body = await read_body(request)
-        asked = SchemasRequest(request.method, parts, dict(request.query), body, properties=dict(pairs))
-        known = self._known(asked) if current_caller().mode == "open" else None
+        registry_request = SchemasRequest(request.method, parts, dict(request.query), body, properties=dict(pairs))
+        known = self._known(registry_request) if current_caller().mode == "open" else None
         if known is not None:
             return _response(known.status, known.body)
         client = await self._client()
         try:
-            response, _ = await client.cluster.ask_any(asked, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
+            response, _ = await client.cluster.ask_any(registry_request, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
         except ConnectFailed as error:
             causes = "; ".join(problem for _, problem in error.attempts)
             message = f"the registry did not answer within {TIMEOUT_S:.0f} seconds: {causes}"

@@ -131,8 +131,8 @@ class SdkHandlers:
         with suppress(OttlaError):  # whoever asks for the figures gets the error
             await (await self._opened(NODE)).rest.around.metrics.now()
 
-    async def bury(self, served: "SharePartition", offset: Offset) -> None:
-        await (await self._opened(NODE)).dead_letters.bury(served, offset)
+    async def write_dead_letter(self, share_partition: "SharePartition", offset: Offset) -> None:
+        await (await self._opened(NODE)).dead_letters.write_dead_letter(share_partition, offset)
 
     async def producer(self) -> "Producer":
         """Return the producer with which this node writes for itself."""
@@ -140,10 +140,10 @@ class SdkHandlers:
 
     async def ask(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | None:
         """Send a request to another node. Returns None if the node does not answer in time."""
-        response = await self.ask_or_say_why(broker, request, timeout_s)
+        response = await self.send_or_explain(broker, request, timeout_s)
         return None if isinstance(response, str) else response
 
-    async def ask_or_say_why(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | str:
+    async def send_or_explain(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | str:
         """Send a request to another node. Returns its answer, or the reason why there is none."""
         client = await (await self._opened(NODE)).records.client()
         try:
@@ -170,12 +170,12 @@ class SdkHandlers:
             if not self._open:
                 await self._run_blocking(_load)
             if who not in self._open:
-                await self._make_room()
+                await self._evict_idle_user()
                 self._open[who] = self._make(who)
             self._open.move_to_end(who)
             return self._open[who]
 
-    async def _make_room(self) -> None:
+    async def _evict_idle_user(self) -> None:
         """Close the client of the user who has sent nothing for the longest time, if there are too many."""
         if len(self._open) < min(self._users_max, USERS_MAX):
             return

@@ -95,7 +95,7 @@ async def addresses_of(name: str) -> set[str]:
     return {canonical(str(each[4][0])) for each in found}
 
 
-async def why_refused(name: str, source: str, nodes: NodeNames, *, is_admin: bool) -> str | None:
+async def name_error(name: str, source: str, nodes: NodeNames, *, is_admin: bool) -> str | None:
     """Return why a worker at the address ``source`` cannot have this canonical name, or None if it can."""
     if name in LOOPBACK:
         return None
@@ -124,9 +124,9 @@ class WorkerCertificates:
         caller: Caller,
         certificates: Certificates | None,
         image: MetadataImage,
-        ask: SendToBroker,
+        send: SendToBroker,
     ) -> web.Response:
-        """Answer a request. ``ask`` sends a request to another node."""
+        """Answer a request. ``send`` sends a request to another node."""
         try:
             async with asyncio.timeout(BODY_S):
                 wanted = msgspec.json.decode(await read_body(request.content, BODY_BYTES_MAX), type=_Wanted)
@@ -143,10 +143,10 @@ class WorkerCertificates:
             return problem(503, "OTTLA-NOT-READY", "this node cannot issue a certificate now", retriable=True)
         self._waiting += 1
         try:
-            names, refused = await _judged(wanted.names, caller, await self._node_names(own.names, image, ask))
+            names, refused = await _validate_names(wanted.names, caller, await self._node_names(own.names, image, send))
             uri = f"{WORKER_URI}{image.cluster_id}:{quote(wanted.group, safe='')}"
             async with self._turn:
-                made = await asyncio.to_thread(source.certify_worker, wanted.public_key, names, uri)
+                issued = await asyncio.to_thread(source.certify_worker, wanted.public_key, names, uri)
         except NotIssued as error:
             return problem(400 if error.is_bad_key else 503, "OTTLA-BAD-CERTIFICATE", f"no certificate: {error}")
         finally:
@@ -154,12 +154,12 @@ class WorkerCertificates:
         if (refusal := _refusal(caller, wanted.group)) is not None:  # it has waited
             return refusal
         log.info("tls.worker_certified", principal=caller.principal, host=caller.host, group=wanted.group, names=names)
-        response = {"certificate": made, "ca": own.ca.decode(), "uri": uri, "names": names, "refused": refused}
+        response = {"certificate": issued, "ca": own.ca.decode(), "uri": uri, "names": names, "refused": refused}
         return web.json_response(response, headers={"Cache-Control": "no-store"})
 
-    async def _node_names(self, own: Iterable[str], image: MetadataImage, ask: SendToBroker) -> NodeNames:
+    async def _node_names(self, own: Iterable[str], image: MetadataImage, send: SendToBroker) -> NodeNames:
         async def silent_addresses(broker: Broker) -> set[str]:
-            response = None if broker.fenced else await ask(broker.broker_id, DescribeNodeRequest(), LOOK_UP_S)
+            response = None if broker.fenced else await send(broker.broker_id, DescribeNodeRequest(), LOOK_UP_S)
             if isinstance(response, DescribeNodeResponse) and response.tls is not None and response.tls.names:
                 self._seen[broker.broker_id] = response.tls.names
             return set() if broker.broker_id in self._seen else await addresses_of(canonical(broker.host))
@@ -179,11 +179,11 @@ def _refusal(caller: Caller, group: str) -> web.Response | None:
     return problem(403, code, refusal_text(caller.principal, "read", "group", group))
 
 
-async def _judged(wanted: Iterable[str], caller: Caller, nodes: NodeNames) -> tuple[list[str], dict[str, str]]:
+async def _validate_names(wanted: Iterable[str], caller: Caller, nodes: NodeNames) -> tuple[list[str], dict[str, str]]:
     """Return the names for the certificate, and for each other wanted name the reason."""
-    source, asked = canonical(caller.host), set(map(canonical, wanted))
+    source, requested = canonical(caller.host), set(map(canonical, wanted))
     is_admin = caller.principal != ANONYMOUS and caller.is_allowed("alter", "cluster", CLUSTER, caller.host)
-    names = sorted({*LOOPBACK, source, *asked})
-    reasons = await asyncio.gather(*(why_refused(name, source, nodes, is_admin=is_admin) for name in names))
+    names = sorted({*LOOPBACK, source, *requested})
+    reasons = await asyncio.gather(*(name_error(name, source, nodes, is_admin=is_admin) for name in names))
     refused = {name: reason for name, reason in zip(names, reasons, strict=True) if reason is not None}
-    return [name for name in names if name not in refused], {name: refused[name] for name in asked & refused.keys()}
+    return [name for name in names if name not in refused], {name: refused[name] for name in requested & refused.keys()}

@@ -136,13 +136,13 @@ def spare_voters(view: ClusterView) -> int:
 class ClusterCollector:
     """A collector for Prometheus. ``version`` is that of this node's release."""
 
-    def __init__(self, look: Callable[[], ClusterView], version: str) -> None:
-        self._look = look
+    def __init__(self, view: Callable[[], ClusterView], version: str) -> None:
+        self._view = view
         self._version = version
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics. The registry calls this at every scrape."""
-        view = self._look()
+        view = self._view()
         yield GaugeMetricFamily("ottla_quorum_voters", "Voters of the metadata quorum", len(view.voters))
         yield GaugeMetricFamily("ottla_quorum_spare", "Voters that may still fail", spare_voters(view))
         silent = GaugeMetricFamily("ottla_node_silent", "1 if the quorum does not hear this node", labels=["id"])

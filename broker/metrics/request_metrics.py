@@ -160,7 +160,7 @@ _GROUP_FIELDS = frozenset({"group", "groups", "group_id", "group_ids", "groups_n
 def _values(request: object) -> Iterator[tuple[str, str, Any]]:
     """Yield each string and UUID in a request, breadth first, with the names of its class and field."""
     left: deque[tuple[str, str, Any]] = deque([("", "", request)])
-    room = ELEMENTS_MAX
+    remaining = ELEMENTS_MAX
     while left:
         owner, field, value = left.popleft()
         inner: list[tuple[str, str, Any]] = []
@@ -169,8 +169,8 @@ def _values(request: object) -> Iterator[tuple[str, str, Any]]:
         elif names := getattr(value, "__struct_fields__", None) or getattr(value, "__dataclass_fields__", None):
             inner = [(type(value).__name__, name, getattr(value, name)) for name in names]
         elif isinstance(value, tuple | list):
-            inner = [(owner, field, element) for element in value[:room]]
-            room -= len(inner)
+            inner = [(owner, field, element) for element in value[:remaining]]
+            remaining -= len(inner)
         elif value is request and isinstance(value, dict):  # other mappings hold configs, whose keys are no fields
             inner = [("", name, element) for name, element in value.items()]
         left += inner

@@ -133,7 +133,7 @@ class MetricsHistory:
 
     def note(self, seconds: float) -> None:
         """Note what has happened in the last ``seconds``."""
-        grown, place = self._grown(), self._next
+        grown, slot = self._grown(), self._next
         for name in self._topics.keys() - self._traffic.keys():
             del self._topics[name]
         self._choose({name: sum(growth) / seconds for name, growth in grown.items() if name not in self._topics})
@@ -141,11 +141,11 @@ class MetricsHistory:
             growth = grown.get(name, (0, 0, 0))
             rings.weight = FADING * rings.weight + (1 - FADING) * sum(growth) / seconds
             for ring, value in zip(rings.series, growth, strict=True):
-                ring[place] = value / seconds
+                ring[slot] = value / seconds
         totals = [sum(each) / seconds for each in zip(*grown.values(), strict=True)] if grown else [0.0] * 3
-        for ring, figure in zip(self._node.series, (*totals, *self._of_node(seconds)), strict=True):
-            ring[place] = figure
-        self._next = (place + 1) % STEPS
+        for ring, metric in zip(self._node.series, (*totals, *self._of_node(seconds)), strict=True):
+            ring[slot] = metric
+        self._next = (slot + 1) % STEPS
 
     def _grown(self) -> dict[str, Growth]:
         """Return by how much the counters of each busy topic have grown."""

@@ -28,7 +28,7 @@ class LazyTimeout:
         self._since_s = self._loop.time()
         self._reached = self._progress()
         if self._timer is None:
-            self._timer = self._loop.call_later(self._limit_s, self._look)
+            self._timer = self._loop.call_later(self._limit_s, self._check)
 
     def rest(self) -> None:
         """Stop the time limit: the operation has ended."""
@@ -41,17 +41,17 @@ class LazyTimeout:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._timer = None
         if self._since_s is None:
             return  # the next call of guard sets the timer again
         left_s = self._since_s + self._limit_s - self._loop.time()
         if left_s > 0:
-            self._timer = self._loop.call_later(left_s, self._look)
+            self._timer = self._loop.call_later(left_s, self._check)
             return
         if (reached := self._progress()) - self._reached >= PROGRESS_MIN:
             self._reached, self._since_s = reached, self._loop.time()
-            self._timer = self._loop.call_later(self._limit_s, self._look)
+            self._timer = self._loop.call_later(self._limit_s, self._check)
             return
         self._since_s = None
         self._expired()

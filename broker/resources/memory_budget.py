@@ -111,7 +111,7 @@ class Reservation:
     def try_resize(self, size: int) -> bool:
         """Reserve ``size`` bytes if they are free now. Otherwise keep the present ones, and return False."""
         queue = self._queues[bisect_left(SIZE_CLASSES, size)]
-        if queue.waiting or not self._budget.has_room(queue, size):
+        if queue.waiting or not self._budget.has_capacity(queue, size):
             return False
         self.hold(size)
         return True
@@ -181,8 +181,8 @@ class MemoryBudget:
         self._is_granting = False
         self._disconnected = Counter(dict.fromkeys(get_args(MemoryPurpose), 0))
         self._unlogged = 0
-        self._room = asyncio.Event()
-        self._room.set()
+        self._capacity_available = asyncio.Event()
+        self._capacity_available.set()
         self._idle: asyncio.Event | None = None  # while somebody waits for it
         self._timer: asyncio.TimerHandle | None = None
 
@@ -207,7 +207,7 @@ class MemoryBudget:
 
     async def wait(self) -> None:
         """Wait until there is room for another request."""
-        await self._room.wait()
+        await self._capacity_available.wait()
 
     async def idle(self) -> None:
         """Wait until every request has been answered."""
@@ -246,7 +246,7 @@ class MemoryBudget:
 
     # --- called by reservations --------------------------------------------------------------------------------------
 
-    def has_room(self, queue: _Queue, size: int) -> bool:
+    def has_capacity(self, queue: _Queue, size: int) -> bool:
         """Return whether ``size`` more bytes may be held in this queue."""
         used_max = self.limit if queue.is_small else self._large_bytes_max
         return not queue.held_bytes or (
@@ -285,9 +285,9 @@ class MemoryBudget:
         self.full = self.used >= self.limit
         self.is_tight = self.used >= self._tight_bytes or self._waiting > 0
         if self.full:
-            self._room.clear()
+            self._capacity_available.clear()
         else:
-            self._room.set()
+            self._capacity_available.set()
         if self.full or self._waiting:
             self._check_later()
 
@@ -297,7 +297,7 @@ class MemoryBudget:
             for queue in reversed(queues):
                 while queue.waiting:
                     first, (size, on_granted) = next(iter(queue.waiting.items()))
-                    if not self.has_room(queue, size):
+                    if not self.has_capacity(queue, size):
                         break
                     del queue.waiting[first]
                     first.is_waiting = False

@@ -150,8 +150,8 @@ class GcFreezer:
 
     def _plan(self, frozen: int) -> None:
         """Thaw all objects if too many are frozen. Otherwise, put off the next count until that is possible."""
-        room = 2 * self._alive + self._growth_max - frozen
-        self._thawed = room < 0
+        headroom = 2 * self._alive + self._growth_max - frozen
+        self._thawed = headroom < 0
         if self._thawed:
             gc.unfreeze()
-        self._uncounted = room // self._new_objects
+        self._uncounted = headroom // self._new_objects

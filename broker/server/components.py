@@ -428,7 +428,7 @@ class Components(QuorumComponents):
             voters=self.founder_count,
             rng=self._environment.rng,
             send=self._coordinator_client.send,
-            dead_letter=lambda share_partition, offset: self.sdk_handlers.bury(share_partition, offset),
+            dead_letter=lambda share_partition, offset: self.sdk_handlers.write_dead_letter(share_partition, offset),
             hold=self.backup_hold,
         )
         metrics.add_gauges(self.queues.share_coordinator)

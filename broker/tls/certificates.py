@@ -17,7 +17,7 @@ from ottla.log.environment.scheduling import RunBlocking
 from ottla.raft.peers.identity import accepted
 from ottla.wire.tls import ServerContext
 
-from .client_names import NOBODY_IS_ASKED, ClientCertificates
+from .client_names import NO_CLIENT_AUTH, ClientCertificates
 from .contexts import BadCertificate, CertificateFiles, LoadedCertificate, load
 from .issue import CA_FILE, NODE_FILE, CertificateRequest, NotIssued, issue
 
@@ -42,7 +42,7 @@ class CertificateSource(Protocol):
         """Return the certificate. Raises BadCertificate."""
         ...
 
-    def has_news(self, now: LoadedCertificate | None) -> bool:
+    def has_update(self, now: LoadedCertificate | None) -> bool:
         """Return whether ``load`` may give something better than the certificate that is used ``now``."""
         ...
 
@@ -50,24 +50,24 @@ class CertificateSource(Protocol):
 class ConfiguredFiles:
     """The files that the settings name."""
 
-    def __init__(self, files: CertificateFiles, clients: ClientCertificates = NOBODY_IS_ASKED) -> None:
+    def __init__(self, files: CertificateFiles, clients: ClientCertificates = NO_CLIENT_AUTH) -> None:
         self._files = files
         self._clients = clients
         self._seen: object = None
 
     def load(self) -> LoadedCertificate:
-        self._seen = self._look()
+        self._seen = self._file_states()
         return load(self._files, self._clients)
 
-    def has_news(self, now: LoadedCertificate | None) -> bool:
+    def has_update(self, now: LoadedCertificate | None) -> bool:
         """See CertificateSource.has_news. A file that was refused is read again when it changes."""
-        return self._look() != self._seen
+        return self._file_states() != self._seen
 
-    def _look(self) -> object:
-        return [_look_at(path) for path in self._files if path is not None]
+    def _file_states(self) -> object:
+        return [_file_state(path) for path in self._files if path is not None]
 
 
-def _look_at(path: Path) -> tuple[int, int, int] | None:
+def _file_state(path: Path) -> tuple[int, int, int] | None:
     try:
         found = path.stat()
     except OSError:
@@ -89,7 +89,7 @@ class OwnCertificate:
         uri: str,
         names: Iterable[str],
         now_ms: Callable[[], int],
-        clients: ClientCertificates = NOBODY_IS_ASKED,
+        clients: ClientCertificates = NO_CLIENT_AUTH,
     ) -> None:
         self._clients = clients
         other = next((each for each in accepted(secret) if each != secret), None)
@@ -116,7 +116,7 @@ class OwnCertificate:
             raise BadCertificate(f"this node cannot make a certificate: {error}.") from error
         return load(self._files, self._clients)
 
-    def has_news(self, now: LoadedCertificate | None) -> bool:
+    def has_update(self, now: LoadedCertificate | None) -> bool:
         return (now is None or self._is_due(now)) and self._now_ms() >= self._again_ms
 
     def certify_worker(self, public_key: str, names: list[str], uri: str) -> str:
@@ -138,7 +138,7 @@ class OwnCertificate:
 
 # --- certificates -----------------------------------------------------------------------------------------------------
 
-LOOK_S = 10.0
+RELOAD_INTERVAL_S = 10.0
 """Interval in which the node looks for a newer certificate."""
 
 
@@ -156,7 +156,7 @@ class Certificates:
         self._begun = False
         self._run_blocking = run_blocking
         self._when_ready: list[Callable[[], None]] = []
-        self._asked = asyncio.Event()
+        self._reload_requested = asyncio.Event()
         self._turn = asyncio.Lock()
 
     @property
@@ -190,7 +190,7 @@ class Certificates:
         """Let the node answer TLS as soon as ``run`` has a certificate."""
         if not self._begun:
             self._begun = True
-            self._asked.set()
+            self._reload_requested.set()
 
     async def _load(self) -> None:
         if self.source is None:
@@ -202,32 +202,32 @@ class Certificates:
             raise
         self.now, self.problem = found, ""
         log.info("tls.ready", names=found.names, expires_ms=found.expires_ms)
-        tell_all, self._when_ready = self._when_ready, []
-        for on_done in tell_all:
+        callbacks, self._when_ready = self._when_ready, []
+        for on_done in callbacks:
             on_done()
 
-    def look_now(self) -> None:
+    def request_reload(self) -> None:
         """Look for a newer certificate at once."""
-        self._asked.set()
+        self._reload_requested.set()
 
     async def run(self) -> None:
         """Look for newer certificates, for as long as the node runs."""
         while True:
             try:
-                async with asyncio.timeout(LOOK_S):
-                    await self._asked.wait()
+                async with asyncio.timeout(RELOAD_INTERVAL_S):
+                    await self._reload_requested.wait()
             except TimeoutError:
                 pass
-            self._asked.clear()
-            await self.look()
+            self._reload_requested.clear()
+            await self.reload()
 
-    async def look(self) -> None:
+    async def reload(self) -> None:
         """Take a newer certificate if there is one. A bad one is refused, and the node goes on with the old one."""
         source = self.source
         if source is None or not self._begun:
             return
         async with self._turn:
-            if not await self._run_blocking(lambda: source.has_news(self.now)):
+            if not await self._run_blocking(lambda: source.has_update(self.now)):
                 return
             try:
                 await self._load()

@@ -43,16 +43,16 @@ class PrincipalMappingRule(NamedTuple):
 
 def parse_rules(text: str) -> tuple[PrincipalMappingRule, ...]:
     """Parse the rules of a setting. Raises ConfigError."""
-    rules, place = [], 0
-    while place < len(text.rstrip()):
-        found = _RULE.match(text, place)
+    rules, position = [], 0
+    while position < len(text.rstrip()):
+        found = _RULE.match(text, position)
         if found is None:
             raise ConfigError(
-                f"ssl.principal.mapping.rules is not valid from {text[place : place + 50]!r} on.",
+                f"ssl.principal.mapping.rules is not valid from {text[position : position + 50]!r} on.",
                 hint="For example RULE:^CN=(.*?),.*$/$1/L,DEFAULT",
             )
         rules.append(PrincipalMappingRule("") if found[1] else PrincipalMappingRule(found[2], found[3], found[4]))
-        place = found.end()
+        position = found.end()
     for rule in rules:
         if rule.pattern:
             _compiled(rule.pattern)
@@ -79,15 +79,15 @@ def apply_rules(rules: tuple[PrincipalMappingRule, ...], name: str) -> str:
             return name
         found = _compiled(rule.pattern).fullmatch(name)
         if found is not None:
-            made = _filled_in(rule.replacement, found)
-            return made.lower() if rule.case == "L" else made.upper() if rule.case == "U" else made
+            user = _filled_in(rule.replacement, found)
+            return user.lower() if rule.case == "L" else user.upper() if rule.case == "U" else user
     return ""
 
 
 def _filled_in(replacement: str, found: Any) -> str:
     """Replace $1, $2 and so on by the groups of a match."""
     groups = ("", *(group or "" for group in found.groups()))
-    return _GROUP.sub(lambda place: groups[int(place[1])] if int(place[1]) < len(groups) else "", replacement)
+    return _GROUP.sub(lambda position: groups[int(position[1])] if int(position[1]) < len(groups) else "", replacement)
 
 
 def distinguished_name(certificate: Mapping[str, Any]) -> str:
@@ -123,7 +123,7 @@ class ClientCertificates(NamedTuple):
         return lambda certificate: apply_rules(self.rules, distinguished_name(certificate))
 
 
-NOBODY_IS_ASKED = ClientCertificates()
+NO_CLIENT_AUTH = ClientCertificates()
 
 
 def client_certificates(auth: str | None, rules: str) -> ClientCertificates:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ottla.protocol.errors import ConfigError
 from ottla.wire.tls import ServerContext
 
-from .client_names import NOBODY_IS_ASKED, OFF, REQUIRED, ClientCertificates
+from .client_names import NO_CLIENT_AUTH, OFF, REQUIRED, ClientCertificates
 
 NODE_URI = "urn:ottla:"
 """So begin the names of nodes in certificates of a cluster's own CA."""
@@ -54,7 +54,7 @@ class BadCertificate(ConfigError):
     code = "OTTLA-BAD-CERTIFICATE"
 
 
-def load(files: CertificateFiles, clients: ClientCertificates = NOBODY_IS_ASKED) -> LoadedCertificate:
+def load(files: CertificateFiles, clients: ClientCertificates = NO_CLIENT_AUTH) -> LoadedCertificate:
     """Read the files, and try the certificate as a client would. Raises BadCertificate."""
     server = _server(files)
     try:
@@ -64,9 +64,9 @@ def load(files: CertificateFiles, clients: ClientCertificates = NOBODY_IS_ASKED)
         raise BadCertificate(f"{files.certificate}: {error.verify_message}.", hint=hint) from error
     except ssl.SSLError as error:
         raise BadCertificate(f"{files.certificate} cannot be used: {error.reason}.") from error
-    told = shown.getpeercert() or {}
-    names = tuple(str(name[1]) for name in told.get("subjectAltName", ()) if name[0] in _HOST_KINDS)
-    uris = [str(name[1]) for name in told.get("subjectAltName", ()) if name[0] == "URI"]
+    peer_certificate = shown.getpeercert() or {}
+    names = tuple(str(name[1]) for name in peer_certificate.get("subjectAltName", ()) if name[0] in _HOST_KINDS)
+    uris = [str(name[1]) for name in peer_certificate.get("subjectAltName", ()) if name[0] == "URI"]
     uri = next((name for name in uris if name.startswith(NODE_URI)), "")
     kafka = _server(files)
     for context, auth in ((server, clients.http), (kafka, clients.kafka)):
@@ -76,7 +76,7 @@ def load(files: CertificateFiles, clients: ClientCertificates = NOBODY_IS_ASKED)
             context.verify_mode = ssl.CERT_REQUIRED if auth == REQUIRED else ssl.CERT_OPTIONAL
             context.user_of = clients.user_of(is_own_ca=bool(uri))
     ca = None if files.ca is None else files.ca.read_bytes()
-    expires_ms = int(ssl.cert_time_to_seconds(str(told["notAfter"]))) * 1000
+    expires_ms = int(ssl.cert_time_to_seconds(str(peer_certificate["notAfter"]))) * 1000
     return LoadedCertificate(server, kafka, ca, names, expires_ms, uri)
 
 
@@ -86,7 +86,7 @@ def _server(files: CertificateFiles) -> ServerContext:
     try:
         server.load_cert_chain(files.certificate, files.key, password=lambda: b"")  # it would ask at the terminal
     except ssl.SSLError as error:
-        reason = _why(error, files)
+        reason = _explain_error(error, files)
         raise BadCertificate(reason) from error
     except OSError as error:
         named = " or ".join(str(path) for path in (files.certificate, files.key) if path is not None)
@@ -94,7 +94,7 @@ def _server(files: CertificateFiles) -> ServerContext:
     return server
 
 
-def _why(error: ssl.SSLError, files: CertificateFiles) -> str:
+def _explain_error(error: ssl.SSLError, files: CertificateFiles) -> str:
     if error.reason == "KEY_VALUES_MISMATCH":
         return f"the key in {files.key or files.certificate} does not belong to the certificate."
     return f"{files.certificate} and its key cannot be read: {error.reason or 'they are no PEM files'}."
@@ -120,12 +120,12 @@ def client_context(ca: Path | None) -> ssl.SSLContext:
 def _shown(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject:
     """Let a client connect to the server within this process. Returns the client's side. Raises ssl.SSLError."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    asking = client.wrap_bio(to_client, to_server)
-    answering = server.wrap_bio(to_server, to_client, server_side=True)
+    client_side = client.wrap_bio(to_client, to_server)
+    server_side = server.wrap_bio(to_server, to_client, server_side=True)
     for _ in range(STEPS_MAX):
         with suppress(ssl.SSLWantReadError):
-            asking.do_handshake()
-            return asking
+            client_side.do_handshake()
+            return client_side
         with suppress(ssl.SSLWantReadError):
-            answering.do_handshake()
+            server_side.do_handshake()
     raise ssl.SSLError("the handshake does not end")

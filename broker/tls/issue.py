@@ -43,15 +43,15 @@ class NotIssued(Exception):
         return str(self) == BAD_KEY
 
 
-def issue(order: CertificateRequest, mark: str = "") -> str:
+def issue(request: CertificateRequest, mark: str = "") -> str:
     """Let another process make a certificate, and wait for it. Blocks. Raises NotIssued.
 
     ``mark`` becomes the first line of the file. Returns the certificate if it is that of a worker.
     """
-    order = msgspec.structs.replace(order, mark=mark)
+    request = msgspec.structs.replace(request, mark=mark)
     command = [sys.executable, "-P", "-m", "ottla.broker.tls.issue"]
     try:
-        ran = subprocess.run(command, input=msgspec.json.encode(order), capture_output=True, timeout=TIMEOUT_S)
+        ran = subprocess.run(command, input=msgspec.json.encode(request), capture_output=True, timeout=TIMEOUT_S)
     except (OSError, subprocess.SubprocessError) as error:
         raise NotIssued(f"no process could be started for it: {type(error).__name__}") from error
     if ran.returncode != 0:
@@ -60,23 +60,23 @@ def issue(order: CertificateRequest, mark: str = "") -> str:
     return ran.stdout.decode()
 
 
-def make(order: CertificateRequest) -> None:
+def make(request: CertificateRequest) -> None:
     """Make the certificate in this process. Raises ValueError, OSError."""
     from .authority import authority_of, node_certificate, worker_certificate, worker_key
 
-    authority = authority_of(order.secret)
-    if order.worker_key is not None:
-        if (key := worker_key(order.worker_key)) is None:
+    authority = authority_of(request.secret)
+    if request.worker_key is not None:
+        if (key := worker_key(request.worker_key)) is None:
             raise ValueError(BAD_KEY)
-        made = worker_certificate(authority, key, order.subject, order.names, order.uri, datetime.now(UTC))
-        sys.stdout.buffer.write(made)
+        issued = worker_certificate(authority, key, request.subject, request.names, request.uri, datetime.now(UTC))
+        sys.stdout.buffer.write(issued)
         return
-    made = node_certificate(authority, order.subject, order.names, order.uri, datetime.now(UTC))
-    directory = Path(order.directory)
+    issued = node_certificate(authority, request.subject, request.names, request.uri, datetime.now(UTC))
+    directory = Path(request.directory)
     directory.mkdir(mode=0o700, exist_ok=True)
-    trusted = authority.pem if order.other is None else authority.pem + authority_of(order.other).pem
+    trusted = authority.pem if request.other is None else authority.pem + authority_of(request.other).pem
     _write(directory / CA_FILE, trusted)
-    _write(directory / NODE_FILE, order.mark.encode() + b"\n" + made)
+    _write(directory / NODE_FILE, request.mark.encode() + b"\n" + issued)
 
 
 def _write(path: Path, content: bytes) -> None:

@@ -70,7 +70,7 @@ def backup_app() -> typer.Typer:
     return app
 
 
-def _place(where: str, endpoint: str, region: str, key_file: Path | None) -> "BackupLocation":
+def _location(where: str, endpoint: str, region: str, key_file: Path | None) -> "BackupLocation":
     scheme, is_url, _ = where.partition("://")
     if not is_url:
         from .locations import DirectoryLocation
@@ -124,8 +124,8 @@ def _create(
     from .create import BackupSelection, create
 
     wanted = BackupSelection(_checked(topic), not metadata, rate or None)
-    place = _place(where, endpoint, region, key_file)
-    with_client(servers, lambda client: create(client, place, wanted), secret_file=secret_file)
+    location = _location(where, endpoint, region, key_file)
+    with_client(servers, lambda client: create(client, location, wanted), secret_file=secret_file)
 
 
 def _restore(
@@ -153,8 +153,8 @@ def _restore(
     from .restore import RestoreSelection, restore
 
     wanted = RestoreSelection(name, _checked(topic), prefix, _plain(parse_pairs(configs or [])))
-    place = _place(where, endpoint, region, key_file)
-    with_client(servers, lambda client: restore(client, place, wanted), secret_file=secret_file)
+    location = _location(where, endpoint, region, key_file)
+    with_client(servers, lambda client: restore(client, location, wanted), secret_file=secret_file)
 
 
 def _ls(
@@ -169,7 +169,7 @@ def _ls(
 
     if "://" not in where and not os.path.lexists(where):
         raise NotFound(f"there is no directory {where}.", hint=f"Make a backup: ottla backup create {where}")
-    run_async(list_backups(_place(where, endpoint, region, key_file), output))
+    run_async(list_backups(_location(where, endpoint, region, key_file), output))
 
 
 def _verify(
@@ -178,7 +178,7 @@ def _verify(
     from ..sdk import run_async
     from .show import verify
 
-    return run_async(verify(_place(where, endpoint, region, key_file), name))
+    return run_async(verify(_location(where, endpoint, region, key_file), name))
 
 
 def _rm(
@@ -196,12 +196,12 @@ def _rm(
     from ..sdk import run_async
     from .show import chosen, needed_files, remove
 
-    place = _place(where, endpoint, region, key_file)
-    old = run_async(chosen(place, names or [], keep))
+    location = _location(where, endpoint, region, key_file)
+    old = run_async(chosen(location, names or [], keep))
     if dry_run and old:
-        run_async(needed_files(place, old))
+        run_async(needed_files(location, old))
     if dry_run or not old:
         talk(f"Would remove {', '.join(old)}." if old else "There is nothing to remove.")
         return
-    confirm(f"Remove {counted(len(old), 'backup')} from {place}?", yes)
-    run_async(remove(place, old))
+    confirm(f"Remove {counted(len(old), 'backup')} from {location}?", yes)
+    run_async(remove(location, old))

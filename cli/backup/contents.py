@@ -108,8 +108,8 @@ class Backup(msgspec.Struct, frozen=True):
 def encode_backup(backup: Backup) -> tuple[str, bytes]:
     """Return the name of a backup and its manifest."""
     data = msgspec.json.encode(backup)
-    made = datetime.fromtimestamp(backup.made_ms // 1000, UTC)
-    return f"{made:%Y%m%d-%H%M%S}-{backup.made_ms % 1000:03}-{hashlib.sha256(data).hexdigest()[:_DIGITS]}", data
+    created = datetime.fromtimestamp(backup.made_ms // 1000, UTC)
+    return f"{created:%Y%m%d-%H%M%S}-{backup.made_ms % 1000:03}-{hashlib.sha256(data).hexdigest()[:_DIGITS]}", data
 
 
 def decode_backup(name: str, data: bytes) -> Backup:
@@ -125,12 +125,12 @@ def decode_backup(name: str, data: bytes) -> Backup:
         raise BackupDamaged(f"{where} has format {backup.format}, which this release does not know.")
     for topic in backup.topics:
         for log in topic.logs:
-            if (problem := _why_incomplete(log)) is not None:
+            if (problem := _completeness_error(log)) is not None:
                 raise BackupDamaged(f"{where} describes no whole log of {topic.name}-{log.partition}: {problem}.")
     return backup
 
 
-def _why_incomplete(log: LogManifest) -> str | None:
+def _completeness_error(log: LogManifest) -> str | None:
     """Return why the parts are not the whole log, or None."""
     if not log.parts:
         return None if log.start == log.end or log.has_gaps else "it has no records"

@@ -27,7 +27,7 @@ from ..sdk import SUPER_USER_HINT
 from .contents import BACKUPS, DATA, SUFFIX, Backup, LogManifest, StoredFile, TopicCopy, encode_backup
 from .locations import BackupLocation, marked_files, marker_of, newest_backups
 from .log_copier import LogCopier, ReadThrottle, TopicGone
-from .nodes import Nodes, together
+from .nodes import Nodes, bounded_gather
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -111,7 +111,9 @@ class RetentionHold:
         is_whole &= ending <= _ending(held)
         if not is_whole or self._coordinators() != before:
             return None
-        return ConsistentCut({place: _committed(log, ending) for place, log in logs.items()}, ending)
+        return ConsistentCut(
+            {topic_partition: _committed(log, ending) for topic_partition, log in logs.items()}, ending
+        )
 
     def _coordinators(self) -> list[tuple[int | None, int]]:
         """Return the leaders of the partitions that store the state of transactions, with their epochs."""
@@ -119,7 +121,7 @@ class RetentionHold:
         return [(each.leader, each.leader_epoch) for topic in found for each in topic.partitions]
 
     async def _hold(self, commits_ms: int = 0) -> list[HeldForBackup]:
-        return list((await self._nodes.ask_all(HoldForBackupRequest(KEEP_MS, commits_ms), HeldForBackup)).values())
+        return list((await self._nodes.send_to_all(HoldForBackupRequest(KEEP_MS, commits_ms), HeldForBackup)).values())
 
     async def check(self) -> None:
         """Raise Interrupted if a node may have replaced something since ``choose``."""
@@ -146,23 +148,23 @@ def _committed(log: DescribedLog, ending: frozenset[ProducerId]) -> DescribedLog
 
 
 @asynccontextmanager
-async def keeping(nodes: Nodes) -> AsyncIterator[RetentionHold]:
+async def retention_hold(nodes: Nodes) -> AsyncIterator[RetentionHold]:
     """Let the nodes keep what they have, until the end of the block."""
-    keeping = RetentionHold(nodes)
-    renewing = asyncio.create_task(keeping.renew(), name="keep-for-backup")
+    hold = RetentionHold(nodes)
+    renewing = asyncio.create_task(hold.renew(), name="keep-for-backup")
     try:
-        yield keeping
+        yield hold
     finally:
         renewing.cancel()
         with suppress(OttlaError):
-            await nodes.ask_all(HoldForBackupRequest(0), HeldForBackup)
+            await nodes.send_to_all(HoldForBackupRequest(0), HeldForBackup)
 
 
 # --- create -----------------------------------------------------------------------------------------------------------
 
 PROGRESS_TOPICS = ("__consumer_offsets", "__share_group_state")
 """The internal topics that have the progress of groups."""
-AT_ONCE = 4
+CONCURRENCY = 4
 """Logs that are copied at the same time."""
 ATTEMPTS = 3
 EARLIER = 10
@@ -177,13 +179,13 @@ class BackupSelection(NamedTuple):
     rate: int | None = None
 
 
-async def create(client: "Client", place: BackupLocation, wanted: BackupSelection) -> None:
+async def create(client: "Client", location: BackupLocation, wanted: BackupSelection) -> None:
     """Make a backup, and print its name."""
     clock = client.cluster.clock
     started_s = clock.monotonic()
     for attempt in range(1, ATTEMPTS + 1):
         try:
-            name, backup, copied = await make_backup(client, place, wanted)
+            name, backup, copied = await make_backup(client, location, wanted)
             break
         except Interrupted as error:
             if attempt == ATTEMPTS:
@@ -195,12 +197,12 @@ async def create(client: "Client", place: BackupLocation, wanted: BackupSelectio
     talk(f"Backed up {what} in {clock.monotonic() - started_s:.1f} s. {show_bytes(copied)} were new.")
 
 
-async def make_backup(client: "Client", place: BackupLocation, wanted: BackupSelection) -> tuple[str, Backup, int]:
+async def make_backup(client: "Client", location: BackupLocation, wanted: BackupSelection) -> tuple[str, Backup, int]:
     """Make a backup. Returns its name, its manifest, and the bytes that were new. Raises OttlaError."""
     nodes, clock = Nodes(client), client.cluster.clock
     await nodes.refresh()
-    damaged = await marked_files(place)
-    sizes = {file: size for file, size in (await place.sizes(DATA)).items() if file not in damaged}
+    damaged = await marked_files(location)
+    sizes = {file: size for file, size in (await location.sizes(DATA)).items() if file not in damaged}
     snapshot, image = await nodes.read_metadata()
     metadata = StoredFile(hashlib.sha256(snapshot).hexdigest(), len(snapshot))
     assert client.cluster.latest is not None
@@ -209,12 +211,12 @@ async def make_backup(client: "Client", place: BackupLocation, wanted: BackupSel
     if wanted.has_records:
         chosen = image.topics if wanted.pattern is None else matching(wanted.pattern, image.topics)
         earlier: dict[TopicIdPartition, LogManifest] = {}
-        for backup in reversed(await newest_backups(place, EARLIER)):
+        for backup in reversed(await newest_backups(location, EARLIER)):
             earlier |= {
                 TopicIdPartition(topic.topic_id, log.partition): log for topic in backup.topics for log in topic.logs
             }
         with progress("Copying", 0, in_bytes=True) as bar:
-            copier = LogCopier(nodes, place, sizes, clock, ReadThrottle(clock, wanted.rate), bar)
+            copier = LogCopier(nodes, location, sizes, clock, ReadThrottle(clock, wanted.rate), bar)
             names = matching(".*", chosen)
             if wanted.pattern is not None and not names:
                 raise NotFound(f"no topic has a name that matches {wanted.pattern}.", hint="List all: ottla topic ls")
@@ -223,19 +225,21 @@ async def make_backup(client: "Client", place: BackupLocation, wanted: BackupSel
             topics, ending = await _copy_topics(nodes, copier, image, names, earlier)
             copied = copier.copied
     if sizes.get(metadata.name) != metadata.size:
-        await place.write(metadata.name, [snapshot])
+        await location.write(metadata.name, [snapshot])
         copied += metadata.size
-    made = Backup(1, made_ms, cluster_id, VERSION, metadata, tuple(topics), wanted.pattern, wanted.has_records, ending)
-    name, data = encode_backup(made)
-    await place.settle()  # everything that the manifest names must be there before it
-    await place.write(f"{BACKUPS}{name}{SUFFIX}", [data])
-    await place.settle()
-    for file in sorted(damaged & made.files().keys()):
-        await place.remove(marker_of(file))
-        talk(f"Replaced the damaged file {place}/{file}.")
+    manifest = Backup(
+        1, made_ms, cluster_id, VERSION, metadata, tuple(topics), wanted.pattern, wanted.has_records, ending
+    )
+    name, data = encode_backup(manifest)
+    await location.settle()  # everything that the manifest names must be there before it
+    await location.write(f"{BACKUPS}{name}{SUFFIX}", [data])
+    await location.settle()
+    for file in sorted(damaged & manifest.files().keys()):
+        await location.remove(marker_of(file))
+        talk(f"Replaced the damaged file {location}/{file}.")
     if wanted.has_records and wanted.pattern is None:
-        await _tell(nodes)
-    return name, made, copied
+        await _notify_nodes(nodes)
+    return name, manifest, copied
 
 
 async def _copy_topics(
@@ -253,14 +257,14 @@ async def _copy_topics(
     chosen = [image.topics[name] for name in names]
     await nodes.refresh()
     await _check_deleted(nodes, [topic for topic in (*chosen, *internal) if topic.topic_id not in nodes.topics])
-    async with keeping(nodes) as keeper:
-        logs, ending = await keeper.choose(_places(internal), _places(chosen))
+    async with retention_hold(nodes) as hold:
+        logs, ending = await hold.choose(_partitions_of(internal), _partitions_of(chosen))
         copier.expect(logs.values())
         # Compaction goes on when these are copied, so they come first.
-        gapped = {place.topic_id for place, log in logs.items() if log.has_gaps}
+        gapped = {topic_partition.topic_id for topic_partition, log in logs.items() if log.has_gaps}
         first = [topic for topic in chosen if topic.topic_id in gapped]
         copies = await _copy(copier, [*internal, *first], logs, earlier)
-        await keeper.check()
+        await hold.check()
     copies += await _copy(copier, [topic for topic in chosen if topic.topic_id not in gapped], logs, earlier)
     copied = {copy.topic_id for copy in copies}
     missing = [topic for topic in (*chosen, *internal) if topic.topic_id not in copied]
@@ -283,7 +287,7 @@ async def _check_deleted(nodes: Nodes, missing: Collection[Topic]) -> None:
         raise OttlaError(message, code=ErrorCode.TOPIC_AUTHORIZATION_FAILED.stable_code, hint=SUPER_USER_HINT)
 
 
-def _places(topics: Iterable[Topic]) -> list[TopicIdPartition]:
+def _partitions_of(topics: Iterable[Topic]) -> list[TopicIdPartition]:
     return [TopicIdPartition(topic.topic_id, number) for topic in topics for number in range(len(topic.partitions))]
 
 
@@ -292,17 +296,21 @@ async def _copy(
 ) -> list[TopicCopy]:
     gone: set[TopicId] = set()
 
-    async def copy(place: TopicIdPartition) -> LogManifest | None:
-        log = logs.get(place)
-        if log is not None and place.topic_id not in gone:
+    async def copy(topic_partition: TopicIdPartition) -> LogManifest | None:
+        log = logs.get(topic_partition)
+        if log is not None and topic_partition.topic_id not in gone:
             try:
-                return await copier.copy(log, earlier.get(place))
+                return await copier.copy(log, earlier.get(topic_partition))
             except TopicGone:
                 pass
-        gone.add(place.topic_id)
+        gone.add(topic_partition.topic_id)
         return None
 
-    copied = iter(await together(AT_ONCE, (partial(copy, place) for place in _places(topics))))
+    copied = iter(
+        await bounded_gather(
+            CONCURRENCY, (partial(copy, topic_partition) for topic_partition in _partitions_of(topics))
+        )
+    )
     found = [(topic, [next(copied) for _ in topic.partitions]) for topic in topics]
     return [
         TopicCopy(topic.name, topic.topic_id, tuple(log for log in copies if log is not None))
@@ -311,9 +319,9 @@ async def _copy(
     ]
 
 
-async def _tell(nodes: Nodes) -> None:
+async def _notify_nodes(nodes: Nodes) -> None:
     """Let the nodes know that there is a new backup, so that no alert says otherwise."""
     try:
-        await nodes.ask_all(BackupMadeRequest(), MadeNoted)
+        await nodes.send_to_all(BackupMadeRequest(), MadeNoted)
     except OttlaError as error:
         talk(f"Not all nodes know of the backup: {error}")

@@ -18,7 +18,7 @@ from ..output import talk
 from ..progress import Bar
 from .contents import LogManifest, LogPart
 from .locations import BackupLocation
-from .nodes import PATIENCE_S, PAUSE_S, Nodes
+from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes
 
 # --- log parts --------------------------------------------------------------------------------------------------------
 # Decides which parts of a log are copied, and cuts it into parts. Pure functions.
@@ -115,14 +115,14 @@ class LogCopier:
     def __init__(
         self,
         nodes: Nodes,
-        place: BackupLocation,
+        location: BackupLocation,
         sizes: Mapping[str, int | None],
         clock: Clock,
         pace: ReadThrottle,
         bar: Bar,
     ) -> None:
         self._nodes = nodes
-        self._place = place
+        self._location = location
         self._sizes = dict(sizes)
         self._clock = clock
         self._pace = pace
@@ -164,8 +164,8 @@ class LogCopier:
             return LogManifest(log.partition, start, log.end, log.has_gaps, log.uncommitted, tuple(parts))
 
     async def _new_start(self, log: DescribedLog) -> Offset:
-        place = TopicIdPartition(log.topic_id, log.partition)
-        found = (await self._nodes.describe_logs([place])).get(place)
+        location = TopicIdPartition(log.topic_id, log.partition)
+        found = (await self._nodes.describe_logs([location])).get(location)
         if found is None:
             raise TopicGone
         return min(found.start, log.end)
@@ -175,7 +175,7 @@ class LogCopier:
         if self._sizes.get(name) != size:
             self._sizes[name] = size  # at once, since another log may have the same part
             self.copied += size
-            await self._place.write(name, content)
+            await self._location.write(name, content)
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
@@ -184,7 +184,7 @@ class LogCopier:
         if offset >= log.end:
             return []
         request = ReadLogRequest(log.topic_id, log.partition, offset, log.end, READ_BYTES)
-        until_s = self._clock.monotonic() + PATIENCE_S
+        until_s = self._clock.monotonic() + LEADER_TIMEOUT_S
         while True:
             problem = "no node has the partition"
             for node in self._replicas(log):

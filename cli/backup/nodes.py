@@ -27,7 +27,7 @@ from ottla.raft.metadata.image import MetadataImage
 from .contents import image_in
 
 TIMEOUT_S = 30.0
-PATIENCE_S = 60.0
+LEADER_TIMEOUT_S = 60.0
 """How long to wait for a partition's leader."""
 PAUSE_S = 0.1
 GONE = frozenset({ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION})
@@ -50,7 +50,7 @@ class Nodes:
 
     async def read_metadata(self) -> tuple[bytes, MetadataImage]:
         """Return all of the newest metadata, as a snapshot and decoded. Raises OttlaError."""
-        snapshot = (await self.ask_any(ReadMetadataRequest(), MetadataRead)).snapshot
+        snapshot = (await self.send_to_any(ReadMetadataRequest(), MetadataRead)).snapshot
         assert self._client.cluster.latest is not None
         return snapshot, image_in(snapshot, self._client.cluster.latest.cluster_id)
 
@@ -74,37 +74,43 @@ class Nodes:
             raise RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"n{node} sent an unexpected answer.")
         return message, body
 
-    async def ask_any(self, request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
+    async def send_to_any(self, request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
         """Return the answer of any node. Raises OttlaError."""
-        message = (await self._client.cluster.ask_any(request, attempt_s=TIMEOUT_S)).response
+        message = (await self._client.cluster.send_to_any(request, attempt_s=TIMEOUT_S)).response
         if isinstance(message, ErrorResponse):
             raise _refusal(message)
         assert isinstance(message, kind)
         return message
 
-    async def ask_all(self, request: BackupRequest, kind: type[ResponseT]) -> dict[BrokerId, ResponseT]:
+    async def send_to_all(self, request: BackupRequest, kind: type[ResponseT]) -> dict[BrokerId, ResponseT]:
         """Return the answers of all nodes that take part. Raises OttlaError if one does not answer."""
         nodes = self.all
         responses = await asyncio.gather(*(self.ask(node, request, kind) for node in nodes))
         return {node: message for node, (message, _) in zip(nodes, responses, strict=True)}
 
-    def leader(self, place: TopicIdPartition) -> BrokerId | None:
+    def leader(self, topic_partition: TopicIdPartition) -> BrokerId | None:
         """Return the leader of a partition, as far as known."""
-        topic = self.topics.get(place.topic_id)
-        return None if topic is None or place.partition >= len(topic.partitions) else _leader(topic, place.partition)
+        topic = self.topics.get(topic_partition.topic_id)
+        return (
+            None
+            if topic is None or topic_partition.partition >= len(topic.partitions)
+            else _leader(topic, topic_partition.partition)
+        )
 
-    async def describe_logs(self, places: Collection[TopicIdPartition]) -> dict[TopicIdPartition, DescribedLog]:
+    async def describe_logs(
+        self, topic_partitions: Collection[TopicIdPartition]
+    ) -> dict[TopicIdPartition, DescribedLog]:
         """Ask the leaders for the extent of logs. Those that do not exist any more are left out. Raises OttlaError."""
-        until_s = self.clock.monotonic() + PATIENCE_S
+        until_s = self.clock.monotonic() + LEADER_TIMEOUT_S
         found: dict[TopicIdPartition, DescribedLog] = {}
-        missing = set(places)
+        missing = set(topic_partitions)
         while True:
             problem = self._without_leader(missing)
             for log in await self._describe_once(missing):
-                place = TopicIdPartition(log.topic_id, log.partition)
+                topic_partition = TopicIdPartition(log.topic_id, log.partition)
                 if log.error is ErrorCode.NONE:
-                    found[place] = log
-                    missing.discard(place)
+                    found[topic_partition] = log
+                    missing.discard(topic_partition)
                 elif not log.error.retriable:
                     raise error_for(log.error, log.message)
                 problem = log.message or problem
@@ -114,42 +120,52 @@ class Nodes:
                 raise OttlaError(f"{problem}.", code="OTTLA-LEADER-NOT-AVAILABLE", hint="See: ottla doctor")
             await asyncio.sleep(PAUSE_S)
             await self.refresh()
-            missing = {place for place in missing if place.topic_id in self.topics}
+            missing = {topic_partition for topic_partition in missing if topic_partition.topic_id in self.topics}
 
-    async def until_all_begin_at(self, place: TopicIdPartition, start: Offset) -> None:
+    async def until_all_begin_at(self, topic_partition: TopicIdPartition, start: Offset) -> None:
         """Return when all replicas of an empty log begin there, as after a deletion. Otherwise they report it later,
         and get some batches twice. Raises OttlaError.
         """
         try:
-            await self._client.admin.delete_records(self.topics[place.topic_id].name, {place.partition: start})
+            await self._client.admin.delete_records(
+                self.topics[topic_partition.topic_id].name, {topic_partition.partition: start}
+            )
         except RequestFailed as error:
             if error.error is not ErrorCode.POLICY_VIOLATION:  # compacted topics do not delete records
                 raise
 
-    async def behind(self, places: Collection[TopicIdPartition]) -> dict[TopicIdPartition, list[BrokerId]]:
+    async def behind(self, topic_partitions: Collection[TopicIdPartition]) -> dict[TopicIdPartition, list[BrokerId]]:
         """Return the nodes whose replicas lack records or are not in sync."""
-        topics = [self.topics[topic_id] for topic_id in {place.topic_id for place in places}]
+        topics = [
+            self.topics[topic_id] for topic_id in {topic_partition.topic_id for topic_partition in topic_partitions}
+        ]
         states = await self._client.admin.replica_states(topics)
         return {
-            place: [
+            topic_partition: [
                 replica.broker
-                for replica in states[self.topics[place.topic_id].name, place.partition]
+                for replica in states[self.topics[topic_partition.topic_id].name, topic_partition.partition]
                 if replica.lag != 0 or not replica.in_sync
             ]
-            for place in places
+            for topic_partition in topic_partitions
         }
 
-    def _without_leader(self, places: Iterable[TopicIdPartition]) -> str:
+    def _without_leader(self, topic_partitions: Iterable[TopicIdPartition]) -> str:
         """Return a sentence that names some partitions without a leader."""
-        found = ((self.topics.get(place.topic_id), place) for place in places if self.leader(place) is None)
-        names = sorted(f"{topic.name}-{place.partition}" for topic, place in found if topic is not None)
+        found = (
+            (self.topics.get(topic_partition.topic_id), topic_partition)
+            for topic_partition in topic_partitions
+            if self.leader(topic_partition) is None
+        )
+        names = sorted(
+            f"{topic.name}-{topic_partition.partition}" for topic, topic_partition in found if topic is not None
+        )
         return f"these partitions have no leader: {', '.join(names[:5])}" if names else "a leader does not answer"
 
-    async def _describe_once(self, places: Iterable[TopicIdPartition]) -> list[DescribedLog]:
+    async def _describe_once(self, topic_partitions: Iterable[TopicIdPartition]) -> list[DescribedLog]:
         by_leader: dict[BrokerId, list[TopicIdPartition]] = {}
-        for place in places:
-            if (leader := self.leader(place)) is not None:
-                by_leader.setdefault(leader, []).append(place)
+        for topic_partition in topic_partitions:
+            if (leader := self.leader(topic_partition)) is not None:
+                by_leader.setdefault(leader, []).append(topic_partition)
         pieces = [
             (leader, some[start : start + MAX_REQUEST_PARTITIONS])
             for leader, some in by_leader.items()
@@ -157,12 +173,17 @@ class Nodes:
         ]
         return [log for logs in await asyncio.gather(*(self._describe(*piece) for piece in pieces)) for log in logs]
 
-    async def _describe(self, leader: BrokerId, places: list[TopicIdPartition]) -> tuple[DescribedLog, ...]:
-        request = DescribeLogsRequest(tuple((place.topic_id, place.partition) for place in places))
+    async def _describe(self, leader: BrokerId, topic_partitions: list[TopicIdPartition]) -> tuple[DescribedLog, ...]:
+        request = DescribeLogsRequest(
+            tuple((topic_partition.topic_id, topic_partition.partition) for topic_partition in topic_partitions)
+        )
         try:
             return (await self.ask(leader, request, DescribeLogsResponse))[0].logs
         except ConnectionLost as lost:
-            return tuple(DescribedLog(*place, ErrorCode.BROKER_NOT_AVAILABLE, str(lost)) for place in places)
+            return tuple(
+                DescribedLog(*topic_partition, ErrorCode.BROKER_NOT_AVAILABLE, str(lost))
+                for topic_partition in topic_partitions
+            )
 
 
 def _refusal(response: ErrorResponse) -> OttlaError:
@@ -182,7 +203,7 @@ def _leader(topic: TopicMetadata, partition: int) -> BrokerId | None:
 T = TypeVar("T")
 
 
-async def together(at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
+async def bounded_gather(at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     """Return the results of all calls, in their order. The first error ends the others, and is raised."""
     left = iter(enumerate(calls))
     results: dict[int, T] = {}

@@ -19,7 +19,7 @@ from ..progress import progress
 from ..sdk import require_permission
 from .contents import DATA, Backup, BackupDamaged, image_in
 from .locations import BackupLocation, newest_complete, newest_with_records, read_backup, read_stored
-from .nodes import Nodes, together
+from .nodes import Nodes, bounded_gather
 from .restored_groups import read_progress, restore_offsets, restore_queues
 from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
 from .restored_security import restore_security
@@ -35,7 +35,7 @@ from .restored_topics import LogRestorer, RestoreTarget, begin_topics, count_mac
 if TYPE_CHECKING:
     from ottla.client.client import Client
 
-AT_ONCE = 4
+CONCURRENCY = 4
 """Logs that are written at the same time."""
 
 
@@ -56,19 +56,19 @@ class RestoreSelection(NamedTuple):
         return self.pattern is None and not self.prefix
 
 
-async def restore(client: "Client", place: BackupLocation, wanted: RestoreSelection) -> None:
+async def restore(client: "Client", location: BackupLocation, wanted: RestoreSelection) -> None:
     """Restore a backup. If an attempt before was interrupted, go on from there. Raises OttlaError."""
-    name, backup = await read_backup(place, wanted.name)
+    name, backup = await read_backup(location, wanted.name)
     try:
-        await _restore(client, place, wanted, name, backup)
+        await _restore(client, location, wanted, name, backup)
     except BackupDamaged as error:
-        error.hint = error.hint or await _after_damage(client, place, name)
+        error.hint = error.hint or await _after_damage(client, location, name)
         raise
 
 
-async def _after_damage(client: "Client", place: BackupLocation, name: str) -> str:
+async def _after_damage(client: "Client", location: BackupLocation, name: str) -> str:
     """Return the hint that says how to continue with another backup."""
-    hint = f"Find an intact backup with: ottla backup verify {place} --backup NAME. Restore it with --backup NAME."
+    hint = f"Find an intact backup with: ottla backup verify {location} --backup NAME. Restore it with --backup NAME."
     with suppress(OttlaError):  # the damage is the error to report
         if unfinished := await unfinished_topics(client, name):
             return f"{hint} Before that, remove the unfinished topics with ottla topic rm: {' '.join(unfinished)}"
@@ -76,40 +76,40 @@ async def _after_damage(client: "Client", place: BackupLocation, name: str) -> s
 
 
 async def _restore(
-    client: "Client", place: BackupLocation, wanted: RestoreSelection, name: str, backup: Backup
+    client: "Client", location: BackupLocation, wanted: RestoreSelection, name: str, backup: Backup
 ) -> None:
     started_s = client.cluster.clock.monotonic()
-    image = image_in(await read_stored(place, backup.metadata), backup.cluster_id)
-    await _warn_if_partial(place, name, backup, image, wanted)
+    image = image_in(await read_stored(location, backup.metadata), backup.cluster_id)
+    await _warn_if_partial(location, name, backup, image, wanted)
     chosen = _chosen(backup, image, wanted)
     registry = registry_in(backup, image)
-    await _check_files(place, backup, chosen)
+    await _check_files(location, backup, chosen)
     nodes = Nodes(client)
     await require_permission(client, "cluster-action", "cluster")  # before the first topic is created
     await nodes.refresh()
     topics, schema_error = chosen, None
     if registry is None:
         if SCHEMA_TOPIC in image.topics:
-            schema_error = await check_without_registry(place, chosen)
+            schema_error = await check_without_registry(location, chosen)
     elif has_registry(nodes):
-        schema_error = await compare_registries(nodes, place, registry, None if wanted.is_whole else chosen)
+        schema_error = await compare_registries(nodes, location, registry, None if wanted.is_whole else chosen)
     else:
         for part in (part for log in registry.logs for part in log.parts):
-            await read_stored(place, part)  # an unfinished registry could not be removed
+            await read_stored(location, part)  # an unfinished registry could not be removed
         topics = [*chosen, registry]
     if registry is not None and schema_error is None:
-        schema_error = await check_subjects(nodes, place, registry, chosen, wanted.configs)
+        schema_error = await check_subjects(nodes, location, registry, chosen, wanted.configs)
     ids = await begin_topics(client, name, topics, wanted.configs, wanted.prefix)
     if ids is not None:
         applied = await restore_cluster_settings(client, nodes, image, ids.keys()) if wanted.is_whole else None
         effective = await keep_inherited(client, image, topics, applied)
         await nodes.refresh()
         if registry is not None and registry in topics:  # first, so that damage in another topic leaves it complete
-            await _restore_records(nodes, place, [registry], ids)
+            await _restore_records(nodes, location, [registry], ids)
             await finish_topics(client, name, [SCHEMA_TOPIC])
-        restorer = await _restore_records(nodes, place, chosen, ids)
+        restorer = await _restore_records(nodes, location, chosen, ids)
         await warn_of_retention(restorer, chosen, effective, client.cluster.clock.now_ms())
-        await _restore_groups(client, nodes, place, backup, image, chosen, ids, wanted)
+        await _restore_groups(client, nodes, location, backup, image, chosen, ids, wanted)
         if wanted.is_whole:
             await restore_security(client, nodes, image, ids.keys())
     await finish_topics(client, name, [*(each.name for each in chosen), *([SCHEMA_TOPIC] if registry else [])])
@@ -130,7 +130,7 @@ async def _restore(
 
 
 async def _warn_if_partial(
-    place: BackupLocation, name: str, backup: Backup, image: MetadataImage, wanted: RestoreSelection
+    location: BackupLocation, name: str, backup: Backup, image: MetadataImage, wanted: RestoreSelection
 ) -> None:
     """Warn if the backup was made without records, or without topics that are wanted."""
     copied = {topic.name for topic in backup.topics}
@@ -142,9 +142,9 @@ async def _warn_if_partial(
     else:
         return
     hint = ""
-    if other := await newest_complete(place):
+    if other := await newest_complete(location):
         hint = f" The newest full backup is chosen by --backup {other}"
-    elif not backup.has_records and (other := await newest_with_records(place)):
+    elif not backup.has_records and (other := await newest_with_records(location)):
         hint = f" The newest one with records is chosen by --backup {other}"
     talk(f"Warning: the backup {name} has {problem}.{hint}")
 
@@ -166,26 +166,26 @@ def _chosen(backup: Backup, image: MetadataImage, wanted: RestoreSelection) -> l
     return [RestoreTarget(image.topics[name], wanted.prefix + name, copies.get(name, ())) for name in chosen]
 
 
-async def _check_files(place: BackupLocation, backup: Backup, topics: Iterable[RestoreTarget]) -> None:
+async def _check_files(location: BackupLocation, backup: Backup, topics: Iterable[RestoreTarget]) -> None:
     """Raise BackupDamaged if a file is missing or has another size. Its content is checked when it is read."""
-    sizes = await place.sizes(DATA)
+    sizes = await location.sizes(DATA)
     internal_logs = (log for topic in backup.topics if topic.name in INTERNAL_TOPICS for log in topic.logs)
     for log in (*internal_logs, *(log for each in topics for log in each.logs)):
         for part in log.parts:
             if part.name not in sizes:
-                raise BackupDamaged(f"{place}/{part.name} is missing, so nothing was restored.")
+                raise BackupDamaged(f"{location}/{part.name} is missing, so nothing was restored.")
             if sizes[part.name] != part.size:
-                raise BackupDamaged(f"{place}/{part.name} is damaged, so nothing was restored.")
+                raise BackupDamaged(f"{location}/{part.name} is damaged, so nothing was restored.")
 
 
 async def _restore_records(
-    nodes: Nodes, place: BackupLocation, topics: Iterable[RestoreTarget], ids: Mapping[str, TopicId]
+    nodes: Nodes, location: BackupLocation, topics: Iterable[RestoreTarget], ids: Mapping[str, TopicId]
 ) -> LogRestorer:
     logs = [(TopicIdPartition(ids[each.name], log.partition), log) for each in topics for log in each.logs]
     size = sum(part.size for _, log in logs for part in log.parts)
     with progress("Restoring", size, in_bytes=True) as bar:
-        restorer = LogRestorer(nodes, place, bar)
-        await together(AT_ONCE, (partial(restorer.restore, *each) for each in logs))
+        restorer = LogRestorer(nodes, location, bar)
+        await bounded_gather(CONCURRENCY, (partial(restorer.restore, *each) for each in logs))
     await restorer.until_whole(logs)
     return restorer
 
@@ -193,7 +193,7 @@ async def _restore_records(
 async def _restore_groups(
     client: "Client",
     nodes: Nodes,
-    place: BackupLocation,
+    location: BackupLocation,
     backup: Backup,
     image: MetadataImage,
     topics: Sequence[RestoreTarget],
@@ -201,7 +201,7 @@ async def _restore_groups(
     wanted: RestoreSelection,
 ) -> None:
     prefix = wanted.prefix
-    stored = await read_progress(place, backup)
+    stored = await read_progress(location, backup)
     names = {(each.topic.name, each.topic.topic_id): each.name for each in topics}
     new = {topic_id: (name, ids[name]) for (_, topic_id), name in names.items()}
     existing = {group.group_id for group in (await client.admin.list_groups()).groups}

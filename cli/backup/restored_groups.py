@@ -40,11 +40,11 @@ class BackedUpGroups(NamedTuple):
     queues: dict[tuple[str, TopicId, int], bytes]
 
 
-async def read_progress(place: BackupLocation, backup: Backup) -> BackedUpGroups:
+async def read_progress(location: BackupLocation, backup: Backup) -> BackedUpGroups:
     """Return the progress of all groups. Raises BackupDamaged."""
     offsets, queues = OffsetMetadataManager(), dict[tuple[str, TopicId, int], bytes]()
     try:
-        for data in await _logs(place, backup, OFFSETS):
+        for data in await _logs(location, backup, OFFSETS):
             for record, _ in decode_batches(data)[0]:
                 if isinstance(record, Marker):
                     offsets.end_transaction(record)
@@ -52,7 +52,7 @@ async def read_progress(place: BackupLocation, backup: Backup) -> BackedUpGroups
                     offsets.replay(record)
         for producer in backup.ending:
             offsets.end_transaction(Marker(producer, ProducerEpoch(0), commits=True, coordinator_epoch=0))
-        for data in await _logs(place, backup, QUEUES):
+        for data in await _logs(location, backup, QUEUES):
             shard = ShareCoordinatorShard()
             for stored, written_ms in ShareCoordinatorContext.decode(data)[0]:
                 shard.replay(stored, written_ms)
@@ -65,10 +65,10 @@ async def read_progress(place: BackupLocation, backup: Backup) -> BackedUpGroups
     return BackedUpGroups({group: dict(offsets.of(group)) for group in offsets.groups()}, queues)
 
 
-async def _logs(place: BackupLocation, backup: Backup, name: str) -> list[bytes]:
+async def _logs(location: BackupLocation, backup: Backup, name: str) -> list[bytes]:
     """Return the content of each log of an internal topic."""
     logs = [log for topic in backup.topics if topic.name == name for log in topic.logs]
-    return [b"".join([await read_stored(place, part) for part in log.parts]) for log in logs]
+    return [b"".join([await read_stored(location, part) for part in log.parts]) for log in logs]
 
 
 async def restore_offsets(
@@ -134,6 +134,6 @@ async def restore_queues(
             response = await send_to_coordinator(client.cluster, group, request, OpenQueueResponse)
             check_response(response.error, response.message)
             opened.add((group, name))
-        await nodes.ask_any(RestoreQueueRequest(group, new_id, partition, value), QueueRestored)
+        await nodes.send_to_any(RestoreQueueRequest(group, new_id, partition, value), QueueRestored)
         groups.add(old)
     return groups

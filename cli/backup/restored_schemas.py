@@ -43,9 +43,9 @@ def has_registry(nodes: Nodes) -> bool:
     return any(not topic.configs.get(RESTORE_BACKUP, "").startswith(RESTORING) for topic in found)
 
 
-async def check_without_registry(place: BackupLocation, topics: Sequence[RestoreTarget]) -> OttlaError | None:
+async def check_without_registry(location: BackupLocation, topics: Sequence[RestoreTarget]) -> OttlaError | None:
     """Return the error for topics that need the registry which their backup lacks, or None. Raises BackupDamaged."""
-    names = [each.name for each in topics if await _ids_in(place, each.logs)]
+    names = [each.name for each in topics if await _ids_in(location, each.logs)]
     if not names:
         return None
     return incomplete(
@@ -55,13 +55,13 @@ async def check_without_registry(place: BackupLocation, topics: Sequence[Restore
 
 
 async def compare_registries(
-    nodes: Nodes, place: BackupLocation, registry: RestoreTarget, topics: Sequence[RestoreTarget] | None
+    nodes: Nodes, location: BackupLocation, registry: RestoreTarget, topics: Sequence[RestoreTarget] | None
 ) -> OttlaError | None:
     """Return the error for schemas that the cluster lacks or has under other ids, or None. Raises OttlaError.
 
     Only the schemas of ``topics`` count: those of their subjects and of their records. None: all count.
     """
-    stored = _versions([record async for record in _stored_records(place, registry.logs)])
+    stored = _versions([record async for record in _stored_records(location, registry.logs)])
     present = _versions([record async for record in _present_records(nodes)])
     meanings = {(context_of(each.subject), each.id): _meaning(each, present) for each in present.values()}
     differing = [
@@ -69,7 +69,7 @@ async def compare_registries(
     ]
     if differing and topics is not None:
         subjects = {f"{each.topic.name}-{part}" for each in topics for part in ("key", "value")}
-        ids = await _ids_in(place, [log for each in topics for log in each.logs])
+        ids = await _ids_in(location, [log for each in topics for log in each.logs])
         differing = [each for each in differing if each.subject in subjects or each.id in ids]
     if not differing:
         return None
@@ -83,7 +83,7 @@ async def compare_registries(
 
 async def check_subjects(
     nodes: Nodes,
-    place: BackupLocation,
+    location: BackupLocation,
     registry: RestoreTarget,
     topics: Sequence[RestoreTarget],
     configs: Mapping[str, str],
@@ -92,7 +92,7 @@ async def check_subjects(
 
     Returns the error for the topics that refuse their producers without them, or None.
     """
-    stored = _versions([record async for record in _stored_records(place, registry.logs)])
+    stored = _versions([record async for record in _stored_records(location, registry.logs)])
     present = _versions([record async for record in _present_records(nodes)]) if has_registry(nodes) else stored
     missing, refusing = _missing_subjects(stored, present, topics, configs)
     if not missing:
@@ -152,16 +152,16 @@ def _versions(records: Iterable[Record]) -> VersionsBySubject:
     return versions
 
 
-async def _ids_in(place: BackupLocation, logs: Iterable[LogManifest]) -> set[int]:
+async def _ids_in(location: BackupLocation, logs: Iterable[LogManifest]) -> set[int]:
     """Return the schema ids in the keys and values of these logs."""
-    ids = {id_in(data) async for each in _stored_records(place, logs) for data in (each.key, each.value) if data}
+    ids = {id_in(data) async for each in _stored_records(location, logs) for data in (each.key, each.value) if data}
     return {each for each in ids if each is not None}
 
 
-async def _stored_records(place: BackupLocation, logs: Iterable[LogManifest]) -> AsyncIterator[Record]:
+async def _stored_records(location: BackupLocation, logs: Iterable[LogManifest]) -> AsyncIterator[Record]:
     for log in logs:
         for part in log.parts:
-            for record in _records(await read_stored(place, part)):
+            for record in _records(await read_stored(location, part)):
                 if record.offset >= log.start:
                     yield record
 
@@ -169,15 +169,15 @@ async def _stored_records(place: BackupLocation, logs: Iterable[LogManifest]) ->
 async def _present_records(nodes: Nodes) -> AsyncIterator[Record]:
     """Yield the records of the cluster's registry. Raises OttlaError."""
     topics = [(topic_id, topic) for topic_id, topic in nodes.topics.items() if topic.name == SCHEMA_TOPIC]
-    places = [
+    topic_partitions = [
         TopicIdPartition(TopicId(topic_id), each.partition) for topic_id, topic in topics for each in topic.partitions
     ]
-    for place, log in (await nodes.describe_logs(places)).items():
+    for location, log in (await nodes.describe_logs(topic_partitions)).items():
         offset = log.start
         while offset < log.end:
-            if (leader := nodes.leader(place)) is None:
+            if (leader := nodes.leader(location)) is None:
                 raise OttlaError(f"{SCHEMA_TOPIC} has no leader.", code="OTTLA-LEADER-NOT-AVAILABLE")
-            _, data = await nodes.ask(leader, ReadLogRequest(*place, offset, log.end, READ_BYTES), LogRead)
+            _, data = await nodes.ask(leader, ReadLogRequest(*location, offset, log.end, READ_BYTES), LogRead)
             offset = max((batch.next_offset for batch in batches_in(data)), default=log.end)
             for record in _records(data):
                 yield record

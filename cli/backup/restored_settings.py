@@ -22,8 +22,8 @@ from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
 from ..incomplete import check_complete, some_of
 from ..output import talk
-from .nodes import Nodes, together
-from .restored_topics import AT_ONCE, LogRestorer, RestoreTarget
+from .nodes import Nodes, bounded_gather
+from .restored_topics import CONCURRENCY, LogRestorer, RestoreTarget
 
 # --- inherited settings -----------------------------------------------------------------------------------------------
 # The settings that restored topics inherited from their cluster and their nodes.
@@ -55,7 +55,7 @@ async def keep_inherited(
         effective[each.name] = {**old, **configs}
         if lost := {name: value for name, value in old.items() if defaults.get(name, {value}) != {value}}:
             changes[each.name] = lost
-    await together(AT_ONCE, (partial(client.admin.alter_topic_config, *change) for change in changes.items()))
+    await bounded_gather(CONCURRENCY, (partial(client.admin.alter_topic_config, *change) for change in changes.items()))
     alike: dict[str, list[str]] = defaultdict(list)
     for name, lost in changes.items():
         alike[", ".join(f"{key}={value}" for key, value in sorted(lost.items()))].append(name)
@@ -256,7 +256,7 @@ async def _configure(client: Client, configs: Mapping[str, str], *, group: str |
 
 async def send_change(client: Client, request: Request, reply: type[ResponseT]) -> ResponseT:
     """Send a change of the metadata, and return the response. Raises OttlaError."""
-    response, _ = await client.cluster.ask_any(request, attempt_s=CHANGE_TIMEOUT_S)
+    response, _ = await client.cluster.send_to_any(request, attempt_s=CHANGE_TIMEOUT_S)
     if not isinstance(response, reply):
         raise refusal(response)
     return response

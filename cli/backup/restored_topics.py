@@ -26,12 +26,12 @@ from ..output import talk
 from ..progress import Bar
 from .contents import BackupDamaged, LogManifest
 from .locations import BackupLocation, read_stored
-from .nodes import PAUSE_S, Nodes, together
+from .nodes import PAUSE_S, Nodes, bounded_gather
 
 RESTORING, RESTORED = "restoring:", "restored:"
 OF_OLD_NODES = ("follower.replication.throttled.replicas", "leader.replication.throttled.replicas")
 """Configs that name nodes of the cluster that was backed up."""
-AT_ONCE = 8
+CONCURRENCY = 8
 
 
 class RestoreTarget(NamedTuple):
@@ -58,7 +58,9 @@ async def begin_topics(
     async def configure_found() -> None:
         if configs:
             names = (name for name in found if name != SCHEMA_TOPIC)
-            await together(AT_ONCE, (partial(client.admin.alter_topic_config, name, dict(configs)) for name in names))
+            await bounded_gather(
+                CONCURRENCY, (partial(client.admin.alter_topic_config, name, dict(configs)) for name in names)
+            )
 
     if RESTORED + backup in found.values():
         await configure_found()
@@ -84,7 +86,7 @@ async def begin_topics(
             config={**kept, **({} if each.name == SCHEMA_TOPIC else configs), RESTORE_BACKUP: RESTORING + backup},
         )
 
-    await together(AT_ONCE, (partial(make, each) for each in topics if each.name not in found))
+    await bounded_gather(CONCURRENCY, (partial(make, each) for each in topics if each.name not in found))
     present = {topic.name: topic.topic_id for topic in await client.admin.list_topics(current=True)}
     ids: dict[str, TopicId] = {}
     for each in topics:
@@ -109,7 +111,7 @@ async def finish_topics(client: Client, backup: str, names: Iterable[str]) -> No
         await client.admin.alter_topic_config(name, {RESTORE_BACKUP: value})
 
     for value in (RESTORED + backup, None):
-        await together(AT_ONCE, (partial(mark, name, value) for name in ours))
+        await bounded_gather(CONCURRENCY, (partial(mark, name, value) for name in ours))
 
 
 async def unfinished_topics(client: Client, backup: str) -> list[str]:
@@ -134,48 +136,48 @@ REPORT_S = 10.0
 class LogRestorer:
     """Writes logs. What is there already, from an attempt before, is not written again."""
 
-    def __init__(self, nodes: Nodes, place: BackupLocation, bar: Bar) -> None:
+    def __init__(self, nodes: Nodes, location: BackupLocation, bar: Bar) -> None:
         self._nodes = nodes
-        self._place = place
+        self._location = location
         self._bar = bar
         self._first_ms: dict[str, int | None] = {}  # by the name of a log's first part
 
-    async def restore(self, place: TopicIdPartition, log: LogManifest) -> None:
+    async def restore(self, location: TopicIdPartition, log: LogManifest) -> None:
         """Write one log. If its leader changes, the next one may lack some batches, and gets them again.
 
         Raises BackupDamaged and OttlaError.
         """
         while True:
-            present = await self._described(place)
+            present = await self._described(location)
             if present.log_end >= log.end:
                 return
             try:
                 if log.start and not present.log_end:
-                    await self._append(place, present.log_end, log.start)
-                    await self._nodes.until_all_begin_at(place, log.start)
+                    await self._append(location, present.log_end, log.start)
+                    await self._nodes.until_all_begin_at(location, log.start)
                     continue
-                await self._write(place, log, present.log_end)
+                await self._write(location, log, present.log_end)
             except OttlaError as error:
                 if not error.retriable and error.code != ENDS_ELSEWHERE:
                     raise
                 await asyncio.sleep(PAUSE_S)
                 await self._nodes.refresh()
 
-    async def _described(self, place: TopicIdPartition) -> DescribedLog:
-        found = (await self._nodes.describe_logs([place])).get(place)
+    async def _described(self, location: TopicIdPartition) -> DescribedLog:
+        found = (await self._nodes.describe_logs([location])).get(location)
         if found is None:
             raise OttlaError("a topic was deleted while it was restored.")
         return found
 
-    async def _write(self, place: TopicIdPartition, log: LogManifest, end: Offset) -> None:
+    async def _write(self, location: TopicIdPartition, log: LogManifest, end: Offset) -> None:
         """Append everything from ``end`` on, which is where the log ends now."""
         for part in log.parts:
             if part.end > end:
-                data = await read_stored(self._place, part)
+                data = await read_stored(self._location, part)
                 if part is log.parts[0]:
                     self._first_ms[part.name] = _first_timestamp(data, log)
                 for chunk in chunks(data, log, end):
-                    end = await self._append(place, end, log.start, chunk)
+                    end = await self._append(location, end, log.start, chunk)
             self._bar.advance(part.size)
 
     async def first_timestamp(self, log: LogManifest) -> int | None:
@@ -185,13 +187,15 @@ class LogRestorer:
         part = log.parts[0]
         if part.name in self._first_ms:
             return self._first_ms[part.name]
-        return _first_timestamp(await read_stored(self._place, part), log)
+        return _first_timestamp(await read_stored(self._location, part), log)
 
-    async def _append(self, place: TopicIdPartition, end: Offset, start: Offset, batches: bytes = b"") -> Offset:
-        leader = self._nodes.leader(place)
+    async def _append(self, location: TopicIdPartition, end: Offset, start: Offset, batches: bytes = b"") -> Offset:
+        leader = self._nodes.leader(location)
         if leader is None:
             raise ConnectionLost("the partition has no leader.")
-        return (await self._nodes.ask(leader, RestoreLogRequest(*place, end, start, batches), LogRestored))[0].log_end
+        return (await self._nodes.ask(leader, RestoreLogRequest(*location, end, start, batches), LogRestored))[
+            0
+        ].log_end
 
     async def until_whole(self, logs: Collection[tuple[TopicIdPartition, LogManifest]]) -> None:
         """Return when all replicas of these logs have everything."""
@@ -204,14 +208,14 @@ class LogRestorer:
             if len(described) < len(left):
                 raise OttlaError("a topic was deleted while it was restored.")
             behind = await self._nodes.behind(left.keys())
-            for place, log in list(left.items()):
-                present = described[place]
-                if present.end >= log.end and not behind[place]:
+            for location, log in list(left.items()):
+                present = described[location]
+                if present.end >= log.end and not behind[location]:
                     if present.start < log.start:  # the log begins in the middle of a batch
-                        await self._append(place, present.log_end, log.start)
-                    del left[place]
+                        await self._append(location, present.log_end, log.start)
+                    del left[location]
             if left and clock.monotonic() > report_s:
-                missing = sorted({node for place in left for node in behind[place]})
+                missing = sorted({node for location in left for node in behind[location]})
                 talk(f"Waiting for the replicas on {', '.join(f'n{node}' for node in missing)}: see ottla doctor")
                 report_s = clock.monotonic() + REPORT_S
             await asyncio.sleep(PAUSE_S if left else 0)

@@ -24,23 +24,23 @@ from .locations import (
     read_backup,
     read_stored,
 )
-from .nodes import together
+from .nodes import bounded_gather
 
 COLUMNS = ("name", "made", "topics", "size", "cluster", "problem")
 CHECKS_AT_ONCE = 4
 
 
-async def list_backups(place: BackupLocation, output: Output) -> None:
+async def list_backups(location: BackupLocation, output: Output) -> None:
     """Print a row for each backup, the oldest first. If one is damaged, OttlaError is raised last."""
     rows = []
-    for name in await names_of(place):
+    for name in await names_of(location):
         try:
-            rows.append(_row(name, (await read_backup(place, name))[1]))
+            rows.append(_row(name, (await read_backup(location, name))[1]))
         except BackupDamaged as error:
             rows.append({**dict.fromkeys(COLUMNS), "name": name, "problem": str(error)})
     if output is Output.table:
         if not rows:
-            talk(f"{place} has no backup.")
+            talk(f"{location} has no backup.")
             return
         rows = [{**row, "size": None if row["size"] is None else show_bytes(row["size"])} for row in rows]
     show_rows(rows, COLUMNS, output, ("problem", "cluster"))
@@ -63,37 +63,37 @@ def _row(name: str, backup: Backup) -> dict[str, Any]:
     }
 
 
-async def verify(place: BackupLocation, name: str | None) -> int:
+async def verify(location: BackupLocation, name: str | None) -> int:
     """Read all files of one backup, or of all. Prints each problem, and returns the exit code."""
-    names = await existing_names(place) if name is None else [name]
+    names = await existing_names(location) if name is None else [name]
     files: dict[str, StoredFile] = {}
     problems: list[str] = []
     for each in names:
         try:
-            files |= (await read_backup(place, each))[1].files()
+            files |= (await read_backup(location, each))[1].files()
         except BackupDamaged as error:
             problems.append(str(error))
     if name is None:
-        problems += await _strange(place)
-    damaged = await _damaged(place, files)
+        problems += await _strange(location)
+    damaged = await _damaged(location, files)
     problems += sorted(damaged.values())
     for problem in problems:
         print(problem, flush=True)
-    await _mark(place, damaged.keys(), files.keys() - damaged.keys())
+    await _mark(location, damaged.keys(), files.keys() - damaged.keys())
     if not problems:
         size = show_bytes(sum(file.size for file in files.values()))
         talk(f"{counted(len(names), 'backup')}, {size}: no problems found.")
     return EXIT_FAILED if problems else EXIT_DONE
 
 
-async def _mark(place: BackupLocation, damaged: Collection[str], intact: set[str]) -> None:
+async def _mark(location: BackupLocation, damaged: Collection[str], intact: set[str]) -> None:
     """Mark the damaged files, so that the next backup does not reuse them, and say what to do."""
     try:
-        for file in await marked_files(place) & intact:
-            await place.remove(marker_of(file))
+        for file in await marked_files(location) & intact:
+            await location.remove(marker_of(file))
         for file in damaged:
-            await place.write(marker_of(file), [b""])
-        await place.settle()
+            await location.write(marker_of(file), [b""])
+        await location.settle()
     except OttlaError as error:
         if damaged:
             talk(f"The damaged files cannot be marked: {error} Delete them, or the next backup may reuse them.")
@@ -101,36 +101,36 @@ async def _mark(place: BackupLocation, damaged: Collection[str], intact: set[str
     if damaged:
         talk(
             f"Marked {counted(len(damaged), 'file')} as damaged. "
-            f"Make a new backup, which stores the records again: ottla backup create {place}"
+            f"Make a new backup, which stores the records again: ottla backup create {location}"
         )
 
 
-async def _strange(place: BackupLocation) -> list[str]:
+async def _strange(location: BackupLocation) -> list[str]:
     """Return a sentence for each file that does not belong to a backup."""
-    manifests, data = await place.sizes(BACKUPS), await place.sizes(DATA)
+    manifests, data = await location.sizes(BACKUPS), await location.sizes(DATA)
     strange = [file for file, size in manifests.items() if size is None or name_in(file) is None]
     strange += [file for file, size in data.items() if size is None or not _is_sha256(file.removeprefix(DATA))]
-    return [f"{place}/{file} is not a file of a backup." for file in strange]
+    return [f"{location}/{file} is not a file of a backup." for file in strange]
 
 
 def _is_sha256(name: str) -> bool:
     return len(name) == 64 and not set(name) - set("0123456789abcdef")
 
 
-async def _damaged(place: BackupLocation, files: dict[str, StoredFile]) -> dict[str, str]:
+async def _damaged(location: BackupLocation, files: dict[str, StoredFile]) -> dict[str, str]:
     """Return the problem of each damaged or missing file, by name."""
     with progress("Reading", sum(file.size for file in files.values()), in_bytes=True) as bar:
 
         async def problem_of(file: StoredFile) -> str | None:
             try:
-                await read_stored(place, file)
+                await read_stored(location, file)
             except BackupDamaged as error:
                 return str(error)
             finally:
                 bar.advance(file.size)
             return None
 
-        found = await together(CHECKS_AT_ONCE, (partial(problem_of, file) for file in files.values()))
+        found = await bounded_gather(CHECKS_AT_ONCE, (partial(problem_of, file) for file in files.values()))
     return {file: problem for file, problem in zip(files, found, strict=True) if problem is not None}
 
 
@@ -140,44 +140,44 @@ async def _damaged(place: BackupLocation, files: dict[str, StoredFile]) -> dict[
 REMOVALS_AT_ONCE = 8
 
 
-async def chosen(place: BackupLocation, names: Sequence[str], keep: int | None) -> list[str]:
+async def chosen(location: BackupLocation, names: Sequence[str], keep: int | None) -> list[str]:
     """Return the backups to remove: these, or all but the newest ``keep``.
 
     Unless ``keep`` is 0, the newest full backup and the newest with records stay. Raises NotFound and UsageProblem.
     """
     if bool(names) == (keep is not None):
         raise UsageProblem("it is not clear which backups to remove.", hint="Name them, or use --keep N.")
-    present = await existing_names(place)
+    present = await existing_names(location)
     if unknown := [name for name in names if name not in present]:
-        raise NotFound(f"{place} has no backup {unknown[0]}.", hint=f"List all: ottla backup ls {place}")
+        raise NotFound(f"{location} has no backup {unknown[0]}.", hint=f"List all: ottla backup ls {location}")
     if keep is None:
         return list(names)
     old = present[: max(0, len(present) - keep)]
     for find, kind in ((newest_complete, "full backup"), (newest_with_records, "backup with records")):
-        if keep and old and (last := await find(place)) in old:
+        if keep and old and (last := await find(location)) in old:
             talk(f"Keeping {last}, too: it is the newest {kind}.")
             old = [name for name in old if name != last]
     return old
 
 
-async def needed_files(place: BackupLocation, names: Sequence[str]) -> set[str]:
+async def needed_files(location: BackupLocation, names: Sequence[str]) -> set[str]:
     """Return the files of all backups but these. Raises BackupDamaged if one cannot be read."""
     needed: set[str] = set()
-    for name in await existing_names(place):
+    for name in await existing_names(location):
         if name not in names:
-            needed |= (await read_backup(place, name))[1].files().keys()
+            needed |= (await read_backup(location, name))[1].files().keys()
     return needed
 
 
-async def remove(place: BackupLocation, names: Sequence[str]) -> None:
+async def remove(location: BackupLocation, names: Sequence[str]) -> None:
     """Remove these backups. Raises BackupDamaged if another one cannot be read, because it needs files, too."""
-    needed = await needed_files(place, names)
+    needed = await needed_files(location, names)
     for name in names:  # first, so that no backup is ever without its files
-        await place.remove(f"{BACKUPS}{name}{SUFFIX}")
-    sizes = await place.sizes(DATA)
+        await location.remove(f"{BACKUPS}{name}{SUFFIX}")
+    sizes = await location.sizes(DATA)
     unused = [file for file in sizes if file not in needed]
-    await together(REMOVALS_AT_ONCE, (partial(place.remove, file) for file in unused))
-    for file in await marked_files(place) - needed:
-        await place.remove(marker_of(file))
+    await bounded_gather(REMOVALS_AT_ONCE, (partial(location.remove, file) for file in unused))
+    for file in await marked_files(location) - needed:
+        await location.remove(marker_of(file))
     freed = show_bytes(sum(sizes[file] or 0 for file in unused))
     talk(f"Removed {counted(len(names), 'backup')}, and {freed} that no other one has.")

@@ -178,7 +178,7 @@ class _Watch:
         self._alive = {node.number: node.process for node in cluster.state.nodes}
         self._read = {node.number: _size(cluster.log_path(node.number)) for node in cluster.state.nodes}
 
-    def look(self) -> bool:
+    def poll(self) -> bool:
         """Report the changes since the last call. Returns whether any node runs."""
         state = self._cluster.state
         for node in state.nodes:
@@ -210,7 +210,7 @@ def _size(path: Path) -> int:
 def _stay(cluster: DevNodes, logs: bool) -> None:
     """Wait for `ottla dev stop` in another terminal. Ctrl-C, SIGTERM and SIGHUP raise KeyboardInterrupt."""
     watch = _Watch(cluster, logs)
-    while watch.look() or not _is_stopped(cluster):
+    while watch.poll() or not _is_stopped(cluster):
         time.sleep(FOLLOW_S)
 
 

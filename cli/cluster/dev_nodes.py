@@ -183,8 +183,10 @@ class DevNodes:
         lines = log.read_text(errors="replace").splitlines() if log.exists() else []
         coded = [line for line in lines if line.startswith("OTTLA-") and not line.startswith("OTTLA-FORMING")]
         code, _, message = (coded[-1] if coded else "OTTLA-NODE-STOPPED: the node ended.").partition(": ")
-        for door in ("http", "kafka"):  # these options have other names here
-            message = message.replace(f"--{door} HOST:PORT", f"--base-{door} PORT").replace(f", or --{door} off", "")
+        for listener in ("http", "kafka"):  # these options have other names here
+            message = message.replace(f"--{listener} HOST:PORT", f"--base-{listener} PORT").replace(
+                f", or --{listener} off", ""
+            )
         return OttlaError(f"n{node.number}: {message}", code=code, hint=f"Read the log: {log}")
 
     def quorum_leader(self) -> int | None:
@@ -322,16 +324,20 @@ def check_ports(state: DevState, *, is_new: bool) -> None:
     Otherwise the nodes of another cluster could answer in place of these. A cluster that is not ``is_new`` keeps its
     ports, because its voters know each other by address.
     """
-    doors = {
+    listeners = {
         "http": [node.port for node in state.nodes],
         "kafka": [node.kafka_port for node in state.nodes if node.kafka_port is not None],
     }
-    taken = {door: port for door, ports in doors.items() if (port := asyncio.run(_first_taken(ports))) is not None}
+    taken = {
+        listener: port
+        for listener, ports in listeners.items()
+        if (port := asyncio.run(_first_taken(ports))) is not None
+    }
     if not taken:
         return
     port = next(iter(taken.values()))
     owner = port_owner(port)
-    free = " ".join(f"--base-{door} 0" for door in taken)
+    free = " ".join(f"--base-{listener} 0" for listener in taken)
     instead = f"use free ports: {free}" if is_new else f"start another cluster: --data DIR {free}"
     raise OttlaError(
         f"127.0.0.1:{port} is taken by {f'pid {owner.pid} ({owner.name})' if owner else 'another process'}.",

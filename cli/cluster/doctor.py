@@ -143,8 +143,8 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
 # --- doctor -----------------------------------------------------------------------------------------------------------
 
 ERROR, WARNING, ADVICE = "error", "warning", "advice"
-ROOM_BYTES_LOW = 1 << 30
-ROOM_BYTES_FULL = 1 << 20
+FREE_BYTES_LOW = 1 << 30
+FREE_BYTES_FULL = 1 << 20
 """With less room than this, a node refuses batches of the usual largest size."""
 NAMES_MAX = 5
 OVERDUE_S = 10
@@ -165,7 +165,7 @@ class DoctorFinding(NamedTuple):
 
 def show_doctor(servers: str, output: Output, *, strict: bool = False) -> int:
     """Print the findings, the worst first. The exit code is 1 if one is an error, or with ``strict`` a warning."""
-    findings = with_client(servers, _look)
+    findings = with_client(servers, _collect_findings)
     order = (ERROR, WARNING, ADVICE)
     findings.sort(key=lambda finding: order.index(finding.severity))
     if output is not Output.table:
@@ -178,7 +178,7 @@ def show_doctor(servers: str, output: Output, *, strict: bool = False) -> int:
     return EXIT_FAILED if any(finding.severity in failing for finding in findings) else EXIT_DONE
 
 
-async def _look(client: "Client") -> list[DoctorFinding]:
+async def _collect_findings(client: "Client") -> list[DoctorFinding]:
     import asyncio
 
     cluster, topics = await describe_cluster(client), await client.admin.list_topics()
@@ -190,17 +190,23 @@ async def _look(client: "Client") -> list[DoctorFinding]:
     mode = await client.admin.security_mode() if has_quorum else None
     known_id = None if mode in (None, "on") else cluster.cluster_id
     problems = await asyncio.gather(*(probe_kafka(endpoint, known_id, client.cluster.tls) for endpoint in tried))
-    told = {int(endpoint.broker_id): problem for endpoint, problem in zip(tried, problems, strict=True)}
+    advertised = {int(endpoint.broker_id): problem for endpoint, problem in zip(tried, problems, strict=True)}
     overdue = [*_overdue(transactions.transactions, client.cluster.clock.now_ms())]
     queues = [
         DoctorFinding(WARNING if soon else ADVICE, what, then) for soon, what, then in await queue_problems(client)
     ]
     found = certificate_problems(cluster, client.cluster.clock.now_ms())
     certificates = [DoctorFinding(ERROR if is_error else WARNING, what, then) for is_error, what, then in found]
-    findings = [*examine(cluster, topics, told), *certificates, *overdue, *_hanging(hanging.transactions), *queues]
-    answering = dict(responses_of(cluster))  # the others have a finding already
+    findings = [
+        *examine(cluster, topics, advertised),
+        *certificates,
+        *overdue,
+        *_hanging(hanging.transactions),
+        *queues,
+    ]
+    responding = dict(responses_of(cluster))  # the others have a finding already
     for number, problem in sorted({**hanging.unanswered, **transactions.unanswered}.items()):
-        if number in answering:
+        if number in responding:
             findings.append(
                 DoctorFinding(WARNING, f"The transactions of n{number} were not examined: {problem}", "Try again.")
             )
@@ -251,9 +257,11 @@ def _overdue(transactions: "Iterable[ListedTransaction]", now_ms: int) -> Iterat
 
 def _hanging(transactions: "Iterable[HangingTransaction]") -> Iterator[DoctorFinding]:
     for each in transactions:
-        place = f"{each.topic}:{each.partition}"
-        what = f"No coordinator knows a transaction in {place}. Readers stop at its offset {each.first_offset}."
-        then = f"Its node will abort it. To do it now: ottla txn abort {place} --producer {each.producer_id}"
+        partition_name = f"{each.topic}:{each.partition}"
+        what = (
+            f"No coordinator knows a transaction in {partition_name}. Readers stop at its offset {each.first_offset}."
+        )
+        then = f"Its node will abort it. To do it now: ottla txn abort {partition_name} --producer {each.producer_id}"
         yield DoctorFinding(ERROR, what, then)
 
 
@@ -301,9 +309,9 @@ def _nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
 
 def _releases(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     responses = responses_of(cluster)
-    versions = sorted({told.version for _, told in responses})
-    newest = max((told.levels for _, told in responses), default=None)
-    older = [f"n{number}" for number, told in responses if told.levels != newest]
+    versions = sorted({advertised.version for _, advertised in responses})
+    newest = max((advertised.levels for _, advertised in responses), default=None)
+    older = [f"n{number}" for number, advertised in responses if advertised.levels != newest]
     if len(versions) > 1:
         yield DoctorFinding(
             WARNING, f"Nodes run different releases: {', '.join(versions)}.", "Update all to the newest one."
@@ -341,12 +349,12 @@ def _node(node: "NodeDescription") -> Iterator[DoctorFinding]:
             yield DoctorFinding(ERROR, what, "Its log names each of them with partition.offline.")
 
 
-def _disk(name: str, room_bytes: int) -> Iterator[DoctorFinding]:
+def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:
     then = "Shorten retention.ms or retention.bytes, delete topics, or add disk."
-    if room_bytes < ROOM_BYTES_FULL:
+    if free_bytes < FREE_BYTES_FULL:
         yield DoctorFinding(ERROR, f"{name} refuses records, because its disk is full up to the reserve.", then)
-    elif room_bytes < ROOM_BYTES_LOW:
-        yield DoctorFinding(WARNING, f"{name} has {room_bytes >> 20} MiB of disk left above its reserve.", then)
+    elif free_bytes < FREE_BYTES_LOW:
+        yield DoctorFinding(WARNING, f"{name} has {free_bytes >> 20} MiB of disk left above its reserve.", then)
 
 
 def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
@@ -371,9 +379,9 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
 
 
 def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
-    places = [(f"{topic.name}-{p.partition}", topic, p) for topic in topics for p in topic.partitions]
+    partitions = [(f"{topic.name}-{p.partition}", topic, p) for topic in topics for p in topic.partitions]
     running = {node.endpoint.broker_id for node in cluster.nodes if node.details and not node.endpoint.fenced}
-    lost = [name for name, _, p in places if p.leader is None and running.issuperset(p.replicas)]
+    lost = [name for name, _, p in partitions if p.leader is None and running.issuperset(p.replicas)]
     if lost:
         what = f"{_few_have(lost)} no leader. The nodes of all replicas run, but their logs are missing or damaged."
         then = (
@@ -383,26 +391,26 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
             "and lose the rest: ottla partition elect TOPIC --unclean"
         )
         yield DoctorFinding(ERROR, what, then)
-    leaderless = [name for name, _, p in places if p.leader is None and not running.issuperset(p.replicas)]
+    leaderless = [name for name, _, p in partitions if p.leader is None and not running.issuperset(p.replicas)]
     if leaderless:
         then = "Start the nodes of the replicas. If these are lost for good: ottla partition elect TOPIC --unclean"
         yield DoctorFinding(ERROR, f"{_few_have(leaderless)} no leader.", then)
-    starved = [name for name, topic, p in places if p.leader is not None and len(p.isr) < _min_insync(topic, p)]
+    starved = [name for name, topic, p in partitions if p.leader is not None and len(p.isr) < _min_insync(topic, p)]
     if starved:
         then = "Writes with acks=all fail there. Start the nodes that are down, or lower min.insync.replicas."
         yield DoctorFinding(ERROR, f"{_few_have(starved)} fewer in-sync replicas than min.insync.replicas.", then)
-    behind = [name for name, _, p in places if p.leader is not None and is_behind(p) and name not in starved]
+    behind = [name for name, _, p in partitions if p.leader is not None and is_behind(p) and name not in starved]
     if behind:
         then = "Start their nodes: replicas then catch up by themselves. To see which are missing: ottla partition ls"
         yield DoctorFinding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
     drained = {node.endpoint.broker_id for node in cluster.nodes if node.endpoint.drained}
     moved = sum(
         p.leader is not None and p.leader != p.replicas[0] and p.replicas[0] not in drained
-        for _, _, p in places
+        for _, _, p in partitions
         if p.replicas
     )
-    if moved and moved * 4 > len(places) and not behind and not starved:
-        what = f"The preferred replica does not lead {moved} of {counted(len(places), 'partition')}."
+    if moved and moved * 4 > len(partitions) and not behind and not starved:
+        what = f"The preferred replica does not lead {moved} of {counted(len(partitions), 'partition')}."
         yield DoctorFinding(ADVICE, what, "It soon takes over by itself, or at once with: ottla partition elect TOPIC")
 
 
@@ -459,15 +467,15 @@ def _kafka(cluster: "ClusterDescription", kafka: Mapping[int, str | None]) -> It
         yield from _kafka_of(endpoint, kafka.get(endpoint.broker_id))
 
 
-def _told(endpoint: "BrokerEndpoint") -> list[str]:
+def _advertised_addresses(endpoint: "BrokerEndpoint") -> list[str]:
     addresses = kafka_addresses(endpoint)
     return [f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in addresses]
 
 
 def _shared_addresses(endpoints: "list[BrokerEndpoint]") -> Iterator[DoctorFinding]:
     """Find nodes that advertise one address: that of a load balancer, or a setting that was copied to every node."""
-    for address in sorted({address for each in endpoints for address in _told(each)}):
-        names = [f"n{each.broker_id}" for each in endpoints if address in _told(each)]
+    for address in sorted({address for each in endpoints for address in _advertised_addresses(each)}):
+        names = [f"n{each.broker_id}" for each in endpoints if address in _advertised_addresses(each)]
         if len(names) > 1:
             then = (
                 "A client must reach each node by an address of its own. Set kafka.advertise (or "
@@ -477,15 +485,15 @@ def _shared_addresses(endpoints: "list[BrokerEndpoint]") -> Iterator[DoctorFindi
 
 
 def _kafka_of(endpoint: "BrokerEndpoint", problem: str | None) -> Iterator[DoctorFinding]:
-    name, told = f"n{endpoint.broker_id}", _told(endpoint)
+    name, advertised = f"n{endpoint.broker_id}", _advertised_addresses(endpoint)
     if endpoint.kafka_port is None:
         return
     if _is_loopback(endpoint.kafka_host) and not _is_loopback(endpoint.host):
-        what = f"{name} sends Kafka clients to {told[0]}, which clients on other machines cannot reach."
+        what = f"{name} sends Kafka clients to {advertised[0]}, which clients on other machines cannot reach."
         yield DoctorFinding(ERROR, what, "Set advertise or kafka.advertise to a host name that clients can reach.")
     if problem is not None:
         then = "Set advertise or kafka.advertise to an address that clients can reach, or open that port to them."
-        yield DoctorFinding(ERROR, f"{name} sends Kafka clients to {' or '.join(told)}: {problem}.", then)
+        yield DoctorFinding(ERROR, f"{name} sends Kafka clients to {' or '.join(advertised)}: {problem}.", then)
 
 
 def _is_loopback(host: str) -> bool:

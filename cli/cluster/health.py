@@ -55,7 +55,7 @@ def _is_done(healthy: bool, watch: bool, exit_when_healthy: bool, deadline_s: fl
 
 def observe(
     seeds: list[HostAndPort],
-    ask: Callable[[str, int], dict[str, Any] | None] = describe,
+    probe: Callable[[str, int], dict[str, Any] | None] = describe,
     ready: Callable[[str, int], bool] = is_ready,
 ) -> dict[str, Any]:
     """Ask every voter for its state. Before a cluster has formed, ask the nodes that ``--servers`` names.
@@ -63,13 +63,13 @@ def observe(
     The voters are taken from the first of these nodes that knows them. If the nodes belong to several clusters, this is
     not healthy, and ``clusters`` has the addresses of each.
     """
-    accounts = [(address, account) for address in seeds if (account := ask(*address)) is not None]
+    accounts = [(address, account) for address in seeds if (account := probe(*address)) is not None]
     account = _first_account([account for _, account in accounts])
     voters = [(int(number), (str(host), int(port))) for number, host, port in account.get("voters", ())]
     nodes: list[tuple[int | None, HostAndPort]] = list(voters)
     if not voters:
         nodes = [(None, seed) for seed in seeds]
-    rows = [_row(number, address, ask, ready, account.get("cluster_id")) for number, address in nodes]
+    rows = [_row(number, address, probe, ready, account.get("cluster_id")) for number, address in nodes]
     leader = account.get("quorum_leader")
     clusters: dict[str, list[str]] = {}
     for (host, port), each in accounts:
@@ -92,11 +92,11 @@ def _first_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
 def _row(
     number: int | None,
     address: HostAndPort,
-    ask: Callable[[str, int], dict[str, Any] | None],
+    probe: Callable[[str, int], dict[str, Any] | None],
     ready: Callable[[str, int], bool],
     cluster_id: str | None,
 ) -> dict[str, Any]:
-    account = ask(*address)
+    account = probe(*address)
     state = "unreachable" if account is None else account.get("state")
     there = None if account is None else account.get("node_id")
     replaced = number is not None and there is not None and there != number
@@ -124,5 +124,5 @@ def _show(health: dict[str, Any], output: Output) -> None:
     not_ready = f"; not ready: {', '.join(ill)}" if ill else ""
     talk(f"{'Healthy' if health['healthy'] else 'Not healthy'}: {quorum}{not_ready}.")
     if len(health["clusters"]) > 1:
-        members = "; ".join(f"{name} ({', '.join(places)})" for name, places in health["clusters"].items())
+        members = "; ".join(f"{name} ({', '.join(addresses)})" for name, addresses in health["clusters"].items())
         talk(f"These addresses belong to {len(health['clusters'])} clusters: {members}.")

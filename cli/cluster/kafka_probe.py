@@ -38,9 +38,9 @@ async def _problem(host: str, port: int, cluster_id: str | None, tls: "ssl.SSLCo
     try:
         async with asyncio.timeout(TRY_S):
             if cluster_id is None:
-                await _ask(host, port, tls, API_VERSIONS, 0, b"")
+                await _send_request(host, port, tls, API_VERSIONS, 0, b"")
                 return None
-            found = _read_cluster_id(await _ask(host, port, tls, METADATA, VERSION, _NO_TOPICS))
+            found = _read_cluster_id(await _send_request(host, port, tls, METADATA, VERSION, _NO_TOPICS))
     except TimeoutError:
         return "nothing answers there in time"
     except OSError as error:
@@ -50,7 +50,9 @@ async def _problem(host: str, port: int, cluster_id: str | None, tls: "ssl.SSLCo
     return None if found == cluster_id else f"another cluster answers there ({found})"
 
 
-async def _ask(host: str, port: int, tls: "ssl.SSLContext | None", api: int, version: int, body: bytes) -> bytes:
+async def _send_request(
+    host: str, port: int, tls: "ssl.SSLContext | None", api: int, version: int, body: bytes
+) -> bytes:
     """Send one request, and return the response. Raises OSError, ValueError, IncompleteReadError."""
     reader, writer = await asyncio.open_connection(host, port, ssl=tls)
     try:

@@ -31,7 +31,7 @@ class Process(NamedTuple):
     lifeline: int  # a pipe that the parent closes when this process should stop, or by ending
     parent: int
 
-    def tell_ready(self) -> None:
+    def notify_ready(self) -> None:
         """Tell the parent that this node is ready."""
         if os.getppid() == self.parent:
             os.kill(self.parent, READY)

@@ -52,7 +52,7 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
         if sys.stderr.isatty():
             _announce(node)
         if process is not None:
-            process.tell_ready()
+            process.notify_ready()
 
     try:
         return run_node(settings, version=VERSION, announce=announce, lifeline=process.lifeline if process else None)
@@ -75,15 +75,15 @@ def parse_pairs(pairs: Sequence[str]) -> dict[str, str]:
     return parsed
 
 
-def name_the_owner(settings: "Settings", door: str = "http") -> OttlaError:
-    """Return the error for a port that is in use, with the process that has it. ``door`` is the settings field."""
+def name_the_owner(settings: "Settings", listener: str = "http") -> OttlaError:
+    """Return the error for a port that is in use, with the process that has it. ``listener`` is the settings field."""
     from ottla.broker.settings import option_of, parse_address
 
-    host, port = parse_address(getattr(settings, door), door)
+    host, port = parse_address(getattr(settings, listener), listener)
     owner = port_owner(port)
     taken = f"is taken by pid {owner.pid} ({owner.name})" if owner else "is taken by another process"
     return OttlaError(
-        f"{host}:{port} {taken}.", code="OTTLA-PORT-IN-USE", hint=f"Use {option_of(door)}HOST:PORT, or stop it."
+        f"{host}:{port} {taken}.", code="OTTLA-PORT-IN-USE", hint=f"Use {option_of(listener)}HOST:PORT, or stop it."
     )
 
 
@@ -101,7 +101,7 @@ def read_config(path: Path, optional: bool) -> bytes | None:
 
 def _announce(node: "Node") -> None:
     settings = node.settings
-    kafka = "" if node.kafka_port is None else f"kafka {settings.kafka_address_told(node.kafka_port)}, "
+    kafka = "" if node.kafka_port is None else f"kafka {settings.describe_kafka_address(node.kafka_port)}, "
     external = "" if node.external_kafka is None else f"external kafka {node.external_kafka}, "
     http = settings.advertised_address(node.port)
     talk(f"Ready: http {http}, {kafka}{external}data {settings.data}. Ctrl-C drains and stops.")

@@ -40,7 +40,7 @@ def show_status(servers: str, output: Output, watch: bool) -> None:
     If the user may not see all topics, NotAuthorized is raised last.
     """
     while True:
-        document, refusal = with_client(servers, _ask)
+        document, refusal = with_client(servers, _fetch_status)
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         _show(document, output)
@@ -66,7 +66,7 @@ def with_machine(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> t
     return (columns[0], "machine", *columns[1:]) if len({*machines}) < len(machines) else tuple(columns)
 
 
-async def _ask(client: "Client") -> "tuple[dict[str, Any], OttlaError | None]":
+async def _fetch_status(client: "Client") -> "tuple[dict[str, Any], OttlaError | None]":
     cluster, refusal = await describe_cluster(client), await missing_permission(client, "describe", "topic")
     return describe_all(cluster, await client.admin.list_topics(), sees_all=refusal is None), refusal
 
@@ -104,10 +104,10 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
 
 def voters_of(cluster: "ClusterDescription") -> dict[int, str]:
     """Return the addresses of the quorum's voters by node id, as its leader or another node reports them."""
-    told: dict[int | None, tuple[tuple[int, str, int], ...]] = {
+    reported: dict[int | None, tuple[tuple[int, str, int], ...]] = {
         number: each.voters for number, each in responses_of(cluster)
     }
-    known = told.get(cluster.quorum_leader) or next(iter(told.values()), ())
+    known = reported.get(cluster.quorum_leader) or next(iter(reported.values()), ())
     return {number: f"{host}:{port}" for number, host, port in known}
 
 
@@ -129,12 +129,12 @@ def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
 
     Nodes stay registered after they end, so only a node that answers now counts.
     """
-    places = {address: number for number, address in voters_of(cluster).items()}
+    voter_ids = {address: number for number, address in voters_of(cluster).items()}
     found = {}
     for node in cluster.nodes:
         number, address = int(node.endpoint.broker_id), f"{node.endpoint.host}:{node.endpoint.port}"
-        if response_of(node) is not None and number not in places.values() and address in places:
-            found[places[address]] = number
+        if response_of(node) is not None and number not in voter_ids.values() and address in voter_ids:
+            found[voter_ids[address]] = number
     return found
 
 
@@ -164,8 +164,8 @@ def strangers(cluster: "ClusterDescription") -> "list[NodeDescription]":
 def describe_stranger(node: "NodeDescription") -> str:
     """Say that another cluster answers at a node's address."""
     endpoint = node.endpoint
-    place = f"{endpoint.host}:{endpoint.port}, the address of n{endpoint.broker_id}"
-    return f"Another cluster answers at {place}: {node.other_cluster}."
+    address = f"{endpoint.host}:{endpoint.port}, the address of n{endpoint.broker_id}"
+    return f"Another cluster answers at {address}: {node.other_cluster}."
 
 
 def _quorum_role(number: int, cluster: "ClusterDescription") -> str | None:

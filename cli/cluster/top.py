@@ -219,9 +219,9 @@ def paint(document: Mapping[str, Any], height: int, width: int) -> "RenderableTy
 
     lines: list[RenderableType] = [Text(line, no_wrap=True, overflow="ellipsis") for line in heading(document)]
     (node_columns, nodes), (topic_columns, topics), (group_columns, groups) = parts(document)
-    room = max(2, height - len(nodes) - len(lines) - LINES_BESIDE)
-    group_rows = min(len(groups), max(room // 2, room - len(topics)))
-    topic_rows = room - group_rows
+    free_lines = max(2, height - len(nodes) - len(lines) - LINES_BESIDE)
+    group_rows = min(len(groups), max(free_lines // 2, free_lines - len(topics)))
+    topic_rows = free_lines - group_rows
     hidden = document["unseen"] + max(0, len(topics) - topic_rows) + len(groups) - group_rows
     for columns, rows in (
         (fitting(nodes, node_columns, SPARE, width), nodes),
@@ -323,17 +323,17 @@ async def _documents(client: "Client", interval_s: float, *, at_once: bool) -> A
     timeout = aiohttp.ClientTimeout(total=SCRAPE_TIMEOUT_S)
     connector = aiohttp.TCPConnector(ssl=client.cluster.tls or True)
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session:
-        before = await _look(client, session)
+        before = await _take_sample(client, session)
         if at_once:
             yield compare(None, before)
         while True:
             await asyncio.sleep(interval_s)
-            now = await _look(client, session)
+            now = await _take_sample(client, session)
             yield compare(before, now)
             before = now
 
 
-async def _look(client: "Client", session: "aiohttp.ClientSession") -> TopSample:
+async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> TopSample:
     """Ask the cluster for all figures. Those of a node that does not answer are missing.
 
     Raises OttlaError if no node answers.
@@ -384,15 +384,15 @@ async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, To
 
     await client.cluster.refresh(topic.name for topic in topics)
 
-    async def ask(topic: "TopicMetadata") -> TopicCounters:
+    async def sample_topic(topic: "TopicMetadata") -> TopicCounters:
         numbers = [state.partition for state in topic.partitions]
         assert topic.topic_id is not None
         responses = await list_offsets(client.cluster, topic.topic_id, numbers, LATEST, timeout_s=OFFSETS_TIMEOUT_S)
-        told = [response.offset for response in responses.values() if isinstance(response, OffsetResult)]
-        known = [offset for offset in told if offset is not None]
+        offsets = [response.offset for response in responses.values() if isinstance(response, OffsetResult)]
+        known = [offset for offset in offsets if offset is not None]
         return TopicCounters(len(numbers), sum(known) if len(known) == len(numbers) else None)
 
-    return dict(zip([topic.name for topic in topics], await _few_at_once(topics, ask), strict=True))
+    return dict(zip([topic.name for topic in topics], await _few_at_once(topics, sample_topic), strict=True))
 
 
 async def _groups(admin: "Admin") -> tuple[dict[str, GroupCounters], int]:
@@ -404,18 +404,18 @@ async def _groups(admin: "Admin") -> tuple[dict[str, GroupCounters], int]:
     except OttlaError:
         return {}, 0
 
-    async def ask(group: str) -> int | None:
+    async def sample_topic(group: str) -> int | None:
         try:
             return (await admin.describe_group(group)).lag
         except OttlaError:
             return None
 
-    asked = listed[:GROUPS_MAX]
-    lags = await _few_at_once([group.group_id for group in asked], ask)
+    sampled = listed[:GROUPS_MAX]
+    lags = await _few_at_once([group.group_id for group in sampled], sample_topic)
     metrics = {
-        group.group_id: GroupCounters(group.state, group.members, lag) for group, lag in zip(asked, lags, strict=True)
+        group.group_id: GroupCounters(group.state, group.members, lag) for group, lag in zip(sampled, lags, strict=True)
     }
-    return metrics, len(listed) - len(asked)
+    return metrics, len(listed) - len(sampled)
 
 
 async def _few_at_once(of: Iterable[T], ask: "Callable[[T], Awaitable[R]]") -> list[R]:

@@ -48,63 +48,63 @@ def describe_upgrade(cluster: "ClusterDescription") -> dict[str, Any]:
 
 def response_of(node: "NodeDescription") -> "DescribeNodeResponse | None":
     """Return what a node tells of itself. None if it is silent, or another node answers at its address."""
-    told = node.details
-    return told if told is not None and told.node_id == node.endpoint.broker_id else None
+    details = node.details
+    return details if details is not None and details.node_id == node.endpoint.broker_id else None
 
 
 def responses_of(cluster: "ClusterDescription") -> "list[tuple[int, DescribeNodeResponse]]":
     """Return what the nodes tell of themselves, by their numbers."""
     responses = ((int(node.endpoint.broker_id), response_of(node)) for node in cluster.nodes)
-    return [(number, told) for number, told in responses if told is not None]
+    return [(number, details) for number, details in responses if details is not None]
 
 
 def level_of(cluster: "ClusterDescription") -> int:
     """Return the cluster's level. A node that lags behind may still report the one before."""
-    return max((told.cluster_level for _, told in responses_of(cluster)), default=1)
+    return max((details.cluster_level for _, details in responses_of(cluster)), default=1)
 
 
 def is_usable(cluster: "ClusterDescription", level: int) -> bool:
     """Return whether every node that answers accepts what this level brings."""
-    return all(told.open_level >= level for _, told in responses_of(cluster))
+    return all(details.open_level >= level for _, details in responses_of(cluster))
 
 
 def next_level(cluster: "ClusterDescription") -> int | None:
     """Return the level to which the cluster can be raised, or None if no node knows a higher one."""
     level = level_of(cluster)
-    return level + 1 if any(told.levels[1] > level for _, told in responses_of(cluster)) else None
+    return level + 1 if any(details.levels[1] > level for _, details in responses_of(cluster)) else None
 
 
 def hindrances(cluster: "ClusterDescription", level: int, without: Collection[int] = ()) -> list[str]:
     """Return a sentence for each node that prevents ``level``. Nodes in ``without`` never come back."""
     found = []
     for node in cluster.nodes:
-        number, told = int(node.endpoint.broker_id), response_of(node)
+        number, details = int(node.endpoint.broker_id), response_of(node)
         if number in without:
             continue
-        if told is None:
+        if details is None:
             found.append(f"n{number} does not answer. Start it, or if it is gone for good, add: --without {number}")
-        elif told.levels[1] < level:
+        elif details.levels[1] < level:
             found.append(f"n{number} runs a release that does not know level {level}. Install the new one there.")
     return found
 
 
 def mixed_for_s(cluster: "ClusterDescription") -> float | None:
     """Return for how long nodes have run different releases, at least, or None if they do not."""
-    responses = [told for _, told in responses_of(cluster)]
-    newest = max((told.levels for told in responses), default=None)
-    if all(told.levels == newest for told in responses):
+    responses = [details for _, details in responses_of(cluster)]
+    newest = max((details.levels for details in responses), default=None)
+    if all(details.levels == newest for details in responses):
         return None
-    return max(told.uptime_s for told in responses if told.levels == newest)
+    return max(details.uptime_s for details in responses if details.levels == newest)
 
 
 def _row(node: "NodeDescription") -> dict[str, Any]:
-    told = response_of(node)
+    details = response_of(node)
     return {
         "node": node.endpoint.broker_id,
-        "release": told and told.version,
-        "levels": told and "-".join(map(str, dict.fromkeys(told.levels))),
-        "sealed": told and told.sealed,
-        "problem": node.problem if told is None else None,
+        "release": details and details.version,
+        "levels": details and "-".join(map(str, dict.fromkeys(details.levels))),
+        "sealed": details and details.sealed,
+        "problem": node.problem if details is None else None,
     }
 
 

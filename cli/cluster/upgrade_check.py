@@ -40,7 +40,7 @@ class UpgradeCheck(NamedTuple):
 def show_check(servers: str, config: Path | None, output: Output) -> int:
     """Print all conditions, and the order in which to upgrade the nodes. The exit code is 1 if one does not hold."""
     file = read_config(config or CONFIG_FILE, optional=config is None)
-    cluster, topics, settings = with_client(servers, _ask)
+    cluster, topics, settings = with_client(servers, _fetch_state)
     checks = [*examine(cluster, topics), _settings(settings, _names_in(file))]
     order = order_of(cluster)
     if output is Output.table:
@@ -51,7 +51,7 @@ def show_check(servers: str, config: Path | None, output: Output) -> int:
     return EXIT_DONE if all(check.ok for check in checks) else EXIT_FAILED
 
 
-async def _ask(
+async def _fetch_state(
     client: "Client",
 ) -> "tuple[ClusterDescription, tuple[TopicMetadata, ...], dict[int, tuple[ConfigEntry, ...]]]":
     from ottla.log.model import BrokerId
@@ -78,17 +78,21 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     trouble = f"{counted(behind, 'partition')} with replicas that are not in sync. {then}"
     yield UpgradeCheck("replicas", not behind, trouble if behind else "all are in sync")
     yield _quorum(len(voters_of(cluster)), len(voters_of(cluster)) - len(idle_voters(cluster)))
-    full = [f"n{number}" for number, told in responses.items() if (told.room_bytes or told.free_bytes) < BACKUP_BYTES]
+    full = [
+        f"n{number}"
+        for number, response in responses.items()
+        if (response.room_bytes or response.free_bytes) < BACKUP_BYTES
+    ]
     trouble = f"{', '.join(full)} have less than {BACKUP_BYTES >> 20} MiB of room for a copy. Free some disk space."
     yield UpgradeCheck("backup", not full, trouble if full else "all nodes have room for a copy of the metadata")
 
 
-def _quorum(voters: int, answering: int) -> UpgradeCheck:
-    spare = answering - (voters // 2 + 1)
+def _quorum(voters: int, responding: int) -> UpgradeCheck:
+    spare = responding - (voters // 2 + 1)
     if spare > 0:
-        return UpgradeCheck("quorum", True, f"{answering} of {voters} voters answer, and {spare} may be away")
+        return UpgradeCheck("quorum", True, f"{responding} of {voters} voters answer, and {spare} may be away")
     then = "While one restarts, no topic or leader can change. Upgrade when that does no harm."
-    return UpgradeCheck("quorum", False, f"{answering} of {voters} voters answer, and none may be away. {then}")
+    return UpgradeCheck("quorum", False, f"{responding} of {voters} voters answer, and none may be away. {then}")
 
 
 def _names_in(file: bytes | None) -> set[str]:
@@ -111,8 +115,8 @@ def _settings(nodes: "Mapping[int, Collection[ConfigEntry]]", here: Collection[s
         return UpgradeCheck(
             "settings", False, f"This release does not know {', '.join(gone)}. Remove them before its start."
         )
-    told = [{entry.name for entry in entries} for entries in nodes.values()]
-    if new := sorted(name for name in here if any(name not in names for names in told)):
+    response = [{entry.name for entry in entries} for entries in nodes.values()]
+    if new := sorted(name for name in here if any(name not in names for names in response)):
         then = "Add them when the upgrade is finished, or the old release does not start if you go back."
         return UpgradeCheck("settings", False, f"The old release does not know {', '.join(new)}. {then}")
     return UpgradeCheck("settings", True, "both releases know all that are set")
@@ -143,7 +147,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     gone = f" The cluster forgets {_named(without)}: they can never come back." if without else ""
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
-    if all(told.levels[1] > target for _, told in responses_of(cluster)):
+    if all(response.levels[1] > target for _, response in responses_of(cluster)):
         talk(f"Levels rise one at a time. For level {target + 1}, type again: ottla upgrade finalize")
 
 

@@ -68,9 +68,9 @@ def _cases(command: CliCommand) -> Iterator[str]:
     found = _assignments(commands=below, options=names, valued=valued)
     yield f"'{command.words}') {' '.join((*found, *_of_values(command.arguments)))}"
     for option in command.options:
-        if option.value is not None and (told := _of_values((option.value,))):
+        if option.value is not None and (assignments := _of_values((option.value,))):
             patterns = " | ".join(f"'{command.words} {name}'" for name in option.names)
-            yield f"{patterns}) {' '.join(told)}"
+            yield f"{patterns}) {' '.join(assignments)}"
 
 
 def _of_values(values: Iterable[CliValue]) -> list[str]:
@@ -206,8 +206,8 @@ def _group(command: CliCommand) -> str:
 def _leaf(command: CliCommand) -> str:
     texts = [text for option in command.options for text in _zsh_option(option)]
     for number, value in enumerate(command.arguments, 1):
-        place = "*" if command.repeats and number == len(command.arguments) else str(number)
-        texts.append(_zsh_quoted(f"{place}:{_zsh_value(value)}"))
+        position = "*" if command.repeats and number == len(command.arguments) else str(number)
+        texts.append(_zsh_quoted(f"{position}:{_zsh_value(value)}"))
     lines = " \\\n        ".join(texts)
     return f"{_function(command)}() {{\n    _arguments \\\n        {lines}\n}}"
 

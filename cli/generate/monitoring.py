@@ -246,20 +246,20 @@ def _panels() -> Iterator[dict[str, Any]]:
     for title, panels in ROWS.items():
         number += 1
         yield {"id": number, "type": "row", "title": title, "gridPos": {"x": 0, "y": y, "w": COLUMNS, "h": 1}}
-        for panel, place in zip(panels, _places(len(panels), y + 1), strict=True):
+        for panel, position in zip(panels, _grid_positions(len(panels), y + 1), strict=True):
             number += 1
             yield {
                 "id": number,
                 "type": "timeseries",
                 "title": panel.title,
                 "datasource": SOURCE,
-                "gridPos": place,
+                "gridPos": position,
                 "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
                 "targets": [{"refId": "A", "expr": panel.query, "legendFormat": panel.legend, "datasource": SOURCE}],
             }
         y += 1 + HEIGHT
 
 
-def _places(count: int, y: int) -> Iterable[dict[str, int]]:
+def _grid_positions(count: int, y: int) -> Iterable[dict[str, int]]:
     width = COLUMNS // count
     return ({"x": column * width, "y": y, "w": width, "h": HEIGHT} for column in range(count))

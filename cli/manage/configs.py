@@ -27,12 +27,12 @@ def list_configs(servers: str, node: int | None, everything: bool, output: Outpu
 
     broker = None if node is None else BrokerId(node)
 
-    async def ask(client: "Client") -> "tuple[ConfigEntry, ...]":
+    async def fetch(client: "Client") -> "tuple[ConfigEntry, ...]":
         if broker is not None and broker not in client.cluster.brokers:
             raise NotFound(f"there is no node {broker}", hint="List all nodes: ottla node ls")
         return await client.admin.broker_config(broker)
 
-    entries = with_client(servers, ask)
+    entries = with_client(servers, fetch)
     rows = [config_row(entry) for entry in entries if everything or entry.source != "default"]
     if not rows and output is Output.table:
         talk("All settings have their defaults. To list them, add -a.")
@@ -47,14 +47,14 @@ def change_broker_configs(servers: str, node: int | None, changes: Mapping[str, 
     changes = without_units(changes)
     broker = None if node is None else BrokerId(node)
     with_client(servers, lambda client: client.admin.alter_broker_config(broker, dict(changes), validate_only=dry_run))
-    _tell(changes, "the cluster" if node is None else f"node {node}", dry_run)
+    _report(changes, "the cluster" if node is None else f"node {node}", dry_run)
 
 
 def change_topic_configs(servers: str, name: str, changes: Mapping[str, str | None], dry_run: bool) -> None:
     """Change settings of a topic. None returns a setting to its default."""
     changes = without_units(changes)
     with_client(servers, lambda client: client.admin.alter_topic_config(name, dict(changes), validate_only=dry_run))
-    _tell(changes, name, dry_run)
+    _report(changes, name, dry_run)
 
 
 def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
@@ -102,9 +102,9 @@ def config_row(entry: "ConfigEntry") -> dict[str, Any]:
     }
 
 
-def _tell(changes: Mapping[str, str | None], what: str, dry_run: bool) -> None:
-    said = ", ".join(f"{key} unset" if value is None else f"{key}={value}" for key, value in changes.items())
-    talk(f"{'Would change' if dry_run else 'Changed'} the settings of {what}: {said}.")
+def _report(changes: Mapping[str, str | None], what: str, dry_run: bool) -> None:
+    summary = ", ".join(f"{key} unset" if value is None else f"{key}={value}" for key, value in changes.items())
+    talk(f"{'Would change' if dry_run else 'Changed'} the settings of {what}: {summary}.")
     for key in ("cleanup.policy", "log.cleanup.policy"):
         if changes.get(key, "") is None:
             talk(f"{key} returns to its default, which may delete old records. For the empty policy, give '{key}= '.")

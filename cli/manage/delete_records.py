@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..output import Output, show_rows, talk
 from ..problems import UsageProblem
-from ..records.positions import TimestampPosition, parse_place
+from ..records.positions import TimestampPosition, parse_position
 from ..sdk import validating, with_client
 
 if TYPE_CHECKING:
@@ -38,24 +38,24 @@ class TrimPlan(NamedTuple):
 
 def plan_trim(servers: str, topic: str, to: str, partitions: Sequence[int]) -> TrimPlan:
     """Find out which records would be deleted, without deleting them. Raises UsageProblem."""
-    place = parse_place(to, "--to")
-    if place == "earliest":
+    position = parse_position(to, "--to")
+    if position == "earliest":
         raise UsageProblem("--to start would delete nothing", hint="Use --to end, --to OFFSET or --to @TIME.")
 
-    async def look(client: "Client") -> TrimPlan:
+    async def fetch_plan(client: "Client") -> TrimPlan:
         async with client.consumer(topic, partitions=tuple(partitions) or None) as consumer:
             starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
-            if isinstance(place, TimestampPosition):
-                found = await consumer.offsets_for_times(dict.fromkeys(starts, place.timestamp_ms))
+            if isinstance(position, TimestampPosition):
+                found = await consumer.offsets_for_times(dict.fromkeys(starts, position.timestamp_ms))
                 targets = {number: ends[number] if at is None else at for number, at in found.items()}
-            elif isinstance(place, int):
-                _warn_of_ends(topic, place, ends)
-                targets = {number: min(place, end) for number, end in ends.items()}
+            elif isinstance(position, int):
+                _warn_of_ends(topic, position, ends)
+                targets = {number: min(position, end) for number, end in ends.items()}
             else:
                 targets = ends
         return TrimPlan(topic, {number: (start, max(start, targets[number])) for number, start in starts.items()})
 
-    return with_client(servers, look, is_removal=True)
+    return with_client(servers, fetch_plan, is_removal=True)
 
 
 def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:

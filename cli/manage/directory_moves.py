@@ -50,11 +50,13 @@ def move_to_directory(
     """Move a node's replicas of a topic to ``directory``, or cancel their moves if it is None."""
 
     async def work(client: "Client") -> None:
-        places = await _chosen(client, topic, numbers, node)
-        results = await client.admin.move_to_directories(node, dict.fromkeys(places, directory), validate_only=dry_run)
+        topic_partitions = await _chosen(client, topic, numbers, node)
+        results = await client.admin.move_to_directories(
+            node, dict.fromkeys(topic_partitions, directory), validate_only=dry_run
+        )
         accepted = [result for result in results if not result.error]
         for result in accepted:
-            talk(_told(result, node, dry_run))
+            talk(_describe_result(result, node, dry_run))
         refused = [result for result in results if result.error]
         if accepted and not numbers:  # a cancellation for the whole topic means only its partitions that move
             refused = [result for result in refused if result.error is not ErrorCode.NO_REASSIGNMENT_IN_PROGRESS]
@@ -93,7 +95,7 @@ async def _chosen(client: "Client", topic: str, numbers: Sequence[int], node: in
     return [(topic, state.partition) for state in states]
 
 
-def _told(result: "ReplicaDirectoryResult", node: int, dry_run: bool) -> str:
+def _describe_result(result: "ReplicaDirectoryResult", node: int, dry_run: bool) -> str:
     name = f"{result.topic}-{result.partition} on node {node}"
     if result.source != result.target:
         return f"{'Would move' if dry_run else 'Moving'} {name}: {result.source} -> {result.target}"
@@ -116,10 +118,14 @@ def _report(refused: Sequence["ReplicaDirectoryResult"]) -> None:
 
 async def _watch(client: "Client", node: int, targets: Mapping[TopicPartitionKey, str], bar: Bar) -> None:
     """Report the progress until no replica moves to its target any more. Raises RequestFailed if one is not there."""
-    said, most = "", 0
+    last_report, most = "", 0
     while True:
         found = await replicas_of(client, node)
-        pending = [found[place] for place, to in targets.items() if place in found and found[place].moving_to == to]
+        pending = [
+            found[topic_partition]
+            for topic_partition, to in targets.items()
+            if topic_partition in found and found[topic_partition].moving_to == to
+        ]
         if not pending:
             break
         left = sum(each.lag_bytes or 0 for each in pending)
@@ -127,9 +133,9 @@ async def _watch(client: "Client", node: int, targets: Mapping[TopicPartitionKey
         line, most = f"{moving}; about {show_bytes(left)} left to copy.", max(most, left)
         if bar.drawn:
             bar.to(most - left, total=most, note=moving)
-        elif line != said:
+        elif line != last_report:
             talk(line)
-            said = line
+            last_report = line
         await asyncio.sleep(POLL_S)
     for (topic, number), target in targets.items():
         _check_arrived(f"{topic}-{number}", node, found.get((topic, number)), target)

@@ -14,7 +14,7 @@ from ..incomplete import check_complete, incomplete, leaderless_partitions, some
 from ..options import confirm
 from ..output import Output, counted, show_document, show_rows, show_table, talk, visible
 from ..problems import NotFound, UsageProblem
-from ..records.positions import parse_place
+from ..records.positions import parse_position
 from ..sdk import with_client
 
 if TYPE_CHECKING:
@@ -83,8 +83,8 @@ def seek(
 
 def forget(servers: str, name: str, what: Sequence[str], *, dry_run: bool, yes: bool, output: Output) -> None:
     """Delete a group's committed offsets for some topics or partitions. Raises UsageProblem, NotFound."""
-    asked = [_parse_what(text) for text in what]
-    found = _of_group(servers, name, lambda client: client.admin.delete_offsets(name, asked, validate_only=True))
+    requested = [_parse_what(text) for text in what]
+    found = _of_group(servers, name, lambda client: client.admin.delete_offsets(name, requested, validate_only=True))
     if not found:
         raise NotFound(
             f"group {name} has no committed offsets for {', '.join(what)}",
@@ -101,12 +101,12 @@ def forget(servers: str, name: str, what: Sequence[str], *, dry_run: bool, yes: 
 def remove(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output) -> None:
     """Delete a group without members, or with ``dry_run`` only show it."""
 
-    async def look(client: "Client") -> "GroupDescription":
+    async def fetch(client: "Client") -> "GroupDescription":
         await client.admin.delete_group(name, validate_only=True)
         return await client.admin.describe_group(name)
 
     if dry_run:
-        show_description(_of_group(servers, name, look), output)
+        show_description(_of_group(servers, name, fetch), output)
         return
     confirm(f"Delete group {name} with all its committed offsets?", yes)
     _of_group(servers, name, lambda client: client.admin.delete_group(name))
@@ -121,23 +121,26 @@ def parse_targets(to: Sequence[str]) -> "dict[TopicPartitionKey, int | str] | st
     exact: dict[TopicPartitionKey, int | str] = {}
     for text in to:
         if found := _EXACT.fullmatch(text):
-            place = found["topic"], int(found["partition"])
-            if place in exact:
-                raise UsageProblem(f"--to names {place[0]}:{place[1]} twice", hint="Give each partition one offset.")
-            exact[place] = int(found["offset"])
+            topic_partition = found["topic"], int(found["partition"])
+            if topic_partition in exact:
+                raise UsageProblem(
+                    f"--to names {topic_partition[0]}:{topic_partition[1]} twice",
+                    hint="Give each partition one offset.",
+                )
+            exact[topic_partition] = int(found["offset"])
         elif len(to) > 1 or (":" in text and not text.startswith("@")):
             raise UsageProblem(f"--to {text!r} is not TOPIC:PARTITION:OFFSET, and only that may be repeated")
     if exact:
         return exact
     try:
-        place_of_all = parse_place(to[0], "--to")
+        position = parse_position(to[0], "--to")
     except UsageProblem as problem:
         if to[0].startswith("@"):
             raise
         raise UsageProblem(f"--to {to[0]!r} is not start, end, @TIME or TOPIC:PARTITION:OFFSET") from problem
-    if isinstance(place_of_all, int):
+    if isinstance(position, int):
         raise UsageProblem("an offset needs a partition", hint="Write --to TOPIC:PARTITION:OFFSET.")
-    return place_of_all if isinstance(place_of_all, str) else to[0]
+    return position if isinstance(position, str) else to[0]
 
 
 def _parse_what(text: str) -> "str | TopicPartitionKey":
@@ -185,13 +188,13 @@ def show_description(group: "GroupDescription", output: Output) -> None:
 
 def _of_group(servers: str, name: str, work: "Callable[[Client], Awaitable[T]]", *, hint: str = "") -> T:
     """Run ``work`` for a group. Raises NotFound, with ``hint``, if the coordinator does not know the group."""
-    with _in_words_of_the_command(name, hint):
+    with _with_cli_hints(name, hint):
         return with_client(servers, work)
     raise AssertionError("unreachable")
 
 
 @contextmanager
-def _in_words_of_the_command(name: str, hint: str) -> Iterator[None]:
+def _with_cli_hints(name: str, hint: str) -> Iterator[None]:
     try:
         yield
     except RequestFailed as error:

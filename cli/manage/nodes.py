@@ -164,7 +164,7 @@ def decommission(
     if plan.leaderless:
         talk(_leaderless_warning(plan.leaderless))
     moving = len({*(move.topic_partition for move in plan.moves), *plan.under_way})
-    stays = next(filter(None, (why_it_stays(cluster, node, name) for node in nodes)), None)
+    stays = next(filter(None, (removal_blocker(cluster, node, name) for node in nodes)), None)
     leaves = stays is None and (watch or not moving)
     if dry_run:
         with_client(servers, lambda client: _validate(client, plan))
@@ -195,7 +195,7 @@ def _leaderless_warning(names: list[str]) -> str:
     )
 
 
-def why_it_stays(cluster: "ClusterDescription", node: int, name: str = "") -> str | None:
+def removal_blocker(cluster: "ClusterDescription", node: int, name: str = "") -> str | None:
     """Return why the cluster cannot forget a node yet, and the remedy. None if it can once its replicas are moved.
 
     ``name`` is that of its machine, if the command concerns all nodes there.
@@ -264,11 +264,11 @@ async def _carry_out(client: "Client", plan: DecommissionPlan, watch: bool) -> N
     if not plan.moves and not plan.under_way:
         talk(f"{plan.chosen.name} is drained, and has no replicas.")
         return
-    asked = {move.topic_partition: list(move.after) for move in plan.moves}
-    if asked:
-        report(await client.admin.move_partitions(asked))
+    assignments = {move.topic_partition: list(move.after) for move in plan.moves}
+    if assignments:
+        report(await client.admin.move_partitions(assignments))
     if watch:
-        await until_moved(client, {**dict.fromkeys(plan.under_way), **asked})
+        await until_moved(client, {**dict.fromkeys(plan.under_way), **assignments})
     else:
         talk("The replicas move in the background. To watch them: ottla partition ls --reassigning")
 

@@ -49,11 +49,13 @@ async def replicas_of(client: "Client", node: int) -> dict[TopicPartitionKey, Re
     for path, log in listed:
         if log.is_future:
             continue
-        place = log.topic, log.partition
-        found[place] = ReplicaLocation(path, log.move_problem)
-        if place in copies:
-            target, copy = copies[place]
-            found[place] = ReplicaLocation(path, "", target, copy.offset_lag, max(0, log.size_bytes - copy.size_bytes))
+        topic_partition = log.topic, log.partition
+        found[topic_partition] = ReplicaLocation(path, log.move_problem)
+        if topic_partition in copies:
+            target, copy = copies[topic_partition]
+            found[topic_partition] = ReplicaLocation(
+                path, "", target, copy.offset_lag, max(0, log.size_bytes - copy.size_bytes)
+            )
     return found
 
 
@@ -64,7 +66,7 @@ async def replicas_by_node(
     alive = {number for number, endpoint in client.cluster.brokers.items() if not endpoint.fenced}
     errors: dict[int, OttlaError] = {}
 
-    async def ask(node: int) -> dict[TopicPartitionKey, ReplicaLocation]:
+    async def fetch(node: int) -> dict[TopicPartitionKey, ReplicaLocation]:
         try:
             return await replicas_of(client, node) if node in alive else {}
         except OttlaError as error:
@@ -73,7 +75,7 @@ async def replicas_by_node(
             return {}
 
     numbers = sorted(set(nodes))
-    return dict(zip(numbers, await asyncio.gather(*map(ask, numbers)), strict=True)), errors
+    return dict(zip(numbers, await asyncio.gather(*map(fetch, numbers)), strict=True)), errors
 
 
 # --- partitions -------------------------------------------------------------------------------------------------------
@@ -90,7 +92,7 @@ ErrorsByNode = Mapping[int, OttlaError]
 def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: bool, output: Output) -> None:
     """Print a row for each partition, with the bytes that its moves still have to copy."""
 
-    async def ask(client: "Client") -> tuple[list[dict[str, Any]], ErrorsByNode]:
+    async def fetch(client: "Client") -> tuple[list[dict[str, Any]], ErrorsByNode]:
         topics = [known for known in await client.admin.list_topics() if topic in (None, known.name)]
         if topic is not None and not topics:
             topics = [await find_topic(client, topic)]
@@ -107,7 +109,7 @@ def list_partitions(servers: str, topic: str | None, reassigning: bool, watch: b
         return moving if reassigning else rows, errors
 
     while True:
-        rows, errors = with_client(servers, ask)
+        rows, errors = with_client(servers, fetch)
         if watch and sys.stdout.isatty():
             sys.stdout.write(CLEAR)
         shown = [{**row, "left": _left(row)} for row in rows] if output is Output.table else rows
@@ -139,13 +141,13 @@ def _check_directories(errors: ErrorsByNode, *, is_needed: bool = False) -> None
 def show_partition(servers: str, topic: str, number: int, output: Output) -> None:
     """Print a partition, with a row for each replica."""
 
-    async def ask(client: "Client") -> tuple["PartitionMetadata", list["ReplicaState"], tuple[Disks, ErrorsByNode]]:
+    async def fetch(client: "Client") -> tuple["PartitionMetadata", list["ReplicaState"], tuple[Disks, ErrorsByNode]]:
         known = await find_topic(client, topic)
         state = partition_of(known, number)
         replicas = (await client.admin.replica_states([known]))[topic, number]
         return state, replicas, await replicas_by_node(client, state.replicas)
 
-    state, replicas, (disks, errors) = with_client(servers, ask)
+    state, replicas, (disks, errors) = with_client(servers, fetch)
     rows = [_replica(state, replica, disks[replica.broker].get((topic, number))) for replica in replicas]
     document = {**_row(topic, state, replicas, disks), "replicas": rows}
     if output is not Output.table:
@@ -243,14 +245,14 @@ def elect(
         talk("Every partition has a leader." if unclean else "Every partition is led by its preferred replica.")
         return
     names = ", ".join(f"{topic}-{state.partition}" for state in chosen)
-    places = [(topic, state.partition) for state in chosen]
+    topic_partitions = [(topic, state.partition) for state in chosen]
     if dry_run:
         with validating():
             report(
                 with_client(
                     servers,
                     lambda client: client.admin.elect_leaders(
-                        places, unclean=unclean, leader=leader, validate_only=True
+                        topic_partitions, unclean=unclean, leader=leader, validate_only=True
                     ),
                 )
             )
@@ -262,7 +264,9 @@ def elect(
             "for ever. Go on?",
             yes,
         )
-    changed = with_client(servers, lambda client: client.admin.elect_leaders(places, unclean=unclean, leader=leader))
+    changed = with_client(
+        servers, lambda client: client.admin.elect_leaders(topic_partitions, unclean=unclean, leader=leader)
+    )
     report(changed)
     talk(f"{counted(changed.changed, 'leader')} elected.")
 
@@ -329,7 +333,7 @@ async def until_moved(client: "Client", moves: Mapping[TopicPartitionKey, Sequen
 
 
 async def _watch_moves(client: "Client", moves: Mapping[TopicPartitionKey, Sequence[int] | None], bar: Bar) -> None:
-    said = ""
+    last_report = ""
     most = 0
     while True:
         topics = [topic for topic in await client.admin.list_topics() if topic.name in {name for name, _ in moves}]
@@ -342,7 +346,9 @@ async def _watch_moves(client: "Client", moves: Mapping[TopicPartitionKey, Seque
         if not pending:
             return
         states = await client.admin.replica_states(topics)
-        known = [r.lag_bytes for place, state in pending.items() for r in _added(state, states[place])]
+        known = [
+            r.lag_bytes for topic_partition, state in pending.items() for r in _added(state, states[topic_partition])
+        ]
         left = sum(size for size in known if size is not None)
         more = "" if None not in known else " and more"
         moving = f"{len(pending)} of {counted(len(moves), 'partition')} still moving"
@@ -350,9 +356,9 @@ async def _watch_moves(client: "Client", moves: Mapping[TopicPartitionKey, Seque
         most = max(most, left)
         if bar.drawn:
             bar.to(most - left, total=most, note=f"{moving}{more}")
-        elif line != said:
+        elif line != last_report:
             talk(line)
-            said = line
+            last_report = line
         await asyncio.sleep(POLL_S)
 
 

@@ -171,27 +171,27 @@ class QueueDeadLetter(NamedTuple):
     partition: int
     offset: int
     attempts: int
-    taking: int
+    acquisition: int
     died_ms: int
     reason: str
     value: bytes | None
 
 
-async def _letters(client: "Client", topic: str, group: str) -> list[QueueDeadLetter]:
+async def _read_dead_letters(client: "Client", topic: str, group: str) -> list[QueueDeadLetter]:
     """Return the dead letters of a queue, the newest of each job. Raises NotFound."""
     configs = {entry.name: entry.value for entry in await client.admin.group_config(group)}
-    place = configs.get(DEAD_LETTERS)
-    if not place:
+    dead_letter_topic = configs.get(DEAD_LETTERS)
+    if not dead_letter_topic:
         raise NotFound(
             f"{group} has no topic for dead letters, so its failed jobs are dropped",
             hint=f"Name one: ottla queue set -g {group} --dead-letters dlq.{topic}",
         )
-    if await _is_missing(client, place):
+    if await _is_missing(client, dead_letter_topic):
         return []
     found: dict[tuple[int, int], QueueDeadLetter] = {}
-    async with client.consumer(place) as consumer:
+    async with client.consumer(dead_letter_topic) as consumer:
         async for record in consumer.read_to_end():
-            dead_letter = _letter(record, topic, group)
+            dead_letter = _parse_dead_letter(record, topic, group)
             if dead_letter is not None:
                 found[dead_letter.partition, dead_letter.offset] = dead_letter
     return sorted(found.values(), key=lambda dead_letter: dead_letter.died_ms)
@@ -204,7 +204,7 @@ async def _is_missing(client: "Client", topic: str) -> bool:
     return True
 
 
-def _letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> QueueDeadLetter | None:
+def _parse_dead_letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> QueueDeadLetter | None:
     """Return a record as a dead letter of this queue, or None if it is another one."""
     headers = {name: value.decode(errors="replace") for name, value in record.headers if value is not None}
     about = {name.removeprefix(DEAD_LETTER_HEADER): value for name, value in headers.items()}
@@ -212,17 +212,17 @@ def _letter(record: "ConsumerRecord[bytes, bytes]", topic: str, group: str) -> Q
         return None
     try:
         partition, offset, attempts = int(about["partition"]), int(about["offset"]), int(about["delivery.count"])
-        taking = int(headers.get(ACQUISITION_HEADER, attempts))
+        acquisition = int(headers.get(ACQUISITION_HEADER, attempts))
     except (KeyError, ValueError):
         return None
     return QueueDeadLetter(
-        partition, offset, attempts, taking, record.timestamp_ms, about.get("message", ""), record.value
+        partition, offset, attempts, acquisition, record.timestamp_ms, about.get("message", ""), record.value
     )
 
 
 def list_dead(servers: str, topic: str, group: str, output: Output) -> None:
     """Print the dead letters of a queue, the oldest first."""
-    dead_letters = with_client(servers, lambda client: _letters(client, topic, group))
+    dead_letters = with_client(servers, lambda client: _read_dead_letters(client, topic, group))
     show_rows([_row(dead_letter) for dead_letter in dead_letters], DEAD_LETTER_COLUMNS, output, ("died",))
 
 
@@ -246,10 +246,12 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     async def revive(client: "Client", dead_letters: list[QueueDeadLetter]) -> Counter[ErrorCode]:
         from ottla.client.administration.queues import revive_jobs
 
-        jobs = [DeadJob(dead_letter.partition, dead_letter.offset, dead_letter.taking) for dead_letter in dead_letters]
+        jobs = [
+            DeadJob(dead_letter.partition, dead_letter.offset, dead_letter.acquisition) for dead_letter in dead_letters
+        ]
         return Counter((await revive_jobs(client.cluster, topic, group, jobs)).values())
 
-    dead_letters = with_client(servers, lambda client: _letters(client, topic, group))
+    dead_letters = with_client(servers, lambda client: _read_dead_letters(client, topic, group))
     if not dead_letters:
         talk(f"{topic} has no dead letters of {group}.")
         return

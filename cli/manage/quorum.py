@@ -66,7 +66,7 @@ Survivors = Mapping[str, "Survivor | str"]
 def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | None, secret_file: Path | None) -> None:
     """Show what the surviving nodes have. With ``chosen``, make that node the only voter of a new quorum."""
     secret = None if secret_file is None else _read(secret_file)
-    found = run_async(_survey(servers, secret))
+    found = run_async(_probe_survivors(servers, secret))
     survivors = newest_generation(found)
     if not survivors:
         failed = ConnectFailed([(address, str(reason)) for address, reason in found.items()])
@@ -120,8 +120,8 @@ def advice(survivors: "Mapping[str, Survivor]") -> str:
         return f"n{led.leader_id} leads the quorum. There is nothing to recover."
     best = best_of(survivors)
     voters = best.voters
-    answering = {each.node_id for each in survivors.values() if each.is_voter}
-    silent = [f"n{number} ({address})" for number, address in sorted(voters.items()) if number not in answering]
+    responding = {each.node_id for each in survivors.values() if each.is_voter}
+    silent = [f"n{number} ({address})" for number, address in sorted(voters.items()) if number not in responding]
     if 2 * len(silent) < len(voters):
         return "A majority of the voters answers. They elect a leader by themselves: ottla health -w"
     return (
@@ -162,7 +162,7 @@ def _read(secret_file: Path) -> bytes:
         raise OttlaError(f"{secret_file} cannot be read: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
 
 
-async def _survey(servers: str, secret: bytes | None) -> Survivors:
+async def _probe_survivors(servers: str, secret: bytes | None) -> Survivors:
     """Ask these nodes, and all that they know."""
     import aiohttp
 
@@ -172,14 +172,14 @@ async def _survey(servers: str, secret: bytes | None) -> Survivors:
     left = [str(address) for address in parse_servers(servers)]
     async with aiohttp.ClientSession() as session:
         while left:
-            responses = await asyncio.gather(*(_look(session, address, secret) for address in left))
+            responses = await asyncio.gather(*(_probe_node(session, address, secret) for address in left))
             found.update(zip(left, responses, strict=True))
-            known = [place for each in responses if not isinstance(each, str) for place in each.members]
-            left = [place for place in dict.fromkeys(known) if place not in found]
+            known = [member for each in responses if not isinstance(each, str) for member in each.members]
+            left = [member for member in dict.fromkeys(known) if member not in found]
     return found
 
 
-async def _look(session: "aiohttp.ClientSession", address: str, secret: bytes | None) -> "Survivor | str":
+async def _probe_node(session: "aiohttp.ClientSession", address: str, secret: bytes | None) -> "Survivor | str":
     from ottla.log.environment.randomness import SystemRandomSource
     from ottla.raft.membership.bootstrap import url_of
     from ottla.raft.membership.unsafe_recovery import SurvivorUnreachable, query_survivor
@@ -203,17 +203,17 @@ async def _begin(address: str, node: "Survivor", secret: bytes | None) -> None:
         query_survivor,
     )
 
-    wish = BeginRecovery(node.challenge, node.cluster_id)
+    request = BeginRecovery(node.challenge, node.cluster_id)
     async with aiohttp.ClientSession() as session:
         try:
-            begun = await query_survivor(session, url_of(address), secret, SystemRandomSource(), wish)
+            begun = await query_survivor(session, url_of(address), secret, SystemRandomSource(), request)
         except RecoveryRefused as refused:
             raise OttlaError(f"n{node.node_id} refused: {refused}.", code="OTTLA-RECOVERY-REFUSED") from refused
         except SurvivorUnreachable as problem:
             hint = "Look whether it began a new quorum: ottla quorum recover"
             raise OttlaError(f"n{node.node_id}: {problem}.", code="OTTLA-RECOVERY-UNKNOWN", hint=hint) from problem
         for _ in range(round(LEAD_WAIT_S / POLL_S)):
-            now = await _look(session, address, secret)
+            now = await _probe_node(session, address, secret)
             if not isinstance(now, str) and now.generation == begun.generation and now.leader_id == node.node_id:
                 break
             await asyncio.sleep(POLL_S)

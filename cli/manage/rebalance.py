@@ -25,7 +25,7 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
     """Print the planned moves, ask for confirmation, and start them."""
     from ottla.client.administration.rebalancing import plan
 
-    async def ask(client: "Client") -> "list[Move]":
+    async def fetch_plan(client: "Client") -> "list[Move]":
         cluster = await describe_cluster(client)
         await require_permission(client, "describe", "topic")
         topics = await client.admin.list_topics(current=True)
@@ -40,7 +40,7 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
             )
         return plan(partitions, racks, machines_of(endpoints))
 
-    moves = with_client(servers, ask)
+    moves = with_client(servers, fetch_plan)
     if not moves:
         if output is not Output.table:
             show_rows([], COLUMNS, output)
@@ -56,18 +56,18 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
         talk(f"{summary}. Nothing changed.")
         return
     confirm(f"{summary}. Go on?", yes)
-    with_client(servers, lambda client: carry_out(client, moves, watch=watch))
+    with_client(servers, lambda client: execute_moves(client, moves, watch=watch))
 
 
-async def carry_out(client: "Client", moves: "Sequence[Move]", *, watch: bool) -> None:
+async def execute_moves(client: "Client", moves: "Sequence[Move]", *, watch: bool) -> None:
     """Start the moves. Their new leaders are elected at once if no replica must be copied, else after the copying."""
-    asked = {move.topic_partition: list(move.after) for move in moves}
-    report(await client.admin.move_partitions(asked))
+    assignments = {move.topic_partition: list(move.after) for move in moves}
+    report(await client.admin.move_partitions(assignments))
     in_place = [move.topic_partition for move in moves if not move.adds]
     elected = await client.admin.elect_leaders(in_place)
     if watch:
-        await until_moved(client, asked)
-        elected = await client.admin.elect_leaders(list(asked))
+        await until_moved(client, assignments)
+        elected = await client.admin.elect_leaders(list(assignments))
     else:
         talk("The replicas move in the background. To watch them: ottla partition ls --reassigning")
     failed = tuple(each for each in elected.failed if each.error is not ErrorCode.ELECTION_NOT_NEEDED)

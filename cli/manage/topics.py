@@ -27,8 +27,8 @@ SHOW_COLUMNS = ("partition", "leader", "epoch", "replicas", "isr", "start", "end
 def create(servers: str, name: str, partitions: int | None, replication: int | None, configs: Sequence[str]) -> None:
     """Create a topic. For None the cluster's defaults apply."""
     config = without_units(parse_pairs(configs))
-    made = with_client(servers, lambda client: client.admin.create_topic(name, partitions, replication, config))
-    talk(f"Created {name}: {_shape(made)}.")
+    created = with_client(servers, lambda client: client.admin.create_topic(name, partitions, replication, config))
+    talk(f"Created {name}: {_shape(created)}.")
 
 
 def grow(servers: str, name: str, partitions: int) -> None:
@@ -46,11 +46,11 @@ def remove(servers: str, name: str) -> None:
 def preview_removal(servers: str, name: str, output: Output) -> None:
     """Print the partitions that a deletion would remove. Raises the error that a deletion would raise."""
 
-    async def ask(client: "Client") -> "TopicDescription":
+    async def fetch(client: "Client") -> "TopicDescription":
         await client.admin.delete_topic(name, validate_only=True)
         return await client.admin.describe_topic(name, current=True)
 
-    topic = with_client(servers, ask, is_removal=True)
+    topic = with_client(servers, fetch, is_removal=True)
     show_rows([_partition(partition) for partition in topic.partitions], RM_COLUMNS, output)
 
 
@@ -66,7 +66,7 @@ def list_all(servers: str, output: Output, everything: bool = False) -> None:
 def show(servers: str, name: str, everything: bool, output: Output) -> None:
     """Print a topic's settings, and a row for each partition. With ``everything``, all settings come behind them."""
 
-    async def ask(client: "Client") -> "tuple[TopicDescription, tuple[ConfigEntry, ...]]":
+    async def fetch(client: "Client") -> "tuple[TopicDescription, tuple[ConfigEntry, ...]]":
         topic = await client.admin.describe_topic(name)
         try:
             return topic, await client.admin.topic_config(name)
@@ -76,7 +76,7 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
             talk(f"The settings are left out: {str(error.args[0]).rstrip('.')}.")
             return topic, ()
 
-    topic, configs = with_client(servers, ask)
+    topic, configs = with_client(servers, fetch)
     document = describe(topic, configs)
     if output is not Output.table:
         show_document(document, output)

@@ -78,7 +78,7 @@ def _now_ms() -> int:
 # `ottla txn ls --hanging` and `ottla txn abort TOPIC:PARTITION`, for transactions that no coordinator knows.
 
 HANGING_COLUMNS = ("topic", "partition", "producer", "epoch", "offset")
-_PLACE = re.compile(r"(?P<topic>[^:]+):(?P<partition>[0-9]{1,9})", re.ASCII)
+_TOPIC_PARTITION = re.compile(r"(?P<topic>[^:]+):(?P<partition>[0-9]{1,9})", re.ASCII)
 
 
 def list_hanging(servers: str, output: Output) -> None:
@@ -88,11 +88,11 @@ def list_hanging(servers: str, output: Output) -> None:
     check_complete(found.unanswered, leaderless=with_client(servers, leaderless_partitions))
 
 
-def abort_hanging(servers: str, place: str, producer: int, *, dry_run: bool, yes: bool, output: Output) -> None:
+def abort_hanging(servers: str, target: str, producer: int, *, dry_run: bool, yes: bool, output: Output) -> None:
     """Abort a hanging transaction, or with ``dry_run`` only show it. Raises UsageProblem, NotFound, OttlaError."""
-    parsed = _PLACE.fullmatch(place)
+    parsed = _TOPIC_PARTITION.fullmatch(target)
     if parsed is None:
-        raise UsageProblem(f"{place!r} is not TOPIC:PARTITION", hint="Without --producer, give a transactional id.")
+        raise UsageProblem(f"{target!r} is not TOPIC:PARTITION", hint="Without --producer, give a transactional id.")
     topic, partition = parsed["topic"], int(parsed["partition"])
     if not dry_run:
         confirm(f"Abort the transaction of producer {producer} in {topic}-{partition}?", yes)

@@ -14,7 +14,7 @@ from ..output import talk
 from ..problems import UsageProblem, show_problem
 from ..progress import Bar, progress
 from ..sdk import with_client
-from .positions import LastPosition, StartPosition, TimestampPosition, parse_place, parse_start
+from .positions import LastPosition, StartPosition, TimestampPosition, parse_position, parse_start
 from .record_text import record_formatter
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 BATCH_RECORDS = 500
 BATCH_WAIT_S = 0.02
-LOOK_S = 0.05
+POLL_S = 0.05
 TIMEOUT_S = 5.0
 """A member usually gets its partitions sooner."""
 
@@ -134,7 +134,7 @@ async def _all_settled(committing: Sequence[asyncio.Task[None]]) -> None:
 async def _until_drained(consumer: "GroupConsumer") -> None:
     """Wait until this member has partitions, and all their records are read and committed."""
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         lag = consumer.lag()
         if lag and all(behind == 0 for behind in lag.values()):
             committed = await consumer.committed()
@@ -190,7 +190,7 @@ def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerReco
     ``show`` returns the text of a record, in place of the ``shape`` in the options.
     """
     start = parse_start(options.start)
-    end = None if options.end is None else parse_place(options.end, "--to")
+    end = None if options.end is None else parse_position(options.end, "--to")
     if end is not None and options.follow:
         raise UsageProblem("--follow reads without end, and --to sets an end", hint="Use only one of them.")
     _check_order(options, start, end)

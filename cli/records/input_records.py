@@ -71,12 +71,12 @@ def parse_json_record(line: bytes) -> TextRecord:
     except msgspec.ValidationError as error:  # JSON, but no record
         raise BadInputRecord(f"{_quote(line)} is not a record: {describe_decode_error(error)}.", hint=HINT) from error
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise BadInputRecord(f"{_quote(line)} is not JSON: {_why_not_json(line, error)}.", hint=ONE_LINE) from error
+        raise BadInputRecord(f"{_quote(line)} is not JSON: {_json_error(line, error)}.", hint=ONE_LINE) from error
     except ValueError as error:
         raise BadInputRecord(f"{error}.") from error
 
 
-def _why_not_json(line: bytes, error: Exception) -> str:
+def _json_error(line: bytes, error: Exception) -> str:
     """Return what the parser for whole documents says, because it quotes the wrong part of the line."""
     try:
         list(documents(line.decode()))
@@ -161,7 +161,7 @@ class RecordParser(Protocol):
         """Return the rest at the end of the input."""
         ...
 
-    def place(self, line: int) -> str:
+    def location(self, line: int) -> str:
         """Return the place of a record in the input, for error messages."""
         ...
 
@@ -222,7 +222,7 @@ class LineReader:
         try:
             return self._parsed(split())
         except NotText as error:
-            raise BadInputRecord(f"{self.place(self._line + 1)}: {error}.") from error
+            raise BadInputRecord(f"{self.location(self._line + 1)}: {error}.") from error
 
     def _parsed(self, lines: list[bytes]) -> list[InputRecord]:
         first = self._line + 1
@@ -230,7 +230,7 @@ class LineReader:
         parse = self._parse
         return [InputRecord(parse(line), number, len(line)) for number, line in enumerate(lines, first)]
 
-    def place(self, line: int) -> str:
+    def location(self, line: int) -> str:
         """Return the file's name and the line."""
         return f"{self._name}line {line}"
 
@@ -277,7 +277,7 @@ class JsonReader(LineReader):
         try:
             return InputRecord(self._parse(text), line, len(text))
         except BadInputRecord as error:
-            raise BadInputRecord(f"{self.place(line)}: {error.args[0]}", hint=error.hint) from error
+            raise BadInputRecord(f"{self.location(line)}: {error.args[0]}", hint=error.hint) from error
 
     def _documents(self, lines: list[bytes]) -> Iterator[InputRecord]:
         before = self._first - 1
@@ -286,7 +286,7 @@ class JsonReader(LineReader):
             found = list(documents("\n" * before + text))
         except UnicodeDecodeError as error:
             raise BadInputRecord(
-                f"{self.place(self._first)}: the text is not UTF-8.", hint="Save it as UTF-8."
+                f"{self.location(self._first)}: the text is not UTF-8.", hint="Save it as UTF-8."
             ) from error
         except ValueError as error:
             raise BadInputRecord(f"{self._name}{error}.") from error
@@ -322,7 +322,7 @@ class FileReader:
         value = b"".join(self._parts)
         return [InputRecord(TextRecord(value), 1, len(value))]
 
-    def place(self, line: int) -> str:
+    def location(self, line: int) -> str:
         """Return the file's name."""
         return self._name.removesuffix(", ") or "standard input"
 

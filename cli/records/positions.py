@@ -24,19 +24,19 @@ StartPosition = str | int | TimestampPosition | LastPosition
 
 
 def parse_start(text: str) -> StartPosition:
-    """Convert the value of ``--from``: what ``parse_place`` accepts, or ``-N`` for the last N records."""
+    """Convert the value of ``--from``: what ``parse_position`` accepts, or ``-N`` for the last N records."""
     count = text.removeprefix("-")
     if count != text and count.isascii() and count.isdigit() and int(count) > 0:
         return LastPosition(int(count))
     try:
-        return parse_place(text, "--from")
+        return parse_position(text, "--from")
     except UsageProblem as problem:
         if text.startswith("@"):
             raise
         raise UsageProblem(f"--from {text!r} is not start, end, an offset, -N or @TIME") from problem
 
 
-def parse_place(text: str, flag: str) -> str | int | TimestampPosition:
+def parse_position(text: str, flag: str) -> str | int | TimestampPosition:
     """Convert ``start``, ``end``, an offset or ``@TIME`` to the SDK's form. ``flag`` is named in the UsageProblem.
 
     Kafka's words for the ends work, too: see ``with_plain_end``.

@@ -60,10 +60,10 @@ _Sent = tuple["RecordFuture", RecordParser, InputRecord]
 """A record that waits for its acknowledgement, with its reader. A plain tuple is the fastest."""
 
 
-def _name_place(error: OttlaError, place: str) -> None:
+def _add_location(error: OttlaError, location: str) -> None:
     """Add the record's place to an error that this record caused, as opposed to an error of the cluster."""
     if isinstance(error, RecordTooLarge) or "has partitions" in str(error.args[0]):
-        error.args = (f"{place}: {error.args[0]}", *error.args[1:])
+        error.args = (f"{location}: {error.args[0]}", *error.args[1:])
 
 
 class _Sender:
@@ -119,9 +119,9 @@ class _Sender:
                     self._waiting.append((self._send_nowait(given[0]), reader, given))
                     break
                 except BufferFull:
-                    await self._make_room()
+                    await self._wait_for_capacity()
                 except OttlaError as error:
-                    _name_place(error, reader.place(given.line))
+                    _add_location(error, reader.location(given.line))
                     raise
 
     def _send_nowait(self, record: TextRecord) -> "RecordFuture":
@@ -137,7 +137,7 @@ class _Sender:
             timestamp_ms,
         )
 
-    async def _make_room(self) -> None:
+    async def _wait_for_capacity(self) -> None:
         if self._waiting:
             await asyncio.wait([self._waiting[0][0]])
         self._settle()
@@ -150,7 +150,7 @@ class _Sender:
             try:
                 future.result()
             except OttlaError as error:
-                _name_place(error, reader.place(given.line))
+                _add_location(error, reader.location(given.line))
                 raise
             self.stored += 1
             self.stored_bytes += given[2]
@@ -301,8 +301,8 @@ async def _send(
             await sending.send_all(inputs)
             return sending
     timeout_s = await _longest_transaction_s(client)  # it is open until the input ends
-    made = client.transaction(options.transaction, timeout_s=timeout_s, compression=options.compression)
-    together = TransactionalInputSender(made, options, fixed, client.cluster.clock, bar)
+    transaction = client.transaction(options.transaction, timeout_s=timeout_s, compression=options.compression)
+    together = TransactionalInputSender(transaction, options, fixed, client.cluster.clock, bar)
     await together.send_all(inputs)
     return together
 

@@ -138,11 +138,11 @@ class _Worker:
         from .job_process import ending_of
 
         if self._pool is None:
-            code, said = await self._call(job)
+            code, last_line = await self._call(job)
             if code == GIVE_UP:
-                raise Reject(said or ending_of(code))
+                raise Reject(last_line or ending_of(code))
             if code:
-                raise Retry(f"{ending_of(code)}: {said}" if said else ending_of(code))
+                raise Retry(f"{ending_of(code)}: {last_line}" if last_line else ending_of(code))
             return
         try:
             await self._pool.call(job)

@@ -18,7 +18,7 @@ class SchemaReader:
     def __init__(self, reader: RecordParser, writer: "JsonWriter") -> None:
         self._reader = reader
         self._writer = writer
-        self.place = reader.place
+        self.location = reader.location
 
     def receive(self, chunk: bytes) -> list[InputRecord]:
         """See RecordParser. Raises BadInputRecord for the first value that does not fit."""
@@ -43,4 +43,4 @@ class SchemaReader:
             try:
                 yield given._replace(record=given.record._replace(value=self._writer.encode(value)))
             except OttlaError as error:
-                raise BadInputRecord(f"{self.place(given.line)}: {error.args[0]}") from error
+                raise BadInputRecord(f"{self.location(given.line)}: {error.args[0]}") from error

@@ -120,11 +120,17 @@ async def _take_over(cluster: Cluster, theirs: RegistryContent, *, dry_run: bool
     versions = list(_in_order({(each["subject"], each["version"]): each for each in theirs.versions}))
     missing = [
         version
-        for place, version in versions
-        if (place not in ours if place in theirs.deleted else ours.get(place) != (version["id"], False))
+        for subject_version, version in versions
+        if (
+            subject_version not in ours
+            if subject_version in theirs.deleted
+            else ours.get(subject_version) != (version["id"], False)
+        )
     ]
     outdated = [
-        place for place, _ in reversed(versions) if place in theirs.deleted and not ours.get(place, (0, False))[1]
+        subject_version
+        for subject_version, _ in reversed(versions)
+        if subject_version in theirs.deleted and not ours.get(subject_version, (0, False))[1]
     ]
     count = f"{len(missing)} of {len(versions)} versions"
     if dry_run:
@@ -207,20 +213,22 @@ async def _ours(cluster: Cluster) -> dict[SubjectVersion, tuple[int, bool]]:
 def _in_order(versions: dict[SubjectVersion, dict[str, Any]]) -> Iterator[tuple[SubjectVersion, dict[str, Any]]]:
     """Yield all versions, each after those that it refers to."""
     done: set[SubjectVersion] = set()
-    pending = sorted(versions, key=lambda place: (versions[place]["id"], place), reverse=True)
+    pending = sorted(
+        versions, key=lambda subject_version: (versions[subject_version]["id"], subject_version), reverse=True
+    )
     opened: set[SubjectVersion] = set()
     while pending:
-        place = pending[-1]
-        needed = _references(versions[place])
+        subject_version = pending[-1]
+        needed = _references(versions[subject_version])
         left = [each for each in needed if each in versions and each not in done and each not in opened]
-        opened.add(place)
+        opened.add(subject_version)
         if left:
             pending += left
             continue
         pending.pop()
-        if place not in done:
-            done.add(place)
-            yield place, versions[place]
+        if subject_version not in done:
+            done.add(subject_version)
+            yield subject_version, versions[subject_version]
 
 
 @asynccontextmanager

@@ -168,8 +168,8 @@ class _Classes:
                 lines.append(f"    {field['name']}: {kind}")
             elif isinstance(default, list | dict):
                 self.imports.add("from dataclasses import field")
-                made = type(default).__name__ if not default else f"lambda: {default!r}"
-                lines.append(f"    {field['name']}: {kind} = field(default_factory={made})")
+                factory = type(default).__name__ if not default else f"lambda: {default!r}"
+                lines.append(f"    {field['name']}: {kind} = field(default_factory={factory})")
             else:
                 lines.append(f"    {field['name']}: {kind} = {_default(field['type'], kind, default)}")
         doc = [f'    """{schema["doc"]}"""', ""] if schema.get("doc") else []

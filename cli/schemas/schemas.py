@@ -25,7 +25,7 @@ COLUMNS = ("subject", "type", "versions", "latest_id", "compatibility")
 SETTINGS = ("compatibility", "compatibilityPolicy", "mode", "normalize")
 
 
-def _ask(servers: str, method: str, *path: str, **more: Any) -> Any:
+def _request(servers: str, method: str, *path: str, **more: Any) -> Any:
     """Send one request. Raises NotFound, or another OttlaError."""
     try:
         return with_client(servers, lambda client: ask_registry(client.cluster, method, *path, **more))
@@ -56,7 +56,7 @@ def list_all(servers: str, pattern: str, output: Output, *, deleted: bool) -> No
 
 def show(servers: str, subject: str, version: str, output: Output) -> None:
     """Print one schema. Raises NotFound."""
-    found = _ask(servers, "GET", "subjects", subject, "versions", version)
+    found = _request(servers, "GET", "subjects", subject, "versions", version)
     if output is Output.table:
         print(found["schema"])
     else:
@@ -65,7 +65,7 @@ def show(servers: str, subject: str, version: str, output: Output) -> None:
 
 def show_changes(servers: str, subject: str, since: str, version: str) -> None:
     """Print the lines that differ between two versions. Raises NotFound."""
-    old, new = (_ask(servers, "GET", "subjects", subject, "versions", each) for each in (since, version))
+    old, new = (_request(servers, "GET", "subjects", subject, "versions", each) for each in (since, version))
     names = [f"version {each['version']}" for each in (old, new)]
     found = unified_diff(_lines(old["schema"]), _lines(new["schema"]), names[0], names[1], lineterm="")
     print("\n".join(found))
@@ -81,7 +81,7 @@ def _lines(schema: str) -> list[str]:
 def show_python(servers: str, subject: str, version: str) -> None:
     """Print an Avro schema as classes. Raises NotFound and UsageProblem."""
     query = {"format": "resolved"}
-    found = _ask(servers, "GET", "subjects", subject, "versions", version, query=query)
+    found = _request(servers, "GET", "subjects", subject, "versions", version, query=query)
     if found.get("schemaType", "AVRO") != "AVRO":
         raise UsageProblem(f"{subject} has schemas of the type {found['schemaType']}, and only Avro becomes classes")
     print(as_python(found["schema"]), end="")
@@ -96,12 +96,12 @@ def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[
     if dry_run:
         # The comparison below prints what the schema breaks, line by line.
         with suppress(SchemaIncompatible), validating():
-            _ask(servers, "POST", "subjects", subject, "versions", body=body, validate_only=True)
+            _request(servers, "POST", "subjects", subject, "versions", body=body, validate_only=True)
             talk(f"{file} fits {subject}.")
             return
         _compare(servers, subject, file, body)
         return
-    found = _ask(servers, "POST", "subjects", subject, "versions", body=body)
+    found = _request(servers, "POST", "subjects", subject, "versions", body=body)
     talk(f"{subject} has this schema as version {found['version']}, with the id {found['id']}.")
 
 
@@ -115,8 +115,8 @@ def _body(schema: RegisteredSchema, references: Sequence[str]) -> dict[str, Any]
 
 def _reference(text: str) -> dict[str, Any]:
     """Read ``NAME=SUBJECT:VERSION``. Raises UsageProblem."""
-    name, _, place = text.partition("=")
-    subject, _, version = place.rpartition(":")
+    name, _, target = text.partition("=")
+    subject, _, version = target.rpartition(":")
     if not name or not subject or not version.isascii() or not version.isdecimal():
         raise UsageProblem(f"{text!r} is no reference", hint="For example: --ref shop.Money=money-value:1")
     return {"name": name, "subject": subject, "version": int(version[:10])}
@@ -135,7 +135,7 @@ def check(servers: str, old: str, file: Path, kind: str, references: Sequence[st
 
 def _compare(servers: str, subject: str, file: Path, body: dict[str, Any]) -> None:
     path = ("compatibility", "subjects", subject, "versions")
-    _report(_ask(servers, "POST", *path, query={"verbose": "true"}, body=body)["messages"], subject, file)
+    _report(_request(servers, "POST", *path, query={"verbose": "true"}, body=body)["messages"], subject, file)
 
 
 def _report(found: list[str], old: str, file: Path) -> None:
@@ -157,7 +157,7 @@ def set_one(servers: str, words: list[str]) -> None:
         )
     document: dict[str, Any] = {name: value.lower() == "true" if name == "normalize" else value}
     query = {"force": "true"} if name == "mode" else {}
-    _ask(servers, "PUT", "mode" if name == "mode" else "config", *words[:-1], query=query, body=document)
+    _request(servers, "PUT", "mode" if name == "mode" else "config", *words[:-1], query=query, body=document)
     what = "The compatibility" if name == "compatibility" else name
     talk(f"{what} of {words[0] if len(words) == 2 else 'all other subjects'} is {value.upper()} now.")
 
@@ -168,7 +168,7 @@ def remove(servers: str, subject: str, version: str, *, for_good: bool, yes: boo
     confirm(f"Delete {what}{' for good, so that old records cannot be decoded' if for_good else ''}?", yes)
     path = ("subjects", subject, *(("versions", version) if version else ()))
     try:
-        _ask(servers, "DELETE", *path)
+        _request(servers, "DELETE", *path)
     except SchemaRefused as refused:
         if not for_good or refused.number not in (40404, 40406):
             raise
@@ -176,5 +176,5 @@ def remove(servers: str, subject: str, version: str, *, for_good: bool, yes: boo
         if not for_good:
             raise
     if for_good:
-        _ask(servers, "DELETE", *path, query={"permanent": "true"})
+        _request(servers, "DELETE", *path, query={"permanent": "true"})
     talk(f"Deleted {what}.")

@@ -38,7 +38,7 @@ def fingerprints(pem: str) -> dict[str, str]:
     found = {}
     for certificate in _CERTIFICATE.findall(pem):
         digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).hexdigest().upper()
-        found[":".join(digest[place : place + 2] for place in range(0, len(digest), 2))] = f"{certificate}\n"
+        found[":".join(digest[index : index + 2] for index in range(0, len(digest), 2))] = f"{certificate}\n"
     return found
 
 
@@ -101,8 +101,8 @@ def print_client_certificate(user: str, secret_file: Path, expires_s: float) -> 
 
     if certified_login(user) is None or len(user) > NAME_MAX:
         raise OttlaError(f"no certificate can be made for the user {user!a}.", code="OTTLA-USAGE")
-    made = client_certificate(_authority(secret_file), user, datetime.now(UTC), timedelta(seconds=expires_s))
-    sys.stdout.write(made.decode())
+    issued = client_certificate(_authority(secret_file), user, datetime.now(UTC), timedelta(seconds=expires_s))
+    sys.stdout.write(issued.decode())
 
 
 def _authority(secret_file: Path) -> "Authority":

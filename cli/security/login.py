@@ -35,8 +35,8 @@ def log_in(
     if ca is not None:
         ca = _trusted(fingerprints(ca), expected, yes=yes)
     trusted = None if not has_tls else ca or MACHINE
-    name = user or _asked("User")
-    password = _asked(f"Password for {name}", hidden=True) if password_file is None else read_password(password_file)
+    name = user or _prompt("User")
+    password = _prompt(f"Password for {name}", hidden=True) if password_file is None else read_password(password_file)
 
     async def work() -> SavedLogin:
         from ottla.client.client import connect
@@ -72,13 +72,15 @@ def _trusted(shown: dict[str, str], expected: str | None, *, yes: bool) -> str:
             if found.replace(":", "") == wanted:
                 return certificate
         raise OttlaError(f"the CA has another fingerprint: {', '.join(shown)}", code="OTTLA-WRONG-CA")
-    told = "\n  ".join(shown)
-    talk(f"The cluster's CA has the SHA-256 fingerprint\n  {told}\nOn a node's own machine, `ottla cert ca` shows it.")
+    listing = "\n  ".join(shown)
+    talk(
+        f"The cluster's CA has the SHA-256 fingerprint\n  {listing}\nOn a node's own machine, `ottla cert ca` shows it."
+    )
     confirm("Do you trust this CA?", yes)
     return "".join(shown.values())
 
 
-def _asked(question: str, *, hidden: bool = False) -> str:
+def _prompt(question: str, *, hidden: bool = False) -> str:
     import sys
 
     import typer

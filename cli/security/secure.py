@@ -13,7 +13,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ..incomplete import check_complete, incomplete, some_of
 from ..output import Output, counted, show_rows, talk
 from ..sdk import describe_cluster, require_permission, with_client
-from .users import new_password, tell_change
+from .users import new_password, report_change
 
 if TYPE_CHECKING:
     from ottla.client.administration.refusals import RefusalList
@@ -52,7 +52,7 @@ def secure(servers: str, password_file: Path | None, *, generate: bool, secret_f
         return await client.admin.security_mode()
 
     mode = with_client(servers, work, secret_file=secret_file)
-    tell_change(f"Added super user {ADMIN}.", password if generate else None)
+    report_change(f"Added super user {ADMIN}.", password if generate else None)
     talk(f"Mode: {mode}. {MEANINGS[mode]}")
 
 
@@ -105,7 +105,7 @@ def forget(servers: str, secret_file: Path | None) -> None:
 def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
     """Print the mode, who may do everything, and the clients that mode ``on`` would refuse."""
 
-    async def look(client: "Client") -> "tuple[dict[str, Any], RefusalList | None]":
+    async def fetch(client: "Client") -> "tuple[dict[str, Any], RefusalList | None]":
         users, tokens = await client.admin.list_users(), await client.admin.list_tokens()
         mode = await client.admin.security_mode()
         status = {
@@ -117,7 +117,7 @@ def show_status(servers: str, secret_file: Path | None, output: Output) -> None:
         }
         return status, await client.admin.list_refusals() if mode == "trial" else None
 
-    status, found = with_client(servers, look, secret_file=secret_file)
+    status, found = with_client(servers, fetch, secret_file=secret_file)
     rows = [] if found is None else [*starmap(refused_row, by_client(found.refusals).items())]
     if output is not Output.table:
         show_rows([{**status, "would_refuse": rows}], COLUMNS, output)

@@ -27,7 +27,7 @@ def add(servers: str, name: str, password_file: Path | None, *, generate: bool, 
     with_admin(
         servers,
         lambda admin: admin.add_user(name, password, is_super=is_super, check_length=True),
-        lambda _: tell_change(f"Added {what} {name}.", password if generate else None),
+        lambda _: report_change(f"Added {what} {name}.", password if generate else None),
     )
 
 
@@ -49,7 +49,7 @@ def change_password(
         with_admin(
             servers,
             lambda admin: admin.change_user(name, password=password, check_length=True),
-            lambda _: tell_change(f"Changed the password of {name}.", password if generate else None),
+            lambda _: report_change(f"Changed the password of {name}.", password if generate else None),
             secret_file,
             login=None if old is None else (name, old),
         )
@@ -67,10 +67,10 @@ def change_password(
         change(typer.prompt(f"Old password of {name}", hide_input=True, err=True))
 
 
-def tell_change(message: str, made: str | None) -> None:
+def report_change(message: str, generated: str | None) -> None:
     """Report a change, and print the password if the command has made it."""
-    if made is not None:
-        print(made)
+    if generated is not None:
+        print(generated)
         message = f"{message} The password above is shown only now."
     talk(message)
 
@@ -83,7 +83,7 @@ def new_password(name: str, file: Path | None, generate: bool) -> str:
         from ottla.log.environment.randomness import SystemRandomSource, new_id
 
         return new_id(SystemRandomSource())
-    return _asked(name) if file is None else read_password(file)
+    return _prompt_password(name) if file is None else read_password(file)
 
 
 def read_password(file: Path) -> str:
@@ -99,7 +99,7 @@ def read_password(file: Path) -> str:
     return lines[0]
 
 
-def _asked(name: str) -> str:
+def _prompt_password(name: str) -> str:
     import typer
 
     if not sys.stdin.isatty():
@@ -148,10 +148,10 @@ def remove(servers: str, name: str, *, yes: bool) -> None:
         await admin.remove_user(name)
         return len(await admin.list_acls(name))
 
-    def tell(left: int) -> None:
+    def report(left: int) -> None:
         talk(f"Removed user {name}.")
         if left:
             entries = "1 ACL entry still names" if left == 1 else f"{left:,} ACL entries still name"
             talk(f"{entries} this user. Remove them: ottla acl revoke {quote(name)}")
 
-    with_admin(servers, remove_user, tell)
+    with_admin(servers, remove_user, report)

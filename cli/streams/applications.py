@@ -18,7 +18,7 @@ from ..incomplete import check_complete, leaderless_partitions
 from ..options import confirm
 from ..output import Output, counted, show_document, show_rows, show_table, talk, visible
 from ..problems import EXIT_DONE, EXIT_FAILED, NotFound, UsageProblem
-from ..records.positions import parse_place
+from ..records.positions import parse_position
 from ..sdk import with_client
 from .run import load_app
 
@@ -123,7 +123,7 @@ def _dead_letter_row(dead_letter: StepDeadLetter) -> dict[str, object]:
 
 def reset(program: str, servers: str, to: str, *, dry_run: bool, yes: bool) -> None:
     """Reset an application, so that it reprocesses its inputs. Raises UsageProblem."""
-    app, position = load_app(program), parse_place(to, "--to")
+    app, position = load_app(program), parse_position(to, "--to")
     if isinstance(position, int):
         raise UsageProblem("an offset is not the same in all partitions", hint="Use --to start, end or @TIME.")
     target = position if isinstance(position, str) else to

@@ -18,7 +18,7 @@ from ottla.cli.manage.topics import describe
 from ottla.cli.output import Output
 from ottla.cli.problems import UsageProblem
 from ottla.cli.records.bench import nearest_rank, summarize_latencies
-from ottla.cli.records.positions import TimestampPosition, parse_place
+from ottla.cli.records.positions import TimestampPosition, parse_position
 from ottla.client.admin import ClusterDescription, NodeDescription, PartitionDescription, TopicDescription
 from ottla.protocol.addresses import Address
 from ottla.protocol.admin import ConfigEntry
@@ -137,11 +137,11 @@ def test_where_to_begin() -> None:
         ("latest", "latest"),
         ("17", 17),
     ):
-        assert parse_place(text, "--from") == place
-    assert parse_place("@2026-11-01T00:00Z", "--to") == TimestampPosition(1_793_491_200_000)
+        assert parse_position(text, "--from") == place
+    assert parse_position("@2026-11-01T00:00Z", "--to") == TimestampPosition(1_793_491_200_000)
     for text in ("-1", "@-1y", "@", "@2026-13-01", "@1", "newest", "", "²"):
         with pytest.raises(UsageProblem):
-            parse_place(text, "--from")
+            parse_position(text, "--from")
 
 
 def test_pairs() -> None:

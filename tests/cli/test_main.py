@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import typer
 
-from ottla.cli.app import WORDS, make_app
+from ottla.cli.app import COMMAND_ALIASES, make_app
 from ottla.cli.main import run
 from ottla.cli.problems import NotFound, UsageProblem, exit_code_for, show_problem
 from ottla.cli.sdk import advise
@@ -111,7 +111,7 @@ def test_wrong_arguments_are_named_in_plain_words(typed: str, said: str, capsys:
 def test_the_words_of_other_tools_mean_commands_that_there_are() -> None:
     top = typer.main.get_command(make_app()).commands  # type: ignore[attr-defined]
     below = [set(group.commands) for group in top.values() if hasattr(group, "commands")]
-    assert set(WORDS) <= set(top).union(*below)
+    assert set(COMMAND_ALIASES) <= set(top).union(*below)
 
 
 def test_a_name_that_no_topic_can_have_is_refused_without_input(capsys: pytest.CaptureFixture[str]) -> None:

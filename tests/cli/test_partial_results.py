@@ -124,6 +124,6 @@ def test_dead_jobs_that_are_not_given_back_fail_the_command(
     async def revive(*_: object) -> dict[tuple[int, int], ErrorCode]:
         return {(0, 0): ErrorCode.NONE, (0, 1): ErrorCode[error]}
 
-    monkeypatch.setattr(queues, "_letters", letters)
+    monkeypatch.setattr(queues, "_read_dead_letters", letters)
     monkeypatch.setattr("ottla.client.administration.queues.revive_jobs", revive)
     assert run(["queue", "dead", "bills", "-g", "workers", "--retry", "-y", "--servers", servers.servers[0]]) == code

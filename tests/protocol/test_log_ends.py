@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.http.read_options import _start
-from ottla.cli.records.positions import LastPosition, parse_place, parse_start
+from ottla.cli.records.positions import LastPosition, parse_position, parse_start
 from ottla.client import ConfigError, connect
 from ottla.client.administration.offset_targets import check_to
 from ottla.client.consume.arguments import start_of
@@ -20,7 +20,7 @@ EACH = [(name, end) for end, names in NAMES.items() for name in names]
 @pytest.mark.parametrize(("name", "end"), EACH)
 def test_commands_requests_and_programs_know_each_name(name: str, end: str) -> None:
     assert with_plain_end(name) == end
-    assert parse_start(name) == parse_place(name, "--to") == end
+    assert parse_start(name) == parse_position(name, "--to") == end
     assert _start(name, now_ms=0) == end
     assert check_to(name, now_ms=0) == end
     assert check_to({("t", 0): name}, now_ms=0) == {("t", 0): end}

@@ -106,7 +106,7 @@ async def show_application(context: RestContext, query: NoQuery, *, application:
 # --- rosters ----------------------------------------------------------------------------------------------------------
 # Reads the rosters, in which the workers of streams applications describe themselves.
 
-AT_ONCE = 8
+CONCURRENCY = 8
 
 
 async def all_applications(context: RestContext) -> list[ApplicationState]:
@@ -115,19 +115,19 @@ async def all_applications(context: RestContext) -> list[ApplicationState]:
     visible = [
         name for name in names if context.may_see("topic", name + SUFFIX, "read") and context.may_see("group", name)
     ]
-    room = asyncio.Semaphore(AT_ONCE)
+    slots = asyncio.Semaphore(CONCURRENCY)
 
-    async def look(name: str) -> ApplicationState | None:
-        async with room:
-            return await _look(context, name)
+    async def describe(name: str) -> ApplicationState | None:
+        async with slots:
+            return await _describe(context, name)
 
-    found = await asyncio.gather(*map(look, visible))
+    found = await asyncio.gather(*map(describe, visible))
     return [each for each in found if each is not None]
 
 
 async def one_application(context: RestContext, name: str) -> ApplicationState:
     """Return one application. Raises RequestFailed if there is none."""
-    found = await _look(context, name)
+    found = await _describe(context, name)
     if found is None:
         error = RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"no application {name:.100} has run here")
         error.hint = "List them: GET /v1/streams"
@@ -135,7 +135,7 @@ async def one_application(context: RestContext, name: str) -> ApplicationState:
     return found
 
 
-async def _look(context: RestContext, name: str) -> ApplicationState | None:
+async def _describe(context: RestContext, name: str) -> ApplicationState | None:
     registry = await context.follow(name + SUFFIX, WorkerRegistry, WorkerRegistry.take)
     if not registry.program and not registry.entries:
         return None

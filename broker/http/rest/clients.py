@@ -18,7 +18,7 @@ from ottla.protocol.nodes import (
 
 from .cluster import NoQuery
 from .cluster_metrics import ConnectionKey, TrafficSample
-from .context import PartQuery, RestContext, ask_all, part_of
+from .context import PartQuery, RestContext, part_of, query_all_nodes
 from .documents import Unanswered
 
 
@@ -58,26 +58,29 @@ def _client_text(row: ClientRow) -> str:
 
 async def list_clients(context: RestContext, query: PartQuery) -> ClientList:
     """List the clients that are connected to any node. HTTP clients are, while a request is answered."""
-    responses, silent = await ask_all(context, ListClientsRequest(), ListClientsResponse)
+    responses, silent = await query_all_nodes(context, ListClientsRequest(), ListClientsResponse)
     found: dict[ConnectionKey, ConnectedClient] = {
         (broker, client.address): client for broker, response in responses.items() for client in response.clients
     }
     counted = {
-        place: TrafficSample(client.received_bytes, client.sent_bytes, client.requests)
-        for place, client in found.items()
+        connection_key: TrafficSample(client.received_bytes, client.sent_bytes, client.requests)
+        for connection_key, client in found.items()
     }
     rates = context.traffic.rates(asyncio.get_running_loop().time(), counted)
-    rows = [_row(place, client, rates.get(place, TrafficSample())) for place, client in found.items()]
+    rows = [
+        _row(connection_key, client, rates.get(connection_key, TrafficSample()))
+        for connection_key, client in found.items()
+    ]
     return ClientList(*part_of(rows, query, _client_text, ClientRow.__struct_fields__), silent)
 
 
-def _row(place: ConnectionKey, client: ConnectedClient, rate: TrafficSample) -> ClientRow:
+def _row(connection_key: ConnectionKey, client: ConnectedClient, rate: TrafficSample) -> ClientRow:
     return ClientRow(
         user=client.principal.removeprefix("User:"),
         client=client.client_id,
         software=client.software,
         address=client.address,
-        node=place[0],
+        node=connection_key[0],
         port=client.port,
         open_s=client.open_s,
         requests_per_s=rate.requests,
@@ -134,7 +137,7 @@ class MetricsOfClient(msgspec.Struct, kw_only=True):
 
 async def list_reporting(context: RestContext, query: PartQuery) -> ReportingList:
     """List the Kafka clients that report their metrics."""
-    responses, silent = await ask_all(context, ClientMetricsRequest(), ClientMetricsResponse)
+    responses, silent = await query_all_nodes(context, ClientMetricsRequest(), ClientMetricsResponse)
     rows = [
         ReportingRow(**_about(node, each), count=each.count)
         for node, response in responses.items()
@@ -149,7 +152,7 @@ def _reporter_text(row: ReportingRow) -> str:
 
 async def show_metrics(context: RestContext, query: NoQuery, *, instance: str) -> MetricsOfClient:
     """Return the metrics that a client has reported."""
-    responses, _ = await ask_all(context, ClientMetricsRequest(instance), ClientMetricsResponse)
+    responses, _ = await query_all_nodes(context, ClientMetricsRequest(instance), ClientMetricsResponse)
     found = [(each.age_s, node, each) for node, response in responses.items() for each in response.clients]
     if not found:
         raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, f"no client {instance:.50} has reported metrics lately")

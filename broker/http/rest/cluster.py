@@ -11,7 +11,7 @@ from ottla.protocol.nodes import HistoryRequest, HistoryResponse
 from ottla.raft.metadata.image import MetadataImage
 
 from ..authentication import current_caller
-from .context import RestContext, ask_all
+from .context import RestContext, query_all_nodes
 from .documents import ClusterState, Done, Finding, NodeRow, PartitionCounts, QuorumState, Unanswered
 
 PROBLEMS_MAX = 50
@@ -40,9 +40,9 @@ async def show_cluster(context: RestContext, query: NoQuery) -> ClusterState:
             sum(len(state.isr) < len(state.replicas) for state in states),
             sum(state.leader is None for state in states),
         ),
-        bytes_in_per_s=rate(now, lambda look: sum(topic.bytes_in for topic in look.topics.values())),
-        bytes_out_per_s=rate(now, lambda look: look.bytes_out),
-        records_per_s=rate(now, lambda look: sum(topic.records_in for topic in look.topics.values())),
+        bytes_in_per_s=rate(now, lambda sample: sum(topic.bytes_in for topic in sample.topics.values())),
+        bytes_out_per_s=rate(now, lambda sample: sample.bytes_out),
+        records_per_s=rate(now, lambda sample: sum(topic.records_in for topic in sample.topics.values())),
         lag=sum(lag for topic in now.topics.values() for lag in topic.groups.values()),
         problems=[*_node_problems(described), *_problems(nodes, image)][:PROBLEMS_MAX],
         unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
@@ -95,13 +95,20 @@ def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
         yield Finding("OTTLA-NO-QUORUM-LEADER", "The metadata quorum has no leader.", hint, "quorum")
     for topic in image.topics.values():
         for number, state in enumerate(topic.partitions):
-            place = f"{topic.name}-{number}"
+            partition_name = f"{topic.name}-{number}"
             if state.leader is None:
                 hint = f"Start one of its nodes: {', '.join(f'n{replica}' for replica in state.replicas)}"
-                yield Finding("OTTLA-NO-LEADER", f"{place} has no leader: nobody can use it.", hint, place)
+                yield Finding(
+                    "OTTLA-NO-LEADER", f"{partition_name} has no leader: nobody can use it.", hint, partition_name
+                )
             elif missing := [replica for replica in state.replicas if replica not in state.isr]:
                 behind = ", ".join(f"n{replica}" for replica in missing)
-                yield Finding("OTTLA-BEHIND", f"{place}: {behind} is not in sync.", "Wait, or start the node.", place)
+                yield Finding(
+                    "OTTLA-BEHIND",
+                    f"{partition_name}: {behind} is not in sync.",
+                    "Wait, or start the node.",
+                    partition_name,
+                )
 
 
 # --- nodes ------------------------------------------------------------------------------------------------------------
@@ -159,8 +166,8 @@ class Figures(msgspec.Struct, kw_only=True):
 
 async def show_history(context: RestContext, query: HistoryQuery) -> Figures:
     """Return the figures of the last minutes: of the cluster, a node or a topic."""
-    asked = HistoryRequest(query.topic, query.minutes * STEPS_A_MINUTE)
-    responses, silent = await ask_all(context, asked, HistoryResponse, query.node)
+    request = HistoryRequest(query.topic, query.minutes * STEPS_A_MINUTE)
+    responses, silent = await query_all_nodes(context, request, HistoryResponse, query.node)
     of_nodes = [response.series for response in responses.values()]
     names = dict.fromkeys(name for series in of_nodes for name in series)
     return Figures(

@@ -45,7 +45,7 @@ def _split(text: str) -> list[str]:
     return [part.replace("\1", '\\"').replace("\0", "\\\\") for part in parts]
 
 
-def look_at(families: Families, at_s: float, unanswered: Mapping[int, str]) -> ClusterSample:
+def build_sample(families: Families, at_s: float, unanswered: Mapping[int, str]) -> ClusterSample:
     """Sum the figures by topic."""
     topics: dict[str, TopicSample] = {}
 
@@ -73,10 +73,10 @@ def look_at(families: Families, at_s: float, unanswered: Mapping[int, str]) -> C
 
 
 class ClusterMetrics:
-    """The last two looks. ``ask`` returns the figures of all nodes, and the reason for each node that is missing."""
+    """The last two looks. ``fetch`` returns the figures of all nodes, and the reason for each node that is missing."""
 
-    def __init__(self, ask: Callable[[], Awaitable[tuple[Families, Mapping[int, str]]]], clock: Clock) -> None:
-        self._ask = ask
+    def __init__(self, fetch: Callable[[], Awaitable[tuple[Families, Mapping[int, str]]]], clock: Clock) -> None:
+        self._fetch = fetch
         self._clock = clock
         self._last: ClusterSample | None = None
         self.before: ClusterSample | None = None
@@ -87,13 +87,13 @@ class ClusterMetrics:
         if self._last is not None and self._clock.monotonic() - self._last.at_s < FRESH_S:
             return self._last
         if self._looking is None:
-            self._looking = asyncio.create_task(self._look(), name="cluster-figures")
+            self._looking = asyncio.create_task(self._take_sample(), name="cluster-figures")
         return await asyncio.shield(self._looking)
 
-    async def _look(self) -> ClusterSample:
+    async def _take_sample(self) -> ClusterSample:
         try:
-            families, unanswered = await self._ask()
-            self.before, self._last = self._last, look_at(families, self._clock.monotonic(), unanswered)
+            families, unanswered = await self._fetch()
+            self.before, self._last = self._last, build_sample(families, self._clock.monotonic(), unanswered)
             return self._last
         finally:
             self._looking = None
@@ -109,7 +109,7 @@ class ClusterMetrics:
 # --- traffic ----------------------------------------------------------------------------------------------------------
 # Rates of connections, from what each had counted at two looks.
 
-BETWEEN_LOOKS_S = 1.0
+SAMPLE_INTERVAL_S = 1.0
 ConnectionKey = tuple[int, str]
 """A node, and the address from which a client is connected to it."""
 
@@ -125,7 +125,7 @@ class TrafficSample(NamedTuple):
     requests: float | None = None
 
 
-class _Look(NamedTuple):
+class _ConnectionsSample(NamedTuple):
     at_s: float
     counted: Mapping[ConnectionKey, TrafficSample]
 
@@ -134,17 +134,19 @@ class TrafficSamples:
     """Remembers the last two looks that were far enough apart."""
 
     def __init__(self) -> None:
-        self._before = self._last = _Look(0.0, {})
+        self._before = self._last = _ConnectionsSample(0.0, {})
 
     def rates(self, now_s: float, counted: Mapping[ConnectionKey, TrafficSample]) -> dict[ConnectionKey, TrafficSample]:
         """Return the rates a second of the connections that an earlier look has seen."""
-        if now_s - self._last.at_s >= BETWEEN_LOOKS_S:
-            self._before, self._last = self._last, _Look(now_s, counted)
+        if now_s - self._last.at_s >= SAMPLE_INTERVAL_S:
+            self._before, self._last = self._last, _ConnectionsSample(now_s, counted)
         seconds, before = now_s - self._before.at_s, self._before.counted
         return {
-            place: TrafficSample(*(_rate(old, new, seconds) for old, new in zip(before[place], now, strict=True)))
-            for place, now in counted.items()
-            if place in before
+            connection_key: TrafficSample(
+                *(_rate(old, new, seconds) for old, new in zip(before[connection_key], now, strict=True))
+            )
+            for connection_key, now in counted.items()
+            if connection_key in before
         }
 
 

@@ -171,7 +171,7 @@ HIDDEN = "[hidden]"
 TARGETS = {"pause": TargetState.PAUSED, "resume": TargetState.STARTED, "stop": TargetState.STOPPED}
 
 
-async def _look(context: RestContext, group: str) -> Overview:
+async def _read_overview(context: RestContext, group: str) -> Overview:
     topics = group_of(group)
     configs = await context.follow(topics.configs, Configs, lambda state, record: replay(state.replay, record))
     statuses = await context.follow(topics.status, Statuses, lambda state, record: replay(state.replay, record))
@@ -187,7 +187,7 @@ def groups_of(context: RestContext) -> list[str]:
 
 async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow], int]:
     """Return all connectors, and the number of workers."""
-    found, now = await _look(context, group), await context.around.metrics.now()
+    found, now = await _read_overview(context, group), await context.around.metrics.now()
     rows = [
         ConnectorRow(
             connector=each.name,
@@ -207,7 +207,7 @@ async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow],
 
 async def state_of(context: RestContext, group: str, name: str) -> ConnectorState:
     """Return one connector. Raises RequestFailed if there is none."""
-    each = (await _look(context, group)).connectors.get(name)
+    each = (await _read_overview(context, group)).connectors.get(name)
     if each is None:
         raise no_connector(name)
     now = await context.around.metrics.now()

@@ -149,12 +149,12 @@ class RestContext:
 # Asks all nodes the same in the caller's name, since a browser can only ask the one that it has opened.
 
 TIMEOUT_S = 2.0
-AnswerT = TypeVar("AnswerT", bound=Response)
+ResponseT = TypeVar("ResponseT", bound=Response)
 
 
-async def ask_all(
-    context: RestContext, request: Request, response: type[AnswerT], only: BrokerId | None = None
-) -> tuple[dict[BrokerId, AnswerT], list[Unanswered]]:
+async def query_all_nodes(
+    context: RestContext, request: Request, response: type[ResponseT], only: BrokerId | None = None
+) -> tuple[dict[BrokerId, ResponseT], list[Unanswered]]:
     """Return the answer of each node, or with ``only`` that of this one, and the nodes that did not answer.
 
     Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the cluster's level is too low.
@@ -167,12 +167,16 @@ async def ask_all(
     brokers = [
         each.broker_id for each in cluster.brokers.values() if not each.fenced and only in (None, each.broker_id)
     ]
-    found = dict(zip(brokers, await asyncio.gather(*(_ask(cluster, each, request) for each in brokers)), strict=True))
-    silent = [Unanswered(broker, _why(each)) for broker, each in found.items() if not isinstance(each, response)]
+    found = dict(
+        zip(brokers, await asyncio.gather(*(_query_node(cluster, each, request) for each in brokers)), strict=True)
+    )
+    silent = [
+        Unanswered(broker, _failure_reason(each)) for broker, each in found.items() if not isinstance(each, response)
+    ]
     return {broker: each for broker, each in found.items() if isinstance(each, response)}, silent
 
 
-def _why(given: Response | str) -> str:
+def _failure_reason(given: Response | str) -> str:
     """Return why this is no answer. Raises NotAuthorized."""
     if isinstance(given, ErrorResponse):
         error = error_for(given.error, given.message)
@@ -182,7 +186,7 @@ def _why(given: Response | str) -> str:
     return given if isinstance(given, str) else "it has answered something else"
 
 
-async def _ask(cluster: Cluster, broker: BrokerId, request: Request) -> Response | str:
+async def _query_node(cluster: Cluster, broker: BrokerId, request: Request) -> Response | str:
     """Return a node's answer, or why there is none."""
     try:
         async with asyncio.timeout(TIMEOUT_S):

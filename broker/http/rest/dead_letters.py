@@ -23,13 +23,13 @@ async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: 
         return 0
     if most > EXACT_MAX or found.bytes > EXACT_BYTES_MAX or not context.may_see("topic", topic, "read"):
         return most
-    places: list[OffsetRange] = await context.follow(topic, list, _note)
+    ranges: list[OffsetRange] = await context.follow(topic, list, _note)
     done: dict[int, int] = {}
     if retried in found.groups:
         group = await (await context.admin()).describe_group(retried)
         done = {each.partition: each.committed or 0 for each in group.partitions if each.topic == topic}
-    return sum(offset >= done.get(partition, 0) for partition, offset in places)
+    return sum(offset >= done.get(partition, 0) for partition, offset in ranges)
 
 
-def _note(places: list[OffsetRange], record: ConsumerRecord[bytes, bytes]) -> None:
-    places.append((record.partition, record.offset))
+def _note(ranges: list[OffsetRange], record: ConsumerRecord[bytes, bytes]) -> None:
+    ranges.append((record.partition, record.offset))

@@ -75,16 +75,16 @@ def _unquoted(text: str) -> str:
         raise ValueError(f"{text[:30]} is no JSON text") from None
 
 
-def _test(place: str | None, wanted: str) -> RecordPredicate:
-    if place is None:
+def _test(field: str | None, wanted: str) -> RecordPredicate:
+    if field is None:
         return partial(_has_text, wanted.encode().lower())
-    if place == "key":
+    if field == "key":
         key = wanted.encode()
         return lambda record: record.key == key
-    if place.startswith("header:"):
-        header = (place.removeprefix("header:"), wanted.encode())
+    if field.startswith("header:"):
+        header = (field.removeprefix("header:"), wanted.encode())
         return lambda record: header in record.headers
-    return partial(_has_field, place[1:].split("."), wanted)
+    return partial(_has_field, field[1:].split("."), wanted)
 
 
 def _has_text(wanted: bytes, record: ConsumerRecord) -> bool:
@@ -121,7 +121,7 @@ TIME_S = 2.0
 SHARE = 4
 """The search works for one part of the time in so many, so that the node's other work goes on."""
 STRETCH_S = 0.004
-TOGETHER_BYTES = 1 << 18
+CHUNK_BYTES = 1 << 18
 """Records of this size together are looked at in one go, which takes less than a millisecond."""
 WINDOW_BYTES = 8 << 20
 WINDOW_RECORDS = 64
@@ -180,7 +180,7 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
         clock = asyncio.get_running_loop().time
         until_s = clock() + TIME_S
         while run.is_open and len(run.found) < query.limit and clock() < until_s:
-            await run.look_further_back()
+            await run.scan_older()
         unreadable = consumer.metrics().unreadable_records
     run.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
     more = ",".join(f"{number}:{end}" for number, end in run.ends.items()) if run.is_open else None
@@ -217,7 +217,7 @@ class _Search:
         """Whether there are older records."""
         return any(end > self.begins[number] for number, end in self.ends.items())
 
-    async def look_further_back(self) -> None:
+    async def scan_older(self) -> None:
         """Read a window before the ends. Its size follows the size of the records."""
         of_each = max(1, self._window // len(self.ends))
         starts = {number: max(self.begins[number], end - of_each) for number, end in self.ends.items()}
@@ -227,16 +227,16 @@ class _Search:
         async with aclosing(self._consumer.stretches_to_end(self.ends)) as stretches:
             async for stretch in stretches:
                 while together := list(islice(stretch, self._at_once)):
-                    size = self._look_at(together)
+                    size = self._scan(together)
                     total += size
-                    self._at_once = max(1, min(self._at_once * 4, len(together) * TOGETHER_BYTES // size))
+                    self._at_once = max(1, min(self._at_once * 4, len(together) * CHUNK_BYTES // size))
                     if (worked_s := time.perf_counter() - began_s) > STRETCH_S:
                         await asyncio.sleep(worked_s * (SHARE - 1))
                         began_s = time.perf_counter()
         self.ends = starts
         self._window = max(1, min(self._window * 8, self._window * WINDOW_BYTES // max(total, 1)))
 
-    def _look_at(self, records: list[ConsumerRecord]) -> int:
+    def _scan(self, records: list[ConsumerRecord]) -> int:
         """Keep those that fit. Returns their size."""
         self.searched += len(records)
         _, _, _, timestamps, keys, values, headers = zip(*records, strict=True)

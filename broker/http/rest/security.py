@@ -229,7 +229,7 @@ async def list_users(context: RestContext, query: PartQuery) -> UserList:
 
 async def add_user(context: RestContext, query: NoQuery, body: NewUser) -> Done:
     """Add a user."""
-    _check_nobody_reads_this()
+    _require_secure_transport()
     await (await context.admin()).add_user(body.user, body.password, is_super=body.is_super, check_length=True)
     return Done(True)
 
@@ -239,7 +239,7 @@ async def change_user(context: RestContext, query: NoQuery, body: UserChanges, *
     if body.password is None and body.is_super is None:
         raise ValueError("name a password, or whether the user is a super user")
     if body.password is not None:
-        _check_nobody_reads_this()
+        _require_secure_transport()
         _check_old_password(user)
     await (await context.admin()).change_user(user, password=body.password, is_super=body.is_super, check_length=True)
     return Done(True)
@@ -266,7 +266,7 @@ async def list_tokens(context: RestContext, query: PartQuery) -> TokenList:
 
 async def add_token(context: RestContext, query: NoQuery, body: NewToken) -> NewSecret:
     """Make a token, and return it. Nobody can find it out later."""
-    _check_nobody_reads_this()
+    _require_secure_transport()
     secret = await (await context.admin()).add_token(body.user, expires_s=body.expires_s)
     return NewSecret(secret, id_of_token(secret))
 
@@ -290,7 +290,7 @@ def _check_old_password(user: str) -> None:
         )
 
 
-def _check_nobody_reads_this() -> None:
+def _require_secure_transport() -> None:
     """Raise OttlaError if others could read the password or token in this request on its way."""
     caller = current_caller()
     if not is_private(caller.host, has_tls=caller.has_tls):

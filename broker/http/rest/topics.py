@@ -65,8 +65,8 @@ async def list_topics(context: RestContext, query: ListQuery) -> TopicList:
 def _row(context: RestContext, now: ClusterSample, topic: Topic) -> _Row:
     found, rate, name = now.topics.get(topic.name), context.around.metrics.rate, topic.name
 
-    def of(look: ClusterSample) -> TopicSample | None:
-        return look.topics.get(name)
+    def of(sample: ClusterSample) -> TopicSample | None:
+        return sample.topics.get(name)
 
     return _Row(
         topic=name,
@@ -74,8 +74,8 @@ def _row(context: RestContext, now: ClusterSample, topic: Topic) -> _Row:
         replicas=topic.replication_factor,
         records=None if found is None else found.records,
         bytes=None if found is None else found.bytes,
-        records_per_s=rate(now, lambda look: None if (seen := of(look)) is None else seen.records_in),
-        bytes_per_s=rate(now, lambda look: None if (seen := of(look)) is None else seen.bytes_in),
+        records_per_s=rate(now, lambda sample: None if (seen := of(sample)) is None else seen.records_in),
+        bytes_per_s=rate(now, lambda sample: None if (seen := of(sample)) is None else seen.bytes_in),
         under_replicated=sum(len(state.isr) < len(state.replicas) for state in topic.partitions),
         leaderless=sum(state.leader is None for state in topic.partitions),
         groups=_groups(context, found),

@@ -407,14 +407,14 @@ async def http_read(scene: Scene) -> Start:
 
 async def http_search(scene: Scene) -> Start:
     await scene.write()
-    original = _Search.look_further_back
+    original = _Search.scan_older
 
     async def held(self: _Search) -> None:
         await original(self)
         scene.waits.set()
         await asyncio.to_thread(scene.released.wait)
 
-    scene.patch.setattr(_Search, "look_further_back", held)
+    scene.patch.setattr(_Search, "scan_older", held)
     return lambda: scene.http("GET", f"/v1/topics/{scene.name}/search?find=conf")
 
 

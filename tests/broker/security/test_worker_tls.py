@@ -18,7 +18,7 @@ from cryptography import x509
 
 import ottla.client as ottla
 from ottla.broker.http import worker_certificates
-from ottla.broker.http.worker_certificates import NodeNames, WorkerCertificates, canonical, why_refused
+from ottla.broker.http.worker_certificates import NodeNames, WorkerCertificates, canonical, name_error
 from ottla.broker.tls.authority import authority_of, client_certificate, node_certificate
 from ottla.broker.tls.between_nodes import NodesContext
 from ottla.broker.tls.certificates import names_of_this_machine
@@ -281,7 +281,7 @@ async def test_the_names_of_other_nodes_count_also_while_they_are_down() -> None
         return next(responses)
 
     async def refused(name: str, source: str, nodes: NodeNames) -> bool:
-        return await why_refused(canonical(name), source, nodes, is_admin=True) is not None
+        return await name_error(canonical(name), source, nodes, is_admin=True) is not None
 
     never_seen = await issuer._node_names((), image, ask)
     assert await refused("10.0.0.2", "10.0.0.2", never_seen)

@@ -90,11 +90,11 @@ def test_a_node_makes_a_certificate_once_and_renews_it_after_60_days(tmp_path: P
     again = source()
     assert again.load().server.certificate == first.server.certificate
     clock[0] = first.expires_ms - RENEWED_MS - 1
-    assert not again.has_news(first)
+    assert not again.has_update(first)
     clock[0] += 1
-    assert again.has_news(first)
+    assert again.has_update(first)
     assert again.load().server.certificate != first.server.certificate
-    assert not again.has_news(first), "it does not try again at once"
+    assert not again.has_update(first), "it does not try again at once"
     clock[0] = begun_ms
     named = source(SECRET, "a.example").load()
     assert "a.example" in named.names
@@ -111,14 +111,14 @@ def test_the_process_that_makes_certificates_says_why_it_cannot(tmp_path: Path) 
 def test_given_files_have_news_when_they_change(tmp_path: Path) -> None:
     given = ConfiguredFiles(files(tmp_path, node_certificate(authority_of(SECRET), "n", ["h"], URI, datetime.now(UTC))))
     loaded = given.load()
-    assert not given.has_news(loaded)
+    assert not given.has_update(loaded)
     (tmp_path / "node.pem").write_bytes(b"half")
-    assert given.has_news(loaded)
+    assert given.has_update(loaded)
     with pytest.raises(BadCertificate):
         given.load()
-    assert not given.has_news(loaded), "a bad file is refused once"
+    assert not given.has_update(loaded), "a bad file is refused once"
     (tmp_path / "node.pem").unlink()
-    assert given.has_news(loaded)
+    assert given.has_update(loaded)
 
 
 def test_the_machine_knows_its_names() -> None:

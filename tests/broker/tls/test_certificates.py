@@ -43,13 +43,13 @@ async def test_a_bad_certificate_is_refused_and_the_old_one_serves_on(tmp_path: 
     ):
         change()
         with capture_logs() as logs:
-            await certificates.look()
-            await certificates.look()
+            await certificates.reload()
+            await certificates.reload()
         assert [each["event"] for each in logs] == ["tls.refused"]
         assert certificates.context() is first
         assert certificates.problem
     node_files(tmp_path)
-    await certificates.look()
+    await certificates.reload()
     second = certificates.context()
     assert second is not None
     assert second is not first, "the old context is never changed"
@@ -60,7 +60,7 @@ async def test_a_bad_certificate_is_refused_and_the_old_one_serves_on(tmp_path: 
 async def test_a_certificate_that_is_missing_at_first_is_taken_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "LOOK_S", 3600.0)
+    monkeypatch.setattr(module, "RELOAD_INTERVAL_S", 3600.0)
     files = node_files(tmp_path)
     content = files.certificate.read_bytes()
     files.certificate.unlink()
@@ -71,7 +71,7 @@ async def test_a_certificate_that_is_missing_at_first_is_taken_later(
         await certificates.begin()
     running = asyncio.create_task(certificates.run())
     files.certificate.write_bytes(content)
-    certificates.look_now()
+    certificates.request_reload()
     async with asyncio.timeout(TIME_S):
         await ready.wait()
     running.cancel()

@@ -200,7 +200,7 @@ def test_old_backups_are_removed_with_the_files_that_only_they_have(
 def test_a_partition_without_a_leader_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("ottla.cli.backup.nodes.PATIENCE_S", 0.1)
+    monkeypatch.setattr("ottla.cli.backup.nodes.LEADER_TIMEOUT_S", 0.1)
     with cluster(3) as running, ottla_sync(running) as client:
         client.admin.create_topic("orders", partitions=1)
         client.admin.create_topic("lonely", partitions=3, replication=1)

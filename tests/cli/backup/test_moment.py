@@ -22,7 +22,7 @@ class Answers:
 
     async def refresh(self) -> None: ...
 
-    async def ask_all(self, *_: object) -> dict[int, HeldForBackup]:
+    async def send_to_all(self, *_: object) -> dict[int, HeldForBackup]:
         return {1: HeldForBackup(True, True, True, self.left.pop(0))}
 
     async def describe_logs(self, places: Collection[TopicIdPartition]) -> dict[TopicIdPartition, DescribedLog]:

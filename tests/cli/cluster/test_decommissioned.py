@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.main import run
-from ottla.cli.manage.nodes import why_it_stays
+from ottla.cli.manage.nodes import removal_blocker
 from ottla.client.testing import LocalCluster, cluster as running_cluster
 from tests.first_level import founding_at_the_first_level
 
@@ -44,8 +44,8 @@ def stop(node: subprocess.Popen[str]) -> None:
 
 
 def test_a_stopped_voter_can_be_removed_from_level_2_on() -> None:
-    assert why_it_stays(cluster(NEW, None, NEW, open_level=2), 2) is None
-    running = why_it_stays(cluster(NEW, NEW, NEW, open_level=2), 2)
+    assert removal_blocker(cluster(NEW, None, NEW, open_level=2), 2) is None
+    running = removal_blocker(cluster(NEW, NEW, NEW, open_level=2), 2)
     assert running is not None
     assert "When n2 is stopped" in running
 

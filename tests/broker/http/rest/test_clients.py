@@ -40,7 +40,7 @@ def test_the_clients_of_all_nodes_and_ports(servers: LocalCluster) -> None:
 
 
 def test_the_bytes_a_second_of_each_client(servers: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.broker.http.rest.cluster_metrics.BETWEEN_LOOKS_S", 0.0)
+    monkeypatch.setattr("ottla.broker.http.rest.cluster_metrics.SAMPLE_INTERVAL_S", 0.0)
     with sync.connect(servers) as client, client.producer() as producer, connected(servers, 1, "idle", "a", "1"):
         producer.send("rates", b"first")
         ask(servers)
