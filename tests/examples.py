@@ -5,6 +5,6 @@ import os
 NIGHTLY = "TESTS_NIGHTLY" in os.environ
 
 
-def examples(nightly: int, *, by_day: int) -> int:
+def examples(nightly: int, *, quick: int) -> int:
     """Return the number for this run."""
-    return nightly if NIGHTLY else by_day
+    return nightly if NIGHTLY else quick

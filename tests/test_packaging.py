@@ -48,7 +48,7 @@ def test_the_root_is_a_namespace() -> None:
     assert not any(str(file) == "ottla/__init__.py" for file in _installed_files())
 
 
-def test_every_package_says_that_it_is_typed() -> None:
+def test_every_package_is_marked_as_typed() -> None:
     for name in _listed():
         assert (ROOT.joinpath(*name.split(".")[1:]) / "py.typed").is_file(), name
 
@@ -60,7 +60,7 @@ def test_the_version_is_one() -> None:
     assert f"## [{VERSION}]" in (ROOT / "CHANGELOG.md").read_text()
 
 
-def test_the_installation_holds_exactly_these_packages_and_their_marks() -> None:
+def test_the_installation_holds_exactly_these_packages_and_their_markers() -> None:
     files = _installed_files()
     if any(file.name.startswith("__editable__") for file in files):
         return  # an editable installation lists no modules; the suite tests the wheel's installation

@@ -2,7 +2,7 @@
 
 The first rule that fits decides:
 
-nightly       marked ``slow``, or a case beyond those that ``by_day`` or SEEDS_BY_DAY allow. Needs TESTS_NIGHTLY=1.
+nightly       marked ``slow``, or a case beyond those that ``quick_cases`` or QUICK_SEEDS allow. Needs TESTS_NIGHTLY=1.
 real_system   needs a program that pip does not install: marked so, or in a directory of REAL_SYSTEM_DIRECTORIES.
 unit          tests one package with fixed examples, and its module imports nothing that starts nodes or processes.
 integration   all others, including property tests and random histories.
@@ -19,8 +19,8 @@ import pytest
 TESTS = Path(__file__).parent
 TIERS = ("unit", "integration", "real_system", "nightly")
 REAL_SYSTEM_DIRECTORIES = (TESTS / "console", TESTS / "compatibility" / "differential", TESTS / "upgrade")
-SEEDS_BY_DAY = 5
-"""The values of a parameter ``seed`` that run by day, unless the test is marked ``by_day`` or needs a real system."""
+QUICK_SEEDS = 5
+"""The values of a parameter ``seed`` that run by day, unless the test is marked ``quick_cases`` or needs a real system."""
 PACKAGES = {path.parent.name for path in TESTS.parent.glob("*/__init__.py")} - {TESTS.name}
 INTEGRATION_MODULES = {"subprocess", "ottla.client.testing", "tests.simulation.world"}
 """Modules that start processes, nodes in threads, or simulated nodes."""
@@ -31,7 +31,7 @@ def tiers_of(items: Iterable[pytest.Item]) -> Iterator[tuple[pytest.Item, str]]:
     seen: dict[tuple[object, ...], list[object]] = {}
     for item in items:
         assert isinstance(item, pytest.Function)
-        if item.get_closest_marker("slow") or _is_beyond_by_day(item, seen):
+        if item.get_closest_marker("slow") or _is_beyond_quick_cases(item, seen):
             yield item, "nightly"
         elif _needs_real_system(item):
             yield item, "real_system"
@@ -52,12 +52,12 @@ def _needs_real_system(item: pytest.Function) -> bool:
     return bool(item.get_closest_marker("real_system")) or any(map(item.path.is_relative_to, REAL_SYSTEM_DIRECTORIES))
 
 
-def _is_beyond_by_day(item: pytest.Function, seen: dict[tuple[object, ...], list[object]]) -> bool:
+def _is_beyond_quick_cases(item: pytest.Function, seen: dict[tuple[object, ...], list[object]]) -> bool:
     """``seen`` has the values of each parameter so far, by test."""
-    if (chosen := item.get_closest_marker("by_day")) is not None:
+    if (chosen := item.get_closest_marker("quick_cases")) is not None:
         counts = chosen.kwargs
     else:
-        counts = {"seed": SEEDS_BY_DAY} if "seed" in _parameters(item) and not _needs_real_system(item) else {}
+        counts = {"seed": QUICK_SEEDS} if "seed" in _parameters(item) and not _needs_real_system(item) else {}
     too_many = False
     for name, count in counts.items():
         value, values = _parameters(item)[name], seen.setdefault((item.parent, item.originalname, name), [])
@@ -68,7 +68,7 @@ def _is_beyond_by_day(item: pytest.Function, seen: dict[tuple[object, ...], list
 
 
 def _is_unit_test(item: pytest.Function) -> bool:
-    if any(map(item.get_closest_marker, ("processes", "integration", "by_day"))) or "seed" in _parameters(item):
+    if any(map(item.get_closest_marker, ("processes", "integration", "quick_cases"))) or "seed" in _parameters(item):
         return False
     if getattr(item.obj, "is_hypothesis_test", False) or "ottla_cluster" in item.fixturenames:
         return False

@@ -31,7 +31,7 @@ from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.primitives import topic_id_bytes
 from ottla.protocol.produce import ProducePartition, ProduceRequest
 from tests.broker.kafka.node import Raw
-from tests.broker.kafka.test_usual_requests import fetch, produce
+from tests.broker.kafka.test_fast_path import fetch, produce
 from tests.processes.harness import Cluster, NodeProcess
 
 ROOT = Path(__file__).parents[2]

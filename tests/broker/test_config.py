@@ -80,7 +80,7 @@ def test_every_address_is_none_that_others_could_use(http):
 @pytest.mark.parametrize(
     "beyond", [{"http": "10.0.0.1:7080"}, {"advertise": "node1"}, {"http": "[::]:1", "advertise": "node1"}]
 )
-def test_beyond_loopback_needs_a_secret_or_a_plain_word(beyond):
+def test_beyond_loopback_needs_a_secret_or_an_explicit_opt_out(beyond):
     with pytest.raises(ConfigError) as refused:
         load_settings(beyond)
     assert refused.value.code == "OTTLA-INSECURE"
@@ -93,7 +93,7 @@ def test_on_loopback_no_secret_is_needed(host):
     load_settings({"http": f"{host}:7080"})
 
 
-def test_an_advertised_node_listens_everywhere_unless_told_where():
+def test_an_advertised_node_listens_everywhere_by_default():
     assert load_settings({"advertise": "node1", "insecure": True}).http_address == ("0.0.0.0", 7080)
     assert load_settings({"advertise": "2001:db8::1", "insecure": True}).http_address == ("::", 7080)
     assert load_settings({"advertise": "node1", "insecure": True}).kafka_address == ("0.0.0.0", 9092)

@@ -129,7 +129,7 @@ def check_frames(
     decoder_of_depth = deep(200_000)
     tracemalloc.start()
     try:
-        for number in range(examples(3_500, by_day=1_000)):
+        for number in range(examples(3_500, quick=1_000)):
             data = mutate(rng, valid_frames(rng)[which], harmful)
             if number % 500 == 0:
                 data = data[:1] + decoder_of_depth
@@ -183,7 +183,7 @@ def leader() -> Lonely:
 def test_no_message_of_a_proved_peer_takes_back_what_is_committed(start: Callable[[], Lonely]) -> None:
     rng = random.Random(7)
     world, broken = start(), 0
-    for _ in range(examples(4_000, by_day=1_200)):
+    for _ in range(examples(4_000, quick=1_200)):
         core, wal = world.one.core, world.one.wal
         term, commit = core.term, core.commit_index
         committed = wal[:commit]
@@ -252,7 +252,7 @@ def body_of(data: bytes) -> StreamReader:
     return reader
 
 
-async def test_a_forming_request_without_a_proof_learns_and_changes_nothing(
+async def test_a_bootstrap_request_without_a_proof_learns_and_changes_nothing(
     nothing_is_made: Path, tmp_path: Path
 ) -> None:
     rng, harmful = random.Random(3), pickles(nothing_is_made)
@@ -262,7 +262,7 @@ async def test_a_forming_request_without_a_proof_learns_and_changes_nothing(
         before = desk.respond()
         hostile = [b"[" * 60_000, b'{"x":' + b"[" * 60_000, b'{"nonce":"\\ud800"}']
         valid = b'{"nonce":"n","asker":"x"}'
-        for number in range(examples(1_000, by_day=300)):
+        for number in range(examples(1_000, quick=300)):
             body = valid if number % 10 == 0 else mutate(rng, valid, [*harmful, *hostile])
             proof = rng.choice(("", "0" * 64, "\xff", rng.randbytes(32).hex()))
             request = make_mocked_request("POST", BOOTSTRAP_PATH, headers={FORMING_PROOF: proof}, payload=body_of(body))
@@ -284,7 +284,7 @@ async def test_no_piece_of_a_snapshot_goes_out_without_a_proof() -> None:
 
     desk = SnapshotHandler(store, SECRET, "c", run)
     seen = set()
-    for _ in range(examples(1_000, by_day=300)):
+    for _ in range(examples(1_000, quick=300)):
         index = rng.choice(("1", "", "-1", "9" * 19, "9" * 30, "1;2", "\N{ARABIC-INDIC DIGIT ONE}", "../../x"))
         headers = {
             "Range": rng.choice(("bytes=0-", "bytes=5-", "bytes=-1", f"bytes={'9' * 18}-", "", "bytes=0-1,3-")),

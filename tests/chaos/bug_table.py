@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from tests.simulation.planted import BUGS
 
-from .hunts import HUNTS, WHY_NOT
+from .seed_searches import HUNTS, WHY_NOT
 
 
 def list_of(names: Iterable[str]) -> str:

@@ -1,6 +1,6 @@
 """``python -m tests.chaos bugs`` checks that the fault injection finds the bugs that are planted for it.
 
-Each bug of tests.simulation.planted is hunted over seeds, in runs of the kind that tests.chaos.hunts names, until one
+Each bug of tests.simulation.planted is hunted over seeds, in runs of the kind that tests.chaos.seed_searches names, until one
 fails that passes without the bug. Bugs that no seed catches show the gaps of the faults.
 """
 
@@ -17,7 +17,7 @@ from tests.simulation.processes import process_pool
 from tests.simulation.world import ignore_logs
 
 from .bug_table import list_of
-from .hunts import HUNTS
+from .seed_searches import HUNTS
 from .story import ENDS_ONLY, Lived, run_seed
 
 T = TypeVar("T")

@@ -12,7 +12,7 @@ from .checkers.verdict import read_verdict
 from .faults.kinds import ALL_KINDS, DURABLE_KINDS, KINDS
 from .faults.plan import AT, Act
 from .judge import judge_directory
-from .proc import room
+from .proc import sandbox
 from .proc.__main__ import show
 from .proc.story import run_real
 from .report import write_report
@@ -73,7 +73,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _run_really(seeds: range, config: Config, out: Path) -> int:
     """Run seeds on real processes, one after another. Returns the number of failed ones, or 100 if none can run."""
-    reason = room.why_not()
+    reason = sandbox.why_not()
     if reason is not None:
         print(f"no runs on real processes here: {reason}")
         return 100

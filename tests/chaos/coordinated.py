@@ -7,7 +7,7 @@ from ottla.broker.coordinator.group.decision import INTERNAL_TOPIC
 from ottla.broker.coordinator.runtime import partition_of
 from ottla.broker.coordinator.transaction.coordinator import TRANSACTION_TOPIC
 
-from .group.told import GROUP
+from .group.messages import GROUP
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from tests.simulation.world import ignore_logs
 
 from .failpoints import names
 from .faults.plan import AT, Act
-from .hunts import SNAPSHOTS
+from .seed_searches import SNAPSHOTS
 from .story import Config, run_seed
 
 SEEDS = 6

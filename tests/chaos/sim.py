@@ -17,8 +17,8 @@ from tests.simulation.world import CLIENT, Member, SimulatedCluster
 from .arena import Pair, Place
 from .coordinated import coordinated
 from .faults.kinds import ALL_KINDS
-from .group.hands import Hear, SimulatedHand
-from .group.told import Order
+from .group.messages import Order
+from .group.runners import Hear, SimulatedHand
 from .history import History
 from .last_epochs import use_up_epochs
 from .members import administer, undrain_all

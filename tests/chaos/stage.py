@@ -5,8 +5,8 @@ from collections.abc import Coroutine
 from random import Random
 from typing import Any, Protocol
 
-from .group.hands import Hand, Hear
-from .group.told import Order
+from .group.messages import Order
+from .group.runners import Hand, Hear
 from .history import History
 
 

@@ -8,8 +8,8 @@ from tests.simulation.planted import BUGS
 
 from .bug_table import list_of
 from .bugs import again
-from .hunts import HUNTS, WHY_NOT
-from .queue_hunts import QUEUE_TESTS
+from .queue_searches import QUEUE_TESTS
+from .seed_searches import HUNTS, WHY_NOT
 
 CHEAPEST = (
     "dedup_lost_at_failover",
@@ -19,13 +19,13 @@ CHEAPEST = (
 )
 
 
-@pytest.mark.by_day(bug=1)
+@pytest.mark.quick_cases(bug=1)
 @pytest.mark.parametrize("bug", CHEAPEST)
 def test_a_planted_bug_is_caught_and_the_clean_build_passes_the_same_seed(bug: str) -> None:
     assert again(bug, twice=False).wrong == []
 
 
-def test_every_bug_has_a_hunt_and_a_seed_or_a_reason() -> None:
+def test_every_bug_has_a_seed_search_and_a_seed_or_a_reason() -> None:
     assert set(HUNTS) == set(BUGS)
     assert {name for name, hunt in HUNTS.items() if hunt.seed is None} == set(WHY_NOT)
 

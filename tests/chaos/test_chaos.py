@@ -21,7 +21,7 @@ from .story import Config, run_seed
 SHORT = Config(seconds=8.0)
 
 
-@pytest.mark.by_day(seed=1, workload=3)
+@pytest.mark.quick_cases(seed=1, workload=3)
 @pytest.mark.parametrize("workload", ["queue", "txn", "meta", "access", "idem", "acks01", "copy"])
 @pytest.mark.parametrize("seed", range(2))
 def test_what_is_promised_holds_under_faults(workload: str, seed: int) -> None:

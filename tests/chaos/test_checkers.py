@@ -181,7 +181,7 @@ def test_what_never_ended_counts_as_unknown() -> None:
 # Figures and verdicts
 
 
-def test_the_figures_of_a_history() -> None:
+def test_the_statistics_of_a_history() -> None:
     result = check_queue(Script().assign(1, 0).sent(3).poll(1, (0, seen(0, 0))).poll(1, (0, seen(1, 2))).ops)
     assert (result.valid, result.ops, result.acked) == (True, 5, 3)
     assert [count for _, count in result.unseen] == [1, 2, 3, 2, 0]
@@ -217,7 +217,7 @@ def test_what_is_bad_is_bad_even_where_a_run_proves_nothing(tmp_path: Path) -> N
     assert read_verdict(tmp_path) == verdict
 
 
-def test_refusals_to_change_topics_are_answers() -> None:
+def test_refusals_to_change_topics_are_responses() -> None:
     script = Script().topic(0, "create", "a", 1)
     for process in range(4):
         script.topic(process, "create", "a", 2, type="fail")

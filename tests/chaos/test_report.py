@@ -36,7 +36,7 @@ def test_every_picture_is_well_formed(run: Path) -> None:
         assert ElementTree.parse(path).getroot().tag.endswith("svg")
 
 
-def test_the_timeline_has_a_lane_for_everybody_and_tells_of_each_operation(run: Path) -> None:
+def test_the_timeline_has_a_lane_for_each_process_and_shows_each_operation(run: Path) -> None:
     page = write_report(run)[0].read_text()
     assert all(f">{lane}<" in page for lane in ("node n1", "node n2", "node n3", "process 0", "process 4"))
     assert page.count('class="bar"') == 9 + 3  # operations, and faults by node

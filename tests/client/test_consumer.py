@@ -103,7 +103,7 @@ async def test_an_end_inside_of_a_batch_is_kept_to_and_read_on_from() -> None:
             assert offsets(await take(consumer, 16)) == list(range(14, 30))
 
 
-async def test_a_loop_goes_where_it_is_told_from_inside() -> None:
+async def test_a_loop_follows_a_seek_from_inside() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 20, per_batch=10)
         seen = []
@@ -215,7 +215,7 @@ async def test_what_is_read_ahead_is_bounded() -> None:
             assert fetcher.read_ahead.buffered_bytes == 0
 
 
-async def test_a_long_poll_at_one_broker_leaves_room_for_the_others() -> None:
+async def test_a_long_poll_at_one_broker_leaves_capacity_for_the_others() -> None:
     async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 3)
         fill(topic, 2, 5)
@@ -318,7 +318,7 @@ async def test_a_seek_beyond_the_end_does_not_restart_at_the_beginning() -> None
             assert caught.value.code == "OTTLA-OFFSET-OUT-OF-RANGE"
 
 
-async def test_a_truncated_log_is_told_and_can_be_read_on() -> None:
+async def test_a_truncated_log_is_reported_and_reading_can_continue() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 10)

@@ -39,7 +39,7 @@ def in_group(client: Client, **options: Any) -> GroupConsumer:
     return client.consumer("t", group="g", **QUICK, **options)
 
 
-async def test_a_member_alone_reads_everything_and_the_next_goes_on_where_it_left() -> None:
+async def test_a_member_alone_reads_everything_and_the_next_continues_where_it_left() -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", 3)
         for number in range(3):
@@ -231,7 +231,7 @@ async def test_a_commit_in_a_callback_passes_no_record_of_a_handler_that_was_wai
             assert cluster.groups.offsets == {("t", 0): 2}
 
 
-async def test_a_slow_handler_keeps_its_membership_and_its_place() -> None:
+async def test_a_slow_handler_keeps_its_membership_and_its_position() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 5)
         async with in_group(client, max_poll_interval_s=0.02) as consumer:
@@ -359,7 +359,7 @@ async def test_cancellation_ends_it_and_leaves_the_group() -> None:
         assert cluster.groups.offsets["t", 0] == 3
 
 
-async def test_a_static_member_keeps_its_place_and_a_taken_name_is_waited_for() -> None:
+async def test_a_static_member_keeps_its_assignment_and_a_taken_name_is_waited_for() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 3)
         async with in_group(client, instance_id="one") as consumer:

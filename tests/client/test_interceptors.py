@@ -72,7 +72,7 @@ async def test_what_is_before_a_failure_is_handed_out_and_what_failed_is_the_nex
     ids=["nothing", "a tuple", "another place"],
 )
 @pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])
-async def test_an_interceptor_that_returns_no_record_of_this_place_is_named(
+async def test_an_interceptor_that_returns_no_record_of_this_position_is_named(
     wrong: Callable[[Any], Any], grouped: dict[str, Any]
 ) -> None:
     def spoil(record: ConsumerRecord[Any, Any]) -> Any:

@@ -47,7 +47,7 @@ def small(client: Client, **options: Any) -> Any:
     return client.producer(**({"batch_size": 120, "linger_ms": 0} | options))
 
 
-async def test_a_record_is_acknowledged_with_its_place() -> None:
+async def test_a_record_is_acknowledged_with_its_partition_and_offset() -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         cluster.create("t", 4)
         async with client.producer() as producer:
@@ -124,7 +124,7 @@ async def test_a_hint_is_followed_without_asking_for_metadata() -> None:
             assert len(cluster.asked(MetadataRequest)) == asked
 
 
-async def test_without_a_hint_fresh_metadata_tells() -> None:
+async def test_without_a_hint_fresh_metadata_names_the_leader() -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         cluster.hints = False
@@ -134,7 +134,7 @@ async def test_without_a_hint_fresh_metadata_tells() -> None:
             assert (await producer.send("t", b"b")).offset == 1
 
 
-async def test_a_leader_that_says_nothing_is_left_once_another_leads() -> None:
+async def test_a_silent_leader_is_left_once_another_leads() -> None:
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(linger_ms=0) as producer:
@@ -147,7 +147,7 @@ async def test_a_leader_that_says_nothing_is_left_once_another_leads() -> None:
             cluster.nodes[1].frozen = False
 
 
-async def test_a_refused_batch_fails_and_what_was_behind_it_goes_on_under_a_new_id() -> None:
+async def test_a_refused_batch_fails_and_what_was_behind_it_continues_under_a_new_id() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         cluster.script.extend([None, ErrorCode.INVALID_RECORD])
@@ -187,7 +187,7 @@ async def test_a_timestamp_that_no_batch_can_hold_fails_its_own_record_only(time
         assert await values(cluster) == [b"a"]
 
 
-async def test_a_record_that_was_refused_to_the_end_says_why() -> None:
+async def test_a_record_that_was_refused_to_the_end_reports_why() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(linger_ms=0, delivery_timeout_s=0.3) as producer:
@@ -210,7 +210,7 @@ async def test_without_a_leader_records_wait_and_then_fail_as_never_sent() -> No
             assert (await sending).offset == 0
 
 
-async def test_the_buffer_is_bounded_and_send_waits_for_room() -> None:
+async def test_the_buffer_is_bounded_and_send_waits_for_space() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(linger_ms=0, buffer_bytes=3_000) as producer:
@@ -458,7 +458,7 @@ async def test_a_wrong_time_is_refused_and_harms_no_record_beside_it(wrong: Any,
 
 
 @pytest.mark.parametrize(("topic", "partition"), [(None, None), (5, 0), ("t", "0"), ("t", 1.0), ("t", True)])
-async def test_a_place_of_a_wrong_type_is_refused_at_once(topic: Any, partition: Any) -> None:
+async def test_a_position_of_a_wrong_type_is_refused_at_once(topic: Any, partition: Any) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client, client.producer() as producer:
         cluster.create("t", 2)
         with pytest.raises(TypeError, match=r"(topic|partition) is "):

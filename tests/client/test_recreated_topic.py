@@ -12,7 +12,7 @@ async def write(cluster: LocalCluster, count: int) -> None:
             await producer.send("t", b"%d" % number, partition=0)
 
 
-async def test_a_topic_that_was_created_anew_is_read_at_once(ottla_cluster: LocalCluster) -> None:
+async def test_a_recreated_topic_is_read_at_once(ottla_cluster: LocalCluster) -> None:
     async with connect(ottla_cluster) as client, connect(ottla_cluster) as other, asyncio.timeout(120):
         for count in (5, 7):
             await write(ottla_cluster, count)
@@ -25,7 +25,7 @@ async def test_a_topic_that_was_created_anew_is_read_at_once(ottla_cluster: Loca
             await other.admin.delete_topic("t")
 
 
-async def test_a_producer_goes_on_with_the_new_topic(ottla_cluster: LocalCluster) -> None:
+async def test_a_producer_continues_with_the_new_topic(ottla_cluster: LocalCluster) -> None:
     async with connect(ottla_cluster) as client, connect(ottla_cluster) as other, client.producer() as producer:
         for number in range(3):
             await other.admin.create_topic("t", partitions=1)

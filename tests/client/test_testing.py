@@ -109,7 +109,7 @@ async def _greeted(address: str, request: bytes = b"GET /health HTTP/1.1\r\nhost
         writer.close()
 
 
-def test_a_dead_node_answers_nobody_and_keeps_what_it_had() -> None:
+def test_a_dead_node_does_not_respond_and_keeps_its_data() -> None:
     async def send() -> int | None:
         async with connect(servers) as client, client.producer() as producer:
             return (await producer.send("t", b"x", partition=0)).offset
@@ -160,7 +160,7 @@ def test_wrong_faults_are_refused_and_cut_nothing() -> None:
 
 
 @pytest.mark.parametrize("enter", [False, True])
-def test_a_cluster_that_does_not_run_says_so(enter: bool) -> None:
+def test_a_cluster_that_does_not_run_reports_it(enter: bool) -> None:
     servers = cluster()
     if enter:
         with servers:

@@ -155,7 +155,7 @@ async def test_all_tasks_that_have_begun_to_send_take_part(client: ottla.Client)
 
 
 @limited
-async def test_a_failed_send_fails_the_block_even_if_nobody_looks(
+async def test_a_failed_send_fails_the_block_even_if_it_is_not_awaited(
     client: ottla.Client, asked: Asked, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def sends() -> None:
@@ -232,7 +232,7 @@ async def test_a_second_client_fences_the_first(client: ottla.Client, servers: L
 
 @pytest.mark.parametrize("sends_again", [False, True])
 @limited
-async def test_after_a_timeout_the_producer_goes_on(client: ottla.Client, sends_again: bool) -> None:
+async def test_after_a_timeout_the_producer_continues(client: ottla.Client, sends_again: bool) -> None:
     topic = f"slow-{sends_again}"
 
     async def is_slow() -> None:

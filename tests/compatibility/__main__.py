@@ -27,7 +27,7 @@ SELECTION = (
     "test_records.py::test_produce_and_consume_with_every_codec",
     "test_records.py::test_low_level_interfaces_write_and_read",
     "test_compacted.py",
-    "test_groups.py::test_a_group_reads_commits_and_goes_on_where_it_was",
+    "test_groups.py::test_a_group_reads_commits_and_continues_where_it_was",
     "test_groups.py::test_a_group_is_listed_described_and_deleted",
     "test_groups.py::test_a_group_is_reset_by_a_negative_commit",
     "test_transactions.py::test_readers_get_what_is_committed",

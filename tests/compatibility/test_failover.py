@@ -40,7 +40,7 @@ def topic_led_by(number: int, target: Target) -> str:
 
 
 @not_offered_is_a_skip
-def test_producing_goes_on_when_the_leader_dies(
+def test_producing_continues_when_the_leader_dies(
     client: Worker, target: Target, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     topic = target.topic(partitions=1)
@@ -79,7 +79,7 @@ def write(target: Target, topic: str, values: list[bytes]) -> None:
 
 @pytest.mark.slow
 @not_offered_is_a_skip
-def test_a_group_goes_on_when_its_coordinator_and_leader_die(client: Worker, target: Target) -> None:
+def test_a_group_continues_when_its_coordinator_and_leader_die(client: Worker, target: Target) -> None:
     group = target.name("g")
     leader = coordinator_of(group, target)
     topic = topic_led_by(leader, target)

@@ -20,7 +20,7 @@ def forgetful(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
 
 
 @not_offered_is_a_skip
-def test_a_forgotten_producer_goes_on(
+def test_a_forgotten_producer_continues(
     client: Worker, forgetful: Target, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     topic = forgetful.topic(partitions=1)

@@ -45,7 +45,7 @@ def settle(client: Worker, members: list[str], topic: str, partitions: int) -> t
 
 @pytest.mark.parametrize(("protocol", "assignor"), WAYS)
 @not_offered_is_a_skip
-def test_a_group_reads_commits_and_goes_on_where_it_was(
+def test_a_group_reads_commits_and_continues_where_it_was(
     client: Worker, target: Target, protocol: str, assignor: str
 ) -> None:
     topic, group = target.topic(partitions=3), target.name("g")
@@ -105,7 +105,7 @@ def test_members_share_and_take_over(client: Worker, target: Target, protocol: s
 
 @pytest.mark.parametrize(("protocol", "assignor"), [WAYS[0], WAYS[3]])
 @not_offered_is_a_skip
-def test_a_static_member_finds_its_place_again(client: Worker, target: Target, protocol: str, assignor: str) -> None:
+def test_a_static_member_regains_its_assignment(client: Worker, target: Target, protocol: str, assignor: str) -> None:
     topic, group = target.topic(partitions=4), target.name("g")
     fill(client, topic, 4, 4)
     how = {"group": group, "topics": [topic], "protocol": protocol, "assignor": assignor, "session_ms": 30_000}

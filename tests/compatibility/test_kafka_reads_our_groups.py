@@ -114,7 +114,7 @@ def test_kafka_would_have_written_the_same_bytes(number: int, understood: list[t
     assert value == ("-" if record.value is None else encode_value(record.value).hex()), said
 
 
-def test_what_kafka_understands_of_a_classic_member_is_what_it_said(understood: list[tuple[str, str, str]]) -> None:
+def test_kafka_reads_a_classic_members_subscription_unchanged(understood: list[tuple[str, str, str]]) -> None:
     [said] = [said for _, _, said in understood if "cooperative-sticky" in said]
     assert "sessionTimeoutMs=45000" in said
     assert "subscribedTopicNames=[orders]" in said

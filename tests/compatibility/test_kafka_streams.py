@@ -117,7 +117,7 @@ class Member:
         return response.error_code, sorted(status.status_code for status in response.status or ())
 
 
-def test_the_answers_to_a_member_that_joins_are_those_of_apache_kafka(cluster: Target) -> None:
+def test_the_responses_to_a_member_that_joins_are_those_of_apache_kafka(cluster: Target) -> None:
     two, three = cluster.topic(partitions=2), cluster.topic(partitions=3)
     left, right, store = (cluster.name(name) for name in ("left", "right", "store"))
     delayed = 5

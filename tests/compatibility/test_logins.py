@@ -231,7 +231,7 @@ def test_a_client_logs_in(
 
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 @pytest.mark.parametrize("write_and_read", LIBRARIES)
-def test_a_client_says_that_it_could_not_log_in(
+def test_a_client_reports_that_it_could_not_log_in(
     address: str, mechanism: str, write_and_read: Callable[[str, str, str], bytes]
 ) -> None:
     with pytest.raises(Refused):
@@ -296,7 +296,7 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 @pytest.mark.skipif(not shutil.which("java"), reason="java is not installed")
 @pytest.mark.skipif(not JARS or not Path(JARS).is_dir(), reason="OTTLA_KAFKA_JARS names no directory of Kafka's jars")
 @pytest.mark.parametrize("tls", [pytest.param(False, marks=pytest.mark.slow, id="plain"), pytest.param(True, id="tls")])
-def test_the_java_client_logs_in_and_says_if_it_could_not(address: str, ca: str, tls: bool) -> None:
+def test_the_java_client_logs_in_and_reports_a_failure(address: str, ca: str, tls: bool) -> None:
     program = str(Path(__file__).with_name("KafkaLogin.java"))
     ran = subprocess.run(
         [*SHORT_LIVED_JAVA, "-cp", f"{JARS}/*", program, address, NAME, PASSWORD, TOKEN, *([ca] if tls else [])],

@@ -132,7 +132,7 @@ FRAME = 72
 
 @pytest.mark.slow
 @not_offered_is_a_skip
-def test_a_batch_may_be_as_large_as_the_topic_says(client: Worker, target: Target) -> None:
+def test_a_batch_may_be_as_large_as_the_topic_allows(client: Worker, target: Target) -> None:
     topic = target.topic(partitions=1, max_message_bytes=1_048_588)
     largest = Sent(bytes(1_048_588 - FRAME), partition=0)
     client.produce(topic, [largest])

@@ -129,7 +129,7 @@ def test_members_get_new_partitions(servers: LocalCluster, join: Callable[..., A
         assert set(work([member], 4)) == {(1, 0), (1, 1), (2, 0), (2, 1)}
 
 
-def test_members_go_on_when_the_coordinator_dies(servers: LocalCluster, join: Callable[..., Any]) -> None:
+def test_members_continue_when_the_coordinator_dies(servers: LocalCluster, join: Callable[..., Any]) -> None:
     with sync.connect(servers) as client:
         client.admin.create_topic("lasting", partitions=3, replication=3)
         members = [join("lasting") for _ in range(2)]

@@ -62,7 +62,7 @@ def test_offsets_count_with_the_records(client: Worker, target: Target) -> None:
 
 @pytest.mark.slow
 @not_offered_is_a_skip
-def test_transactions_go_on_when_their_coordinator_dies(client: Worker, target: Target) -> None:
+def test_transactions_continue_when_their_coordinator_dies(client: Worker, target: Target) -> None:
     topic, name = target.topic(partitions=1), target.name("id")
     values = [b"%d" % number for number in range(6)]
     transact(client, name, name, topic, values[0])

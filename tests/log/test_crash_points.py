@@ -5,7 +5,7 @@ import pytest
 from tests.log.crash_points import CrashPoint
 
 
-@pytest.mark.by_day(first=2)
+@pytest.mark.quick_cases(first=2)
 @pytest.mark.parametrize("first", range(0, 400, 50))
 def test_power_cuts_in_random_histories(first: int) -> None:
     for seed in range(first, first + 50):

@@ -73,7 +73,7 @@ def spoil(storage: CrashingStorage, name: str, random: Random) -> None:
     file.append(data)
 
 
-@pytest.mark.by_day(first=1)
+@pytest.mark.quick_cases(first=1)
 @pytest.mark.parametrize("how", ["clean", "kill"])
 @pytest.mark.parametrize("first", range(0, 200, 50))
 def test_damage_beside_the_records_costs_no_record(how: str, first: int) -> None:
@@ -94,7 +94,7 @@ def test_damage_beside_the_records_costs_no_record(how: str, first: int) -> None
         check_consistent(opened(storage, log.recovery_point, clean=True))
 
 
-@pytest.mark.by_day(first=1)
+@pytest.mark.quick_cases(first=1)
 @pytest.mark.parametrize("how", ["clean", "kill"])
 @pytest.mark.parametrize("first", range(0, 400, 100))
 def test_damage_in_the_records_is_refused_or_cut_behind_the_last_good_one(how: str, first: int) -> None:

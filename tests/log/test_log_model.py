@@ -15,7 +15,7 @@ from ottla.log.batch.compression import Compression
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock
-from tests.log.upkeep import batches_of, drive, housekeeper_of, inline, manager_of, records_of
+from tests.log.housekeeping import batches_of, drive, housekeeper_of, inline, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 KEYS = [b"a", b"b", b"c", b"a-key-of-more-than-16-bytes"]

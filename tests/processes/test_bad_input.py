@@ -89,7 +89,7 @@ async def test_random_bytes_on_the_port(node):
     assert "Traceback" not in node.log, "a stranger's bytes fill no log"
 
 
-async def test_a_connection_that_says_nothing_is_closed(node):
+async def test_a_silent_connection_is_closed(node):
     reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
     async with asyncio.timeout(120):
         with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
@@ -129,7 +129,7 @@ async def test_bad_frames_get_a_coded_error_and_the_stream_ends(node, frame):
     await assert_unharmed(node)
 
 
-async def test_a_message_that_is_no_request_is_answered_and_the_stream_goes_on(node):
+async def test_a_message_that_is_no_request_gets_an_error_and_the_stream_continues(node):
     header = msgspec.msgpack.encode((1, ["produce", -1, 1000, [["x", -1, 5]]]))
     async with (
         aiohttp.ClientSession() as session,
@@ -175,7 +175,7 @@ def flipped(data: bytes, at: int) -> bytes:
         (batch(producer_id=5, producer_epoch=0, base_sequence=7), ErrorCode.UNKNOWN_PRODUCER_ID),
     ],
 )
-async def test_bad_batches_are_refused_and_the_stream_goes_on(node, stream, data, error):
+async def test_bad_batches_are_refused_and_the_stream_continues(node, stream, data, error):
     target = ProducePartition(await topic_id(node), 0, len(data))
     response = (await stream.request(ProduceRequest(-1, 5_000, (target,)), (data,), timeout_s=20)).message
     assert isinstance(response, ProduceResponse)

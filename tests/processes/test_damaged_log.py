@@ -9,9 +9,9 @@ from .load import Load, verify
 pytestmark = pytest.mark.processes
 
 
-@pytest.mark.by_day(clean=1)
+@pytest.mark.quick_cases(clean=1)
 @pytest.mark.parametrize("clean", [True, False])
-async def test_a_damaged_log_is_quarantined_and_fetched_anew(tmp_path, clean):
+async def test_a_damaged_log_is_quarantined_and_refetched(tmp_path, clean):
     async with Cluster(tmp_path) as cluster:
         await make_topic(cluster.servers, "hurt")
         async with Load(cluster.servers, "hurt") as load:

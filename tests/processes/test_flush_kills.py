@@ -14,7 +14,7 @@ from .load import verify
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.by_day(kills=1)
+@pytest.mark.quick_cases(kills=1)
 @pytest.mark.parametrize("kills", [1, 3])
 async def test_nothing_acknowledged_is_lost_with_all_nodes_killed_at_once(tmp_path, kills):
     async with Cluster(tmp_path) as cluster:

@@ -8,7 +8,7 @@ import pytest
 from ottla.client.client import Client, connect
 
 from .harness import Cluster, NodeProcess, free_ports
-from .test_forming import started
+from .test_bootstrap import started
 
 pytestmark = pytest.mark.processes
 

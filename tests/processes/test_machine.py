@@ -15,7 +15,7 @@ from ottla.client.errors import OttlaError
 
 from .harness import NodeProcess, ottla
 from .machine import Machine
-from .test_forming import started
+from .test_bootstrap import started
 
 pytestmark = pytest.mark.processes
 

@@ -8,7 +8,7 @@ import pytest
 from ottla.client.client import connect
 
 from .harness import Cluster, NodeProcess, free_ports, ottla
-from .test_forming import refusal, started, until, writes_and_reads
+from .test_bootstrap import refusal, started, until, writes_and_reads
 
 pytestmark = pytest.mark.processes
 
@@ -52,7 +52,7 @@ async def test_a_fourth_node_joins_by_any_address_and_is_a_full_broker(cluster, 
             assert (fourth.describe()["node_id"], fifth.describe()["node_id"]) == (4, 5)
 
 
-async def test_an_observer_goes_on_when_any_voter_is_killed(cluster, tmp_path):
+async def test_an_observer_continues_when_any_voter_is_killed(cluster, tmp_path):
     fourth = newcomer(tmp_path, ",".join(cluster.servers))
     async with started(fourth):
         await fourth.until_ready()

@@ -10,7 +10,7 @@ import pytest
 from ottla.client.client import Client, connect
 
 from .harness import Cluster, NodeProcess, free_ports, ottla
-from .test_forming import started
+from .test_bootstrap import started
 from .test_growing import until_voters
 
 pytestmark = pytest.mark.processes

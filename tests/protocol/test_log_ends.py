@@ -28,12 +28,12 @@ def test_commands_requests_and_programs_know_each_name(name: str, end: str) -> N
 
 
 @pytest.mark.parametrize("other", [7, None, "begin", "@-1h", "", timedelta(1)])
-def test_other_places_stay_as_they_are(other: Any) -> None:
+def test_other_settings_stay_as_they_are(other: Any) -> None:
     assert with_plain_end(other) is other
     assert parse_start("-5") == LastPosition(5)
 
 
-async def test_consumers_begin_and_go_on_at_each_name(ottla_cluster: LocalCluster) -> None:
+async def test_consumers_begin_and_continue_at_each_name(ottla_cluster: LocalCluster) -> None:
     async with connect(ottla_cluster) as client:
         await client.admin.create_topic("ends", partitions=1)
         async with client.producer() as producer:

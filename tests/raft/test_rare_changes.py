@@ -9,7 +9,7 @@ from tests.simulation.world import CLIENT, SimulatedCluster, seeded
 
 from .cluster import World
 from .consensus.test_voter_changes import change, grown, set_of
-from .controller.test_quorum_keeper import members, then
+from .controller.test_voter_planner import members, then
 from .whole_nodes import FORGOTTEN_S, Seats, live
 
 DEAD = {"silent_s": 400.0, "behind": None}

@@ -21,7 +21,7 @@ def test_all_bugs_are_caught_and_two_thirds_soon() -> None:
     assert 3 * sum(each.median <= QUICK_MEDIAN for each in caught.values()) >= 2 * len(BUGS)
 
 
-@pytest.mark.by_day(name=20)
+@pytest.mark.quick_cases(name=20)
 @pytest.mark.parametrize("name", [pytest.param(n, marks=[pytest.mark.slow] * (n in COSTLY)) for n in BUGS])
 def test_a_recorded_seed_fails_with_its_bug_and_holds_without(name: str) -> None:
     seeds = [recorded()[name].seed, *range(SEEDS)]  # a change of the product's timing may move the catch
@@ -30,7 +30,7 @@ def test_a_recorded_seed_fails_with_its_bug_and_holds_without(name: str) -> None
     assert failure_without_bug(BUGS[name].history, seed) is None
 
 
-@pytest.mark.by_day(first=1)
+@pytest.mark.quick_cases(first=1)
 @pytest.mark.parametrize("first", range(20, 100, 4))
 @pytest.mark.parametrize(
     "history", [live_with_keepers, live_through_upgrade, live_through_recovery, live_beside_first_release]

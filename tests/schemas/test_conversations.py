@@ -11,12 +11,12 @@ from .replay import FILES, differences
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_the_answers_are_those_of_the_conversation(servers: LocalCluster, file: Path) -> None:
+def test_the_responses_are_those_of_the_conversation(servers: LocalCluster, file: Path) -> None:
     assert differences(f"http://{next(iter(servers))}", file) == []
     assert json.loads(file.read_text())["sources"]
 
 
-def test_another_answer_is_noticed(servers: LocalCluster, tmp_path: Path) -> None:
+def test_another_response_is_noticed(servers: LocalCluster, tmp_path: Path) -> None:
     file, url = tmp_path / "wrong.json", f"http://{next(iter(servers))}"
     requests = [
         {"send": "GET /schemas/types", "answer": ["JSON", "PROTOBUF", "<kind>"]},

@@ -180,7 +180,7 @@ def test_lists_can_be_narrowed(registry: MemoryRegistry) -> None:
     assert [each["subject"] for each in registry.ask("GET", "/schemas?subjectPrefix=b&latestOnly=true")] == ["b0", "b2"]
 
 
-def test_kinds_are_told_apart(registry: MemoryRegistry) -> None:
+def test_kinds_are_distinguished(registry: MemoryRegistry) -> None:
     both = {"type": "string", "logicalType": "uuid"}
     assert [registry.add("avro", both), registry.add("json", both, "JSON")] == [1, 2]
     assert registry.ask("GET", "/schemas/ids/2")["schemaType"] == "JSON"
@@ -205,7 +205,7 @@ def test_a_protobuf_text_is_found_by_its_descriptor(registry: MemoryRegistry) ->
     assert registry.ask("POST", "/subjects/a?normalize=True", other_order)["id"] == 1
 
 
-def test_a_check_can_say_why(registry: MemoryRegistry) -> None:
+def test_a_check_can_give_reasons(registry: MemoryRegistry) -> None:
     closed = {"type": "object", "properties": {"a": {"type": "string"}}, "additionalProperties": False}
     registry.add("a", closed, "JSON")
     body = {"schema": json.dumps(closed | {"properties": {}}), "schemaType": "JSON"}

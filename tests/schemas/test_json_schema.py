@@ -137,7 +137,7 @@ def test_lenient_subjects_may_change_open_and_closed_objects() -> None:
     assert found(open_object(a=WHOLE), open_object(a=TEXT), lenient) == ["a"]
 
 
-def test_the_most_frequent_complaint_says_why_and_what_to_do() -> None:
+def test_the_most_frequent_complaint_has_a_reason_and_a_remedy() -> None:
     (message,) = breaks(text(open_object(a=TEXT, price=NUMBER)), text(open_object(a=TEXT)), READS_OLD)
     assert str(message) == (
         "price is new, and old records may have anything under this name, because their object allows unknown"

@@ -28,7 +28,7 @@ async def test_schema_jobs_leave_the_threads_of_the_logs_free() -> None:
         workers.stop()
 
 
-async def test_a_request_that_gets_no_thread_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_request_that_gets_no_thread_reports_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coordinator, "PREPARE_S", 0)
     busy = coordinator.SchemaCoordinator.__new__(coordinator.SchemaCoordinator)
     busy._preparation = Preparation(lambda call: asyncio.Event().wait())

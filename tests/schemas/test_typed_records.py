@@ -99,7 +99,7 @@ async def test_all_types_of_fields_come_back(servers, registry):
     assert (read["number"], read["at"], read["who"]) == (ALL.number, ALL.at, ALL.who)
 
 
-async def test_old_and_new_programs_go_on_side_by_side(servers):
+async def test_old_and_new_programs_continue_side_by_side(servers):
     @dataclass
     class Wider(Order):
         price: float = 0.5
@@ -193,7 +193,7 @@ async def test_messages_of_protobuf_with_imports(servers, registry):
     assert ProtobufDeserializer(LogDescriptor, {"use.deprecated.format": False}, registry)(first, context) == message
 
 
-async def test_records_without_a_schema_say_so(servers):
+async def test_records_without_a_schema_are_reported(servers):
     async with ottla.connect(list(servers)) as client:
         await client.admin.create_topic("plain", partitions=1)
         async with client.producer() as producer:

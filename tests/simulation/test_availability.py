@@ -37,19 +37,19 @@ def hold(outcome: Outcome, seconds: float) -> None:
     assert outcome.result < seconds, outcome.loop.trace.tail(200)
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_death_stalls_no_producer_for_long(seed: int) -> None:
     hold(stall_after(SimulatedCluster.kill, seed), 3)
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_hang_stalls_no_producer_for_long(seed: int) -> None:
     hold(stall_after(SimulatedCluster.pause, seed), 6)
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_power_loss_stalls_no_producer_for_long(seed: int) -> None:
     hold(stall_after(SimulatedCluster.power_loss, seed), 6)

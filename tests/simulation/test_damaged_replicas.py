@@ -48,9 +48,9 @@ def a_log_rots(seed: int) -> Outcome:
     return simulate(seed, story, settings=SCRUBBED)
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(8))
-def test_a_damaged_copy_is_fetched_anew_while_the_node_runs(seed: int) -> None:
+def test_a_damaged_copy_is_refetched_while_the_node_runs(seed: int) -> None:
     outcome = a_log_rots(seed)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 

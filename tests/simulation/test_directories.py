@@ -55,7 +55,7 @@ def a_disk_dies(seed: int, *, comes_back: bool) -> Outcome:
     return simulate(seed, story, settings=DISKS)
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("comes_back", [True, False])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_disk_that_dies_costs_its_partitions_a_replica_and_nobody_a_record(seed: int, comes_back: bool) -> None:

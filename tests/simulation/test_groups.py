@@ -128,7 +128,7 @@ def test_who_waits_to_be_let_in_does_not_wait_for_a_host_without_power() -> None
     assert outcome.result < 25.0, outcome.result
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_the_last_acknowledged_commit_is_what_a_later_fetch_returns(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> dict[int, int]:
@@ -178,7 +178,7 @@ def test_the_last_acknowledged_commit_is_what_a_later_fetch_returns(seed: int) -
     assert all(offset > 20 for offset in outcome.result.values()), outcome.result
 
 
-def test_a_coordinator_that_does_not_know_it_was_deposed_tells_nothing_old() -> None:
+def test_a_deposed_coordinator_serves_nothing_stale() -> None:
     async def story(cluster: SimulatedCluster) -> object:
         await begin(cluster)
 
@@ -209,7 +209,7 @@ def test_a_coordinator_that_does_not_know_it_was_deposed_tells_nothing_old() -> 
     assert outcome.result.error in (ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR), outcome.result
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_members_share_the_partitions_whatever_their_coordinator_does(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> int:
@@ -249,7 +249,7 @@ def test_members_share_the_partitions_whatever_their_coordinator_does(seed: int)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_group_changes_over_and_back_while_its_coordinators_die(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> str:

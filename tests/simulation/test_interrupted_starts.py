@@ -33,7 +33,7 @@ def dying(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     return plan
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_the_one_replica_that_has_everything_may_die_while_it_starts(seed: int, dying: dict[str, Any]) -> None:
     """No acknowledged record may be lost, since there is only one power loss.

@@ -69,9 +69,9 @@ async def _read(cluster: SimulatedCluster, end: int) -> dict[int, bytes]:
     raise AssertionError("nobody serves it")
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(4))
-def test_what_a_kafka_client_was_told_holds(seed: int) -> None:
+def test_what_was_acknowledged_to_a_kafka_client_holds(seed: int) -> None:
     outcome = run_seed(seed)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 

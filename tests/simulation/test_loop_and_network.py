@@ -95,7 +95,7 @@ def test_a_cut_direction_holds_what_is_sent_and_the_other_does_not() -> None:
     play(story)
 
 
-def test_a_stopped_process_takes_everything_in_order_when_it_goes_on() -> None:
+def test_a_stopped_process_takes_everything_in_order_when_it_continues() -> None:
     async def story(loop: SimulatedLoop) -> None:
         caller, accepted = await pair(loop)
         loop.stop_process("server#1")
@@ -136,7 +136,7 @@ def test_a_killed_process_never_wakes_and_its_peer_is_reset() -> None:
     play(story)
 
 
-def test_without_power_nobody_is_told_until_it_is_back() -> None:
+def test_a_power_loss_notifies_no_peer_until_power_is_back() -> None:
     async def story(loop: SimulatedLoop) -> None:
         caller, _ = await pair(loop)
         loop.kill("server#1")

@@ -9,7 +9,7 @@ SEEDS = (13, 10, 16, 17, 18, 24)
 """Runs in which a new quorum begins. The old nodes come back as a majority of their own, or late."""
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_recovered_quorum_keeps_what_it_has_and_old_nodes_do_no_harm(seed: int) -> None:
     outcome = run_seed(seed)
@@ -19,7 +19,7 @@ def test_the_recovered_quorum_keeps_what_it_has_and_old_nodes_do_no_harm(seed: i
     assert outcome.result.acknowledged > 20
 
 
-@pytest.mark.by_day(name=1)
+@pytest.mark.quick_cases(name=1)
 @pytest.mark.parametrize("name", ["indexes_reused", "leader_epochs_reused", "generation_not_checked", "old_nodes_stay"])
 def test_a_planted_bug_is_found(name: str) -> None:
     with RECOVERY[name].plant():

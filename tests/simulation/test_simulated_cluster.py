@@ -16,7 +16,7 @@ from .world import SimulatedCluster, Violation, simulate
 FAULTY_S = 10.0
 
 
-@pytest.mark.by_day(seed=2)
+@pytest.mark.quick_cases(seed=2)
 @pytest.mark.parametrize("seed", range(10))
 def test_what_was_acknowledged_survives_whatever_happens(seed: int) -> None:
     outcome = run_seed(seed, FAULTY_S)
@@ -43,7 +43,7 @@ def test_one_seed_is_one_history_in_every_process_and_under_every_hash_seed() ->
     assert run_seed(3, 3.0).digest != here.digest
 
 
-@pytest.mark.by_day(bug=1)
+@pytest.mark.quick_cases(bug=1)
 @pytest.mark.parametrize("bug", ["ack_early", "truncate_to_high_watermark"])
 def test_a_planted_bug_is_found(bug: str) -> None:
     with PLANTED[bug]():

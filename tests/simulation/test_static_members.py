@@ -65,7 +65,7 @@ class StaticMember:
         self.owned -= keys
 
 
-@pytest.mark.by_day(count=1)
+@pytest.mark.quick_cases(count=1)
 @pytest.mark.parametrize("count", [4, 8])
 @pytest.mark.parametrize("protocol", ["consumer", "classic"])
 def test_a_rolling_restart_of_static_members_moves_no_partition(protocol: str, count: int) -> None:

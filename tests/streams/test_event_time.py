@@ -38,7 +38,7 @@ def values(world: World, topic: str = "out") -> list[Any]:
 
 
 @pytest.mark.parametrize("rekeyed", [False, True])
-def test_a_backfill_that_pauses_loses_nothing_and_the_log_says_once_why_windows_stay_open(
+def test_a_backfill_that_pauses_loses_nothing_and_logs_once_why_windows_stay_open(
     rekeyed: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     with minutes(rekeyed=rekeyed).test() as world:
@@ -203,7 +203,7 @@ def test_records_that_wait_for_a_slow_partition_survive_crashes_in_their_store(
         assert [key for key, value in stored.items() if value is not None] == [b"times"]
 
 
-def test_a_chunk_that_is_partly_handled_goes_on_at_its_next_record() -> None:
+def test_a_chunk_that_is_partly_handled_continues_at_its_next_record() -> None:
     store = Store[bytes, bytes](StoreSpec("pending", "pending-changelog", None, None))
 
     def opened() -> tuple[input_merge.Channels, input_merge.Channel]:
@@ -223,7 +223,7 @@ def test_a_chunk_that_is_partly_handled_goes_on_at_its_next_record() -> None:
     assert list(store) == []
 
 
-def test_records_and_marks_of_an_older_release_are_handled_and_move_no_clock() -> None:
+def test_records_and_watermarks_of_an_older_release_are_handled_and_move_no_clock() -> None:
     app = App("old")
     stream = app.stream("in", key=str, value=int).key_by(lambda _: "all", key=str)
     stream.window(tumbling("1m")).reduce("sums", int.__add__, value=int).final().to("out")

@@ -25,7 +25,7 @@ def values(world: World, topic: str = "out") -> list[Any]:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_folds_begin_anew_whatever_the_watermark_batches_and_restarts(seed: int, tmp_path: Path) -> None:
+def test_folds_restart_whatever_the_watermark_batches_and_restarts(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
     app = App("folds", idle="365d")
     numbers = app.stream("in", key=str, value=int, disorder=rng.choice([0, "10m"]))

@@ -24,7 +24,7 @@ def shaken(world: World, rng: random.Random) -> None:
         world.advance(rng.random() * 2)
 
 
-@pytest.mark.by_day(seed=5)
+@pytest.mark.quick_cases(seed=5)
 @pytest.mark.parametrize("seed", range(30))
 def test_a_stream_finds_the_value_of_its_time(seed: int) -> None:
     """This is also true for late records, and behind a topic that brings them to the table's partitions."""
@@ -58,7 +58,7 @@ def test_a_stream_finds_the_value_of_its_time(seed: int) -> None:
     assert named_found == {order: value for order, value in model.items() if value is not None}
 
 
-@pytest.mark.by_day(seed=5)
+@pytest.mark.quick_cases(seed=5)
 @pytest.mark.parametrize("seed", range(30))
 def test_joined_tables_follow_both_sides(seed: int) -> None:
     app = App("tables")
@@ -82,7 +82,7 @@ def test_joined_tables_follow_both_sides(seed: int) -> None:
     assert {key: value for key, value in last.items() if value is not None} == expected
 
 
-@pytest.mark.by_day(seed=5)
+@pytest.mark.quick_cases(seed=5)
 @pytest.mark.parametrize("seed", range(30))
 def test_a_foreign_key_finds_the_newest_partner(seed: int) -> None:
     """Either side may change last, also while no worker runs. Without a change there is no result."""
@@ -124,7 +124,7 @@ def test_a_foreign_key_finds_the_newest_partner(seed: int) -> None:
         assert all(one != two for one, two in pairwise(own)), "each is a change"
 
 
-@pytest.mark.by_day(seed=5)
+@pytest.mark.quick_cases(seed=5)
 @pytest.mark.parametrize("kind", ["join", "left_join", "outer_join"])
 @pytest.mark.parametrize("seed", range(20))
 def test_two_streams_find_partners_that_are_close_in_time(kind: str, seed: int) -> None:

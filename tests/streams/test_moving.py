@@ -98,7 +98,7 @@ async def test_a_file_catches_up_while_its_task_works(tmp_path: Path) -> None:
     await catching_up
 
 
-def test_a_copy_goes_on_behind_what_the_file_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_copy_continues_behind_what_the_file_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The owner continues while its file is copied, so the file is newer than the known position."""
     monkeypatch.setattr(standbys, "FEW_RECORDS", 5)
     spec, begins, now = spec_of(int), list[int](), 100
@@ -183,7 +183,7 @@ class Moving:
 
 
 @limited
-async def test_a_query_during_a_move_gets_an_answer_or_a_copys_with_its_age(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_query_during_a_move_gets_a_result_or_a_standbys_with_its_age(monkeypatch: pytest.MonkeyPatch) -> None:
     async with aiohttp.ClientSession() as session:
         for ready_after in (0, 3):
             moving = Moving(WorkerRegistry(), session, ready_after)

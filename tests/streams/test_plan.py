@@ -159,7 +159,7 @@ async def test_the_remedy_for_a_grown_table_keeps_its_values(
 
 @pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
 @limited
-async def test_a_worker_goes_on_when_its_output_gets_stricter(
+async def test_a_worker_continues_when_its_output_gets_stricter(
     servers: LocalCluster, tmp_path: Path, guarantee: Any
 ) -> None:
     app = App(guarantee, guarantee=guarantee)

@@ -79,7 +79,7 @@ def test_a_worker_that_joins_while_another_restores_neither_restarts_that_nor_lo
     assert reads[0] == 1
 
 
-def test_after_a_restart_a_join_goes_on_though_one_input_brings_nothing() -> None:
+def test_after_a_restart_a_join_continues_though_one_input_brings_nothing() -> None:
     app = App("bills")
     prices = app.table("prices", key=str, value=int)
     app.stream("orders", key=str, value=int).join(prices, int.__mul__).to("bills")

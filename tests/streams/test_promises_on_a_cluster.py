@@ -41,7 +41,7 @@ async def test_a_changelog_that_is_empty_or_ends_in_a_marker_is_restored_at_once
 
 
 @limited
-async def test_a_task_whose_position_has_left_the_log_stops_and_says_what_to_do(
+async def test_a_task_whose_position_has_left_the_log_stops_and_gives_a_remedy(
     servers: LocalCluster, tmp_path: Path
 ) -> None:
     app = App("behind")

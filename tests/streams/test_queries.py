@@ -184,7 +184,7 @@ async def until_roster(client: ottla.Client, app: App, workers: int, tasks: int)
 
 
 @limited
-async def test_any_worker_answers_for_all(servers: LocalCluster, tmp_path: Path) -> None:
+async def test_any_worker_serves_queries_for_all(servers: LocalCluster, tmp_path: Path) -> None:
     app = App("shared")
     app.stream("shared-in", key=str, value=int).count("counts").to("shared-out")
     keys = [f"k{number:02}" for number in range(30)]

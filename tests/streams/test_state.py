@@ -141,7 +141,7 @@ def test_a_store_is_a_dictionary_that_rolls_back() -> None:
         store["a"] = None  # type: ignore[assignment]
 
 
-def test_what_a_store_needs_is_said_where_it_is_missing() -> None:
+def test_what_a_store_needs_is_reported_where_it_is_missing() -> None:
     app = App("wrong")
     words = app.stream("lines", value=str).flat_map(str.split)
     with pytest.raises(ConfigError, match="needs the type of its keys"):
@@ -197,7 +197,7 @@ async def give_away_and_back(world: Any, rng: random.Random) -> None:
     engine.assign([place])
 
 
-@pytest.mark.by_day(seed=10)
+@pytest.mark.quick_cases(seed=10)
 @pytest.mark.parametrize("seed", range(60))
 def test_records_that_were_read_before_a_partition_was_given_up_are_handled_once(seed: int) -> None:
     rng = random.Random(seed)

@@ -255,7 +255,7 @@ def test_a_result_that_cannot_be_sent_is_undone(batch: int) -> None:
 
 
 @BATCHES
-def test_state_beyond_the_limit_fails_its_record_and_other_keys_go_on(batch: int) -> None:
+def test_state_beyond_the_limit_fails_its_record_and_other_keys_continue(batch: int) -> None:
     app = App("pages", on_error="dead_letter")
     app.stream("in", key=str, value=str).agg("visited", all=Collect()).map(lambda row: len(row["all"])).to("out")
     with app.test(batch=batch) as world:

@@ -216,7 +216,7 @@ def test_queries_show_all_values() -> None:
 
 
 @pytest.mark.parametrize("has_files", [False, True])
-def test_figures_keep_their_types_over_restarts_and_repartition_topics(tmp_path: Path, has_files: bool) -> None:
+def test_aggregates_keep_their_types_over_restarts_and_repartition_topics(tmp_path: Path, has_files: bool) -> None:
     app = App("figures")
     values = app.stream("in", key=str, value=int).map(lambda number: {"v": HASHABLE[number]})
     moved = values.key_by(lambda _: "all", key=str, value=dict)
@@ -294,7 +294,7 @@ def test_a_refused_value_is_an_error_of_its_record() -> None:
 # --- what earlier releases wrote -------------------------------------------------------------------------------------
 
 
-def test_figures_that_were_stored_as_text_go_on() -> None:
+def test_aggregates_that_were_stored_as_text_are_still_read() -> None:
     figures = {"sum": Sum("x"), "mean": Mean("x"), "min": Min("x"), "max": Max("at"), "n": Distinct("pair")}
     fold = aggregates_fold(figures)
     state = fold.codec.decode(b'["1.10",["1.10",1],"1.10","2025-01-02T09:00:00Z",[[1,2]]]')

@@ -20,7 +20,7 @@ class Order(msgspec.Struct, frozen=True):
     amount: int
 
 
-def test_each_operation_does_what_it_says() -> None:
+def test_each_operation_behaves_as_documented() -> None:
     app = App("all")
     orders = app.stream("orders", key=str, value=Order)
     orders.filter(lambda order: order.amount > 1).map(lambda order: order.amount * 2).to("doubled")
@@ -85,7 +85,7 @@ def test_a_record_that_fails_stops_the_worker_after_all_before_it() -> None:
     assert called == ["1", "2", "x", "4"], "no function is called twice"
 
 
-def test_failed_records_are_skipped_or_buried_with_their_original_bytes() -> None:
+def test_failed_records_are_skipped_or_dead_lettered_with_their_original_bytes() -> None:
     app = App("errors", on_error="dead_letter")
 
     def choose(error: Exception, record: Any) -> str:

@@ -24,7 +24,7 @@ def present(changes):
     return {key: value for key, value in dict(changes).items() if value is not None}
 
 
-@pytest.mark.by_day(seed=2)
+@pytest.mark.quick_cases(seed=2)
 @pytest.mark.parametrize("seed", range(20))
 def test_derived_tables_equal_a_computation_over_the_present_values(seed):
     app = App("test")

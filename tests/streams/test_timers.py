@@ -73,7 +73,7 @@ def test_timers_that_set_themselves_again_fire_at_each_time(seed: int) -> None:
         assert world.read("out") == [("a", minute * 60_000) for minute in range(1, 21)]
 
 
-def test_what_timers_need_is_said() -> None:
+def test_what_timers_need_is_reported() -> None:
     app = App("wrong")
     with pytest.raises(ConfigError, match="needs a store"):
         app.stream("in", key=str, value=int).process(lambda record: None, on_time=lambda record: None)

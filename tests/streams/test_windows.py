@@ -133,7 +133,7 @@ KINDS = {
 }
 
 
-@pytest.mark.by_day(seed=3)
+@pytest.mark.quick_cases(seed=3)
 @pytest.mark.parametrize("seed", range(20))
 @pytest.mark.parametrize("kind", KINDS)
 def test_windows_equal_a_simple_model_though_workers_crash(kind: str, seed: int) -> None:
@@ -210,7 +210,7 @@ def test_a_window_may_end_after_some_records() -> None:
         assert world.read("changes")[-1] == ("a", 7)
 
 
-def test_all_figures_are_calculated() -> None:
+def test_all_aggregates_are_calculated() -> None:
     app = App("figures")
     figures = {
         "n": Count(),

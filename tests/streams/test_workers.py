@@ -87,7 +87,7 @@ async def test_workers_share_the_partitions_and_lose_nothing(servers: LocalClust
 
 
 @limited
-async def test_a_worker_goes_on_after_what_was_handled(servers: LocalCluster) -> None:
+async def test_a_worker_continues_after_what_was_handled(servers: LocalCluster) -> None:
     app = App("goes-on")
     seen: list[int] = []
     app.stream("steps", key=str, value=int).for_each(seen.append).to("steps-copied")
@@ -184,7 +184,7 @@ async def test_a_worker_that_starts_again_has_its_stores(
 
 
 @limited
-async def test_a_standby_goes_on_without_reading_everything(
+async def test_a_standby_continues_without_reading_everything(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(standbys, "POLL_S", 0.1)

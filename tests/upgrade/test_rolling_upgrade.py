@@ -37,7 +37,7 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> Release:
     return Release(request.param, tmp_path / "released")
 
 
-@pytest.mark.by_day(stages=1, released=1)
+@pytest.mark.quick_cases(stages=1, released=1)
 @pytest.mark.parametrize("stages", [FORWARD, BACK_AND_FORWARD], ids=["forward", "back-and-forward"])
 async def test_a_loaded_cluster_changes_its_release_node_by_node(
     released: Release, stages: tuple[str, ...], tmp_path: Path

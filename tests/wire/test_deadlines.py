@@ -27,7 +27,7 @@ def on_virtual_time(coroutine) -> None:
 
 @settings(deadline=None)
 @given(STEPS)
-def test_what_is_not_discarded_in_time_is_told_at_its_time(steps: list[tuple[str, int]]) -> None:
+def test_a_deadline_that_is_not_discarded_fires_on_time(steps: list[tuple[str, int]]) -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
         deadlines, told, due, numbers = Deadlines(), {}, {}, []
@@ -50,7 +50,7 @@ def test_what_is_not_discarded_in_time_is_told_at_its_time(steps: list[tuple[str
     on_virtual_time(run())
 
 
-def test_one_may_be_added_or_discarded_while_others_are_told() -> None:
+def test_one_may_be_added_or_discarded_while_others_fire() -> None:
     async def run() -> None:
         deadlines, told = Deadlines(), []
         deadlines.add(1, lambda: (told.append("first"), deadlines.discard(second), deadlines.add(1, end)))
@@ -67,7 +67,7 @@ def test_one_may_be_added_or_discarded_while_others_are_told() -> None:
     on_virtual_time(run())
 
 
-def test_what_was_there_is_told_in_time_though_a_later_one_is_added_meanwhile() -> None:
+def test_a_deadline_fires_on_time_though_a_later_one_is_added_meanwhile() -> None:
     async def run() -> None:
         deadlines, told = Deadlines(), []
         deadlines.add(1, lambda: deadlines.add(9, lambda: told.append("late")))

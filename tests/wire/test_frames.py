@@ -170,7 +170,7 @@ def test_a_whole_message_between_fragments_is_refused() -> None:
         inbox.reader.feed(encode(Opcode.BINARY, b"two"))
 
 
-def test_what_only_looks_like_one_whole_message_is_looked_at_closely() -> None:
+def test_what_only_resembles_one_whole_message_is_parsed_fully() -> None:
     with pytest.raises(FrameError, match="not masked"):  # its payload read as a length would fit
         Inbox(masked=True).reader.feed(bytes([0x82, 5, 0, 200]) + bytes(204))
     for masked in (False, True):
@@ -190,7 +190,7 @@ def test_lengths_in_more_bytes_than_they_need_are_understood(masked: bool) -> No
     assert [payload for _, payload in inbox.taken] == [b"abc", b"de"]
 
 
-def test_a_peers_word_is_worth_a_megabyte() -> None:
+def test_a_peers_declared_length_reserves_at_most_a_megabyte() -> None:
     inbox = Inbox(limit=32 << 20)
     inbox.reader.feed(bytes([0x82, 127]) + struct.pack(">Q", 32 << 20) + bytes(100))
     assert len(inbox.reader.buffer()) <= GROW_BYTES

@@ -125,7 +125,7 @@ async def test_a_message_may_pause_what_comes_behind_it_in_the_same_bytes() -> N
     assert end.messages == [b"one", b"two", b"three"]
 
 
-async def test_what_a_lost_peer_had_sent_is_handed_over_before_its_end_is_told() -> None:
+async def test_what_a_lost_peer_had_sent_is_delivered_before_its_end_is_reported() -> None:
     end = End()
     end.deliver()
     end.stream.pause()
@@ -139,7 +139,7 @@ async def test_what_a_lost_peer_had_sent_is_handed_over_before_its_end_is_told()
     assert end.http.lost == [None]
 
 
-async def test_the_end_is_told_once_and_aiohttp_learns_of_the_loss() -> None:
+async def test_the_end_is_reported_once_and_aiohttp_learns_of_the_loss() -> None:
     end = End()
     end.deliver()
     error = ConnectionResetError("by peer")
@@ -174,7 +174,7 @@ async def test_drain_waits_for_the_peer_and_for_nobody_who_is_gone() -> None:
         await sending
 
 
-async def test_pings_are_answered_and_text_is_refused_with_words() -> None:
+async def test_pings_get_pongs_and_text_is_refused_with_a_reason() -> None:
     end = End()
     end.deliver()
     end.hear((Opcode.PING, b"are you there"), (Opcode.PONG, b"unasked"))
@@ -224,7 +224,7 @@ async def test_who_speaks_no_websocket_is_hung_up_on_even_if_it_stays(monkeypatc
         await asyncio.sleep(0.001)
 
 
-async def test_a_farewell_is_answered_and_says_why() -> None:
+async def test_a_close_frame_is_echoed_and_gives_the_reason() -> None:
     end = End()
     end.deliver()
     end.hear((BINARY, b"last"), (Opcode.CLOSE, (1001).to_bytes(2, "big") + b"going"), (BINARY, b"after"))
@@ -237,7 +237,7 @@ async def test_a_farewell_is_answered_and_says_why() -> None:
     await end.stream.close()
 
 
-async def test_close_says_farewell_drops_what_comes_and_waits_for_the_answer() -> None:
+async def test_close_sends_a_close_frame_drops_what_comes_and_waits_for_the_response() -> None:
     end = End()
     end.deliver()
     end.stream.pause()
@@ -256,7 +256,7 @@ async def test_close_says_farewell_drops_what_comes_and_waits_for_the_answer() -
     assert not end.transport.aborted
 
 
-async def test_a_peer_that_does_not_answer_a_farewell_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_that_does_not_echo_a_close_frame_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream_module, "CLOSE_WAIT_S", 0.01)
     end = End()
     await asyncio.wait_for(end.stream.close(), 10)
@@ -287,7 +287,7 @@ async def test_a_peer_that_we_do_not_read_is_not_left_for_its_silence() -> None:
     assert not end.transport.aborted
 
 
-async def test_a_peer_that_answers_pings_is_kept() -> None:
+async def test_a_peer_that_responds_to_pings_is_kept() -> None:
     end = End(ping_interval_s=0.02)
     end.deliver()
     for answered in range(1, 4):

@@ -69,7 +69,7 @@ async def test_named_partitions_come_as_they_were_named_even_without_an_offset()
     assert [each.offset for each in response.partitions[:8]] == [None] * 6 + [COUNT - 1, COUNT - 2]
 
 
-async def test_an_error_in_a_later_step_is_the_answer() -> None:
+async def test_an_error_in_a_later_step_is_the_response() -> None:
     response = await Shard(ErrorCode.NOT_COORDINATOR).fetch(None)
     assert (response.error, response.partitions) == (ErrorCode.NOT_COORDINATOR, ())
 

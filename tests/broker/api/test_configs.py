@@ -137,7 +137,7 @@ def api() -> ConfigsApi:
     return ConfigsApi(manager=broker.manager, controller=controller, settings=Settings(rack="r1"))
 
 
-async def test_what_was_changed_is_told(api: ConfigsApi) -> None:
+async def test_changed_settings_are_described(api: ConfigsApi) -> None:
     await api.alter(AlterConfigsRequest("t", "", (ConfigOp("retention.ms", "set", "5"),)))
     told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
     assert set(told) == set(tables_at(1).topic)
@@ -154,7 +154,7 @@ async def test_a_topic_that_another_broker_has_just_created_is_described(api: Co
         await api.describe(DescribeConfigsRequest("missing"))
 
 
-async def test_a_broker_tells_its_own_settings_beside_the_clusters(api: ConfigsApi) -> None:
+async def test_a_broker_describes_its_own_settings_beside_the_clusters(api: ConfigsApi) -> None:
     await api.alter(AlterConfigsRequest(None, "", (ConfigOp("log.level", "set", "debug"),)))
     told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest(None, "1"))).configs}
     assert (told["log.level"].value, told["log.level"].source) == ("debug", "cluster")
@@ -197,7 +197,7 @@ async def test_nobody_knows_that_topic_or_broker(api: ConfigsApi) -> None:
 
 
 @pytest.mark.parametrize("brokers", [1, 2, 4])
-async def test_a_broker_tells_how_many_replicas_new_topics_have(api: ConfigsApi, brokers: int) -> None:
+async def test_a_broker_reports_the_default_replication_factor(api: ConfigsApi, brokers: int) -> None:
     """Clients parse the number, and create topics with it."""
     image = api._manager.image
     known = {n: msgspec.structs.replace(image.brokers[A], broker_id=n) for n in range(1, brokers + 1)}
@@ -225,7 +225,7 @@ def finalize(api: ConfigsApi, level: int = 2) -> None:
 
 
 @pytest.mark.parametrize(("topic", "key", "value"), LATER)
-async def test_a_setting_of_level_2_tells_how_to_get_there_and_is_taken_there(
+async def test_a_setting_of_level_2_names_the_upgrade_and_is_accepted_after_it(
     api: ConfigsApi, topic: str | None, key: str, value: str
 ) -> None:
     request = AlterConfigsRequest(topic, "", (ConfigOp(key, "set", value),))
@@ -250,7 +250,7 @@ async def test_a_setting_of_level_2_tells_how_to_get_there_and_is_taken_there(
         ({"topic": None, "group": "g"}, "share.renew.acknowledge.enable", "FALSE", "false"),
     ],
 )
-async def test_a_value_of_level_3_tells_how_to_get_there_and_is_taken_there(
+async def test_a_value_of_level_3_names_the_upgrade_and_is_accepted_after_it(
     api: ConfigsApi, whose: dict[str, str], key: str, value: str, shown: str
 ) -> None:
     finalize(api)

@@ -64,7 +64,7 @@ async def delete(broker: OneBroker, *targets: tuple[object, int | None], timeout
 # --- deletion --------------------------------------------------------------------------------------------------------
 
 
-async def test_a_deletion_is_answered_once_all_live_replicas_start_there(broker):
+async def test_a_deletion_completes_once_all_live_replicas_start_there(broker):
     followers = [session(broker, B), session(broker, C)]
     append(broker, 5)
     for follower in followers:
@@ -83,7 +83,7 @@ async def test_a_deletion_is_answered_once_all_live_replicas_start_there(broker)
     assert (result.error, result.low_watermark) == (ErrorCode.NONE, 3)
 
 
-async def test_who_waits_at_the_leader_is_told_at_once(broker):
+async def test_waiters_at_the_leader_are_notified_at_once(broker):
     append(broker, 5)
     follower = session(broker, B)
     for one in (follower, session(broker, C)):
@@ -155,7 +155,7 @@ async def test_a_deletion_outlives_a_restart_and_reads_below_are_refused(broker)
 # --- followers -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_follower_below_its_leaders_start_begins_anew(broker):
+async def test_a_follower_below_its_leaders_log_start_resets_its_log(broker):
     append(broker, 5)
     for follower in (B, C):
         fetch(session(broker, follower), 5, 0)

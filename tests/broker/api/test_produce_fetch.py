@@ -91,7 +91,7 @@ async def test_acks_all_waits_for_every_in_sync_replica(broker):
     assert (result.error, result.base_offset, result.log_start_offset) == (ErrorCode.NONE, 0, 0)
 
 
-async def test_only_the_usual_request_takes_the_short_path(broker):
+async def test_only_a_simple_request_takes_the_fast_path(broker):
     broker.quorum.create("__consumer_offsets", "I" * 22, A)
     broker.quorum.create("keyed", "K" * 22, A)
     await broker.see()
@@ -137,7 +137,7 @@ async def test_a_failed_write_is_tried_once_and_each_request_names_its_cause_onc
     assert len(writes) == 1
 
 
-async def test_it_is_told_once_and_leaves_nothing_behind(broker):
+async def test_the_callback_runs_once_and_leaves_nothing_behind(broker):
     followers, deadlines, told = Followers(broker), Deadlines(), []
     pending = produce(broker, a_batch())
     pending.when_done(told.append, deadlines)
@@ -150,7 +150,7 @@ async def test_it_is_told_once_and_leaves_nothing_behind(broker):
     assert (len(told), len(deadlines)) == (2, 0), "in the call, where all is known"
 
 
-async def test_who_is_forgotten_is_told_nothing_and_waited_for_nowhere(broker):
+async def test_a_cancelled_waiter_is_not_notified_and_is_removed_everywhere(broker):
     followers, deadlines, told = Followers(broker), Deadlines(), []
     pending = produce(broker, a_batch())
     pending.when_done(told.append, deadlines)
@@ -198,7 +198,7 @@ async def test_slow_replicas_are_a_time_out(broker):
     assert len(broker.replica()._acks) == 0
 
 
-async def test_a_leadership_lost_before_the_commit_is_told_with_the_new_leader(broker):
+async def test_a_leadership_lost_before_the_commit_is_reported_with_the_new_leader(broker):
     task = await waiting(produce(broker, a_batch()))
     broker.quorum.decide(FenceBroker(A, broker.quorum.epochs[A]))
     await broker.see()
@@ -293,7 +293,7 @@ async def test_epochs_fence_readers(broker):
     assert (result.error, result.leader) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, B)
 
 
-async def test_a_reader_past_a_truncation_is_told_where(broker):
+async def test_a_reader_past_a_truncation_gets_the_truncation_offset(broker):
     produce(broker, a_batch(), acks=1)
     result, _ = await fetch_one(broker, 5, last_fetched_epoch=LeaderEpoch(0))
     assert result.diverging is not None
@@ -306,7 +306,7 @@ async def test_who_asks_for_nothing_waits_for_nothing(broker, partitions, more):
     assert len(response.partitions) == len(partitions)
 
 
-async def test_a_fetch_of_many_partitions_lets_others_go_on_and_misses_no_news_meanwhile(broker):
+async def test_a_fetch_of_many_partitions_yields_and_misses_no_update_meanwhile(broker):
     """The first partition gets a record while the last ones are read."""
     many = [FetchPartition(TOPIC, 0, 0), *(FetchPartition(OTHER, 0, 0) for _ in range(4_999))]
     task = asyncio.create_task(fetch(broker.manager, ask(*many, wait_ms=LONG_MS)))
@@ -357,7 +357,7 @@ async def test_a_cancelled_long_poll_watches_nothing(broker):
     assert broker.replica()._readers == {}
 
 
-async def test_long_polls_that_are_ended_are_answered_at_once_and_so_is_who_comes_later(broker):
+async def test_ended_long_polls_complete_at_once_and_so_do_later_ones(broker):
     polls, request = LongPolls(), ask(FetchPartition(TOPIC, 0, 0), wait_ms=LONG_MS)
     task = asyncio.create_task(fetch(broker.manager, request, polls))
     other = await polling(broker, FetchPartition(TOPIC, 0, 0))
@@ -372,7 +372,7 @@ async def test_long_polls_that_are_ended_are_answered_at_once_and_so_is_who_come
     assert broker.replica()._readers == {}
 
 
-async def test_more_than_an_answer_may_hold_is_never_waited_for(broker):
+async def test_a_fetch_never_waits_for_more_than_a_response_may_hold(broker):
     produce(broker, a_batch(b"x" * 500), topics=(OTHER,))
     produce(broker, a_batch(b"x" * 500), topics=(OTHER,))
     request = ask(FetchPartition(OTHER, 0, 0), wait_ms=LONG_MS, min_bytes=1 << 30, max_bytes=500)
@@ -430,7 +430,7 @@ async def test_only_bytes_that_are_sent_count_as_traffic(broker):
 
 
 @pytest.mark.parametrize("committed", [False, True])
-async def test_the_usual_fetch_returns_only_committed_batches_and_only_enough_of_them(broker, committed):
+async def test_the_fast_fetch_returns_only_committed_batches_and_only_enough_of_them(broker, committed):
     def read(min_bytes: int):
         found = read_fast(broker.manager, TOPIC, [(0, -1, 0, -1, -1, 1 << 20)], 1 << 20, min_bytes, committed)
         return found and [batch.base_offset for batch in batches_in(found[0][3])]

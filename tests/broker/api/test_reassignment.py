@@ -55,7 +55,7 @@ def ask(session: ReplicaSession, offset: int, epoch: int = 0) -> tuple[tuple[Fet
     return response.partitions, parts
 
 
-async def test_a_replica_that_comes_catches_up_and_joins_and_the_old_leader_sets_its_own_aside(broker):
+async def test_a_new_replica_catches_up_and_joins_and_the_old_leader_retires_its_own(broker):
     replica = broker.replica()
     replica.append(memoryview(a_batch()), need_all=False)
     for follower in (B, C):

@@ -179,7 +179,9 @@ def test_a_leader_whose_assignment_the_log_refused_and_that_is_gone_is_out(pair:
 
 
 @pytest.mark.parametrize("leader_assigns", [True, False])
-def test_who_waited_for_the_assignment_has_a_full_session_from_the_answer_on(pair: Pair, leader_assigns: bool) -> None:
+def test_a_member_that_waited_for_the_assignment_has_a_full_session_from_the_response_on(
+    pair: Pair, leader_assigns: bool
+) -> None:
     here, leader, other = pair.here, pair.leader.member_id, pair.other.member_id
     assert join(here, leader, waiter="leader") is None
     joined = join(here, other)
@@ -238,7 +240,7 @@ def test_a_static_member_with_another_subscription_rebalances() -> None:
 # --- refusals --------------------------------------------------------------------------------------------------------
 
 
-def test_what_a_join_may_not_say(pair: Pair) -> None:
+def test_invalid_joins_are_refused(pair: Pair) -> None:
     here = pair.here
     assert join(here, session_ms=5_000) is ErrorCode.INVALID_SESSION_TIMEOUT
     assert join(here, session_ms=1_800_001) is ErrorCode.INVALID_SESSION_TIMEOUT

@@ -12,7 +12,7 @@ from ottla.log.batch.markers import Marker
 from ottla.log.config import LogConfig
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, whole
-from tests.log.upkeep import drive, housekeeper_of, inline, manager_of
+from tests.log.housekeeping import drive, housekeeper_of, inline, manager_of
 from tests.simulation.crashing_storage import CrashingStorage
 
 GROUP, EPOCH = "g", LeaderEpoch(0)
@@ -88,7 +88,7 @@ class World:
         assert successor.offsets.pending.of(GROUP) == self.live.offsets.pending.of(GROUP)
 
 
-@pytest.mark.by_day(seed=8)
+@pytest.mark.quick_cases(seed=8)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_new_coordinator_knows_the_same_offsets(seed: int) -> None:
     world = World(seed)

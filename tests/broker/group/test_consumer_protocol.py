@@ -256,7 +256,7 @@ def test_a_static_member_that_does_not_come_back_in_time_is_gone() -> None:
     assert len(other.owned) == 6
 
 
-def test_members_that_fall_silent_lose_their_place_and_late_ones_are_told() -> None:
+def test_silent_members_are_removed_and_late_ones_get_an_error() -> None:
     here = world()
     reader, other = Reader(here, "a"), Reader(here, "b")
     settle(reader, other)
@@ -267,7 +267,7 @@ def test_members_that_fall_silent_lose_their_place_and_late_ones_are_told() -> N
     assert reader.beat() is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def test_topics_that_grow_come_or_go_are_shared_anew() -> None:
+def test_topics_that_grow_come_or_go_are_reassigned() -> None:
     here = world(2)
     reader = Reader(here, "a", topics=("t", "later"))
     reader.beat()
@@ -286,7 +286,7 @@ def test_topics_that_grow_come_or_go_are_shared_anew() -> None:
     assert len(reader.owned) == 1
 
 
-def test_an_assignment_is_told_only_when_it_changed_or_is_asked_for() -> None:
+def test_an_assignment_is_sent_only_when_it_changed_or_is_requested() -> None:
     here = world()
     reader = Reader(here, "a")
     assert reader.beat().assignment is not None
@@ -309,7 +309,7 @@ def test_an_assignment_is_told_only_when_it_changed_or_is_asked_for() -> None:
         ({"topic_partitions": as_topics(frozenset({TopicIdPartition(topic_id("t"), 0)}))}, ErrorCode.INVALID_REQUEST),
     ],
 )
-def test_what_a_joining_member_may_not_say(change: dict[str, object], error: ErrorCode) -> None:
+def test_invalid_fields_of_a_joining_member_are_refused(change: dict[str, object], error: ErrorCode) -> None:
     here = world()
     request = Reader(here, "a").request()
     for name, value in change.items():
@@ -324,7 +324,7 @@ def test_a_group_is_no_larger_than_its_limit() -> None:
     assert [Reader(here, name).beat() is ErrorCode.GROUP_MAX_SIZE_REACHED for name in "abc"] == [False, False, True]
 
 
-def test_a_compacted_log_gives_back_what_members_own_though_they_said_something_later() -> None:
+def test_a_compacted_log_restores_what_members_own_despite_later_subscriptions() -> None:
     here = world()
     reader = Reader(here, "a")
     settle(reader)

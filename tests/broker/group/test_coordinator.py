@@ -139,7 +139,7 @@ async def here():
     await coordinating.coordinator.stop()
 
 
-async def test_an_answer_leaves_only_when_it_is_committed(here: Coordinating) -> None:
+async def test_a_response_is_sent_only_after_the_commit(here: Coordinating) -> None:
     task = await here.commit(5)
     reading = await here.fetch()
     assert not task.done()
@@ -187,7 +187,7 @@ async def test_a_new_coordinator_reads_what_the_old_one_wrote_deletions_too(here
         await each.coordinator.stop()
 
 
-async def test_what_a_new_coordinator_read_is_told_only_once_it_is_committed(here: Coordinating) -> None:
+async def test_a_new_coordinator_serves_loaded_state_only_once_it_is_committed(here: Coordinating) -> None:
     await here.commit(5)
     fresh = Coordinating(here.quorum, here.broker)
     reading = await fresh.fetch()
@@ -197,7 +197,7 @@ async def test_what_a_new_coordinator_read_is_told_only_once_it_is_committed(her
     await fresh.coordinator.stop()
 
 
-async def test_a_group_that_is_being_read_is_not_answered_yet(here: Coordinating) -> None:
+async def test_a_group_that_is_loading_is_not_served_yet(here: Coordinating) -> None:
     task = await here.commit(9)
     here.followers_fetch()
     await task
@@ -276,7 +276,7 @@ async def test_a_member_that_waits_alone_is_let_in_when_its_time_comes(here: Coo
     assert (await joining).error is ErrorCode.NONE
 
 
-async def test_a_coordinator_that_finishes_sends_on_who_waits_and_answers_what_it_wrote(here: Coordinating) -> None:
+async def test_a_stopping_coordinator_redirects_waiters_and_completes_its_writes(here: Coordinating) -> None:
     joining = await here.join("another")
     committing = await here.commit(5)
     here.coordinator.finish()
@@ -304,7 +304,7 @@ async def test_who_waits_for_others_hears_that_the_coordinator_is_another_now(he
         (TimeoutError(), ErrorCode.COORDINATOR_NOT_AVAILABLE),
     ],
 )
-async def test_offsets_are_told_by_who_knows_that_it_still_is_the_coordinator(
+async def test_offsets_are_served_only_by_a_confirmed_coordinator(
     here: Coordinating, problem: Exception | None, error: ErrorCode
 ) -> None:
     asked: list[float] = []
@@ -413,7 +413,7 @@ async def test_a_reader_of_stable_offsets_waits_for_the_marker(
     assert response.partitions[0].offset == 6
 
 
-async def test_a_reader_of_stable_offsets_waits_a_moment_only(
+async def test_a_reader_of_stable_offsets_waits_only_briefly(
     here: Coordinating, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(coordinator, "STABLE_S", 0.0)

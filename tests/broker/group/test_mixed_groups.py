@@ -255,7 +255,7 @@ def test_what_a_member_is_still_letting_go_of_is_not_given_away_when_the_group_c
     assert sorted(len(works_on(reader)) for reader in (first, second, new)) == [2, 2, 2]
 
 
-def test_who_waits_for_a_rebalance_when_the_group_changes_over_is_told_to_join_again() -> None:
+def test_a_member_awaiting_a_rebalance_must_rejoin_when_the_group_is_converted() -> None:
     here = world()
     (first,) = settled_classics(here, "a")
     second = ClassicReader(here, "b")
@@ -320,7 +320,7 @@ def test_a_sync_names_the_generation_and_the_protocol() -> None:
     assert sync(first.generation, "consumer", "cooperative-sticky") is ErrorCode.NONE
 
 
-def test_what_a_classic_member_of_a_consumer_group_may_not_say_when_it_joins() -> None:
+def test_invalid_joins_of_a_classic_member_of_a_consumer_group_are_refused() -> None:
     here = world()
     settled_classics(here, "a")
     Reader(here, "new").beat()
@@ -338,7 +338,7 @@ def test_what_a_classic_member_of_a_consumer_group_may_not_say_when_it_joins() -
     assert unknown.step() is ErrorCode.UNKNOWN_MEMBER_ID, "an id that was not given out"
 
 
-def test_who_is_told_to_join_again_and_does_not_is_out() -> None:
+def test_a_member_that_must_rejoin_and_does_not_is_removed() -> None:
     here = world()
     (first,) = settled_classics(here, "a")
     new = Reader(here, "new")
@@ -419,7 +419,7 @@ def test_a_consumer_group_stays_one_without_the_downgrade() -> None:
     assert len(first.owned) == 6
 
 
-def test_classic_members_of_a_consumer_group_are_told_of_partitions_that_come() -> None:
+def test_classic_members_of_a_consumer_group_learn_of_new_partitions() -> None:
     here = world(2, downgrade=False)
     (first,) = settled_classics(here, "a")
     new = Reader(here, "new")

@@ -95,7 +95,7 @@ def test_what_members_read_is_not_deleted_nor_is_their_group(here: World) -> Non
         assert here.shard.all_ids() == []
 
 
-def test_a_topic_made_again_under_its_name_begins_anew(here: World) -> None:
+def test_a_recreated_topic_starts_from_scratch(here: World) -> None:
     commit(here, CommitPartition("t", 0, 5), CommitPartition("u", 0, 6))
     here.topics["t"] = (topic_id("z"), 3)
     assert committed(here) == {("u", 0): 6}

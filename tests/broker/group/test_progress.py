@@ -27,7 +27,7 @@ def table(*groups: str, topic: str = "t", of: TopicId | None = TOPICS["t"][0]) -
     return made
 
 
-def test_the_first_groups_by_name_are_told_whatever_partition_stores_them() -> None:
+def test_the_first_groups_by_name_are_listed_whatever_partition_stores_them() -> None:
     tables = [table("d", "a"), table("c", "b")]
     assert [group.group_id for group in progress_of(tables, 3, 100)] == ["a", "b", "c"]
     assert [group.group_id for group in progress_of(tables, 3, 5)] == ["a", "b"], "each has two offsets"

@@ -154,7 +154,7 @@ def test_records_of_kinds_that_are_not_ours_are_passed_over() -> None:
     ("group", "hashed"),
     [("", 0), ("a", 97), ("hello", 99162322), ("polygenelubricants", None), ("\U0001f600", 1772899)],
 )
-def test_a_group_is_where_java_would_look_for_it(group: str, hashed: int | None) -> None:
+def test_a_group_is_in_the_partition_that_java_computes(group: str, hashed: int | None) -> None:
     """Java uses ``String.hashCode``. The third group is the string whose hash is the smallest int."""
     assert partition_of(group, 2**31) == (0 if hashed is None else hashed)
     assert 0 <= partition_of(group, 6) < 6

@@ -144,13 +144,13 @@ TestGroups.settings = settings(max_examples=60, stateful_step_count=40)
         ShareGroupHeartbeatRequest("g", "m", 0, subscribed_topic_names=()),
     ],
 )
-def test_what_no_member_can_say_is_refused(request_: ShareGroupHeartbeatRequest) -> None:
+def test_invalid_member_fields_are_refused(request_: ShareGroupHeartbeatRequest) -> None:
     with pytest.raises(ApiError) as refused:
         check_request(request_)
     assert refused.value.error is ErrorCode.INVALID_REQUEST
 
 
-def test_refusals_tell_a_client_whether_to_join_again() -> None:
+def test_refusals_indicate_whether_to_rejoin() -> None:
     here = world(GroupLimits(share_size_max=1), t=1)
     beat = ShareGroupHeartbeatRequest(GROUP, "m", 3)
     assert here.ask(beat) is ErrorCode.UNKNOWN_MEMBER_ID, "Kafka's GROUP_ID_NOT_FOUND would end its clients"
@@ -172,7 +172,7 @@ def test_a_group_of_consumers_stays_one_even_without_members() -> None:
     assert Worker(here, "m").beat() is ErrorCode.GROUP_ID_NOT_FOUND
 
 
-def test_a_member_that_lost_its_answer_goes_on_with_its_last_epoch() -> None:
+def test_a_member_that_lost_its_response_continues_with_its_last_epoch() -> None:
     here = world(t=2)
     one, progress = Worker(here, "m"), Progress(here)
     one.beat()

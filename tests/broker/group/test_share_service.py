@@ -48,7 +48,7 @@ async def here(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Sharing]:
     await world.coordinator.stop()
 
 
-async def test_progress_is_stored_in_all_partitions_before_the_answer(here: Sharing) -> None:
+async def test_progress_is_stored_in_all_partitions_before_the_response(here: Sharing) -> None:
     assert (await here.ask(OPEN)).error is ErrorCode.NONE
     assert here.progress.starts() == dict.fromkeys(range(3), "earliest")
     assert (await here.ask(OpenQueueRequest("workers", ("mails",), "latest"))).error is ErrorCode.NONE
@@ -184,7 +184,7 @@ async def test_the_deletion_of_a_group_removes_its_progress_first(here: Sharing)
     )
 
 
-async def test_a_member_gets_its_partitions_with_the_first_answer(here: Sharing) -> None:
+async def test_a_member_gets_its_partitions_with_the_first_response(here: Sharing) -> None:
     joined = await here.ask(JOIN)
     assert joined.assignment == (TopicPartitions(JOBS, (0, 1, 2)),)
     assert here.progress.starts() == dict.fromkeys(range(3), "latest")
@@ -214,7 +214,7 @@ async def test_a_group_with_members_is_not_deleted(here: Sharing) -> None:
     assert deleted.error is ErrorCode.NONE
 
 
-async def test_what_no_group_could_answer_is_refused_first(here: Sharing) -> None:
+async def test_requests_that_no_group_could_serve_are_refused_first(here: Sharing) -> None:
     refused = await here.ask(ShareGroupHeartbeatRequest("", "m", 0, subscribed_topic_names=("jobs",)))
     assert refused.error is ErrorCode.INVALID_REQUEST
 
@@ -264,7 +264,7 @@ async def test_progress_is_shown_for_each_partition(here: Sharing) -> None:
     assert (await here.ask(DescribeShareOffsetsRequest("none"))).error is ErrorCode.GROUP_ID_NOT_FOUND
 
 
-async def test_a_group_begins_anew_where_it_is_told(here: Sharing) -> None:
+async def test_a_group_is_reset_to_the_given_position(here: Sharing) -> None:
     await here.ask(OPEN)
     changed = await here.ask(SEEK)
     assert [each.error for each in changed.partitions] == [0, *[ErrorCode.UNKNOWN_TOPIC_OR_PARTITION] * 2]

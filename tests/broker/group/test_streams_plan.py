@@ -137,7 +137,7 @@ def part(**changes: Any) -> Callable[[Any], None]:
         (part(copartition_groups=(CopartitionGroup((1,)),)), ErrorCode.STREAMS_INVALID_TOPOLOGY),
     ],
 )
-def test_what_a_joining_member_may_not_say(change: Callable[[Any], None], error: ErrorCode) -> None:
+def test_invalid_fields_of_a_joining_member_are_refused(change: Callable[[Any], None], error: ErrorCode) -> None:
     here = World()
     request = Worker(here, "a").request()
     change(request)

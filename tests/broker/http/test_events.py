@@ -139,7 +139,7 @@ def test_an_id_of_a_deleted_topic_is_refused_by_its_successor(ottla_cluster: Loc
     assert refused(ottla_cluster, path, {**EVENTS, "Last-Event-ID": last.identity}) == (400, "OTTLA-INVALID-EVENT-ID")
 
 
-def test_one_partition_goes_on_behind_the_last_record(ottla_cluster: LocalCluster) -> None:
+def test_one_partition_continues_behind_the_last_record(ottla_cluster: LocalCluster) -> None:
     send(ottla_cluster, range(9))
     found = stream(ottla_cluster, "partition=1&limit=2")
     assert [event.identity.rpartition(":")[0] for event in found] == ["1:0", "1:1"]
@@ -147,7 +147,7 @@ def test_one_partition_goes_on_behind_the_last_record(ottla_cluster: LocalCluste
         assert values(stream(ottla_cluster, "partition=1&limit=1", identity)) == [7]
 
 
-def test_who_saw_nothing_goes_on_from_where_it_connected(ottla_cluster: LocalCluster) -> None:
+def test_a_client_that_saw_nothing_resumes_from_where_it_connected(ottla_cluster: LocalCluster) -> None:
     send(ottla_cluster, range(4))
     request = urllib.request.Request(
         f"http://{next(iter(ottla_cluster))}/v1/topics/orders/records?from=end", headers=EVENTS
@@ -159,7 +159,7 @@ def test_who_saw_nothing_goes_on_from_where_it_connected(ottla_cluster: LocalClu
     assert sorted(values(stream(ottla_cluster, "from=end&limit=4", identity))) == [4, 5, 6, 7]
 
 
-def test_what_is_gone_meanwhile_is_told(ottla_cluster: LocalCluster) -> None:
+def test_records_deleted_meanwhile_are_reported(ottla_cluster: LocalCluster) -> None:
     send(ottla_cluster, range(10), partitions=1)
     (first,) = stream(ottla_cluster, "limit=1")
     with sync.connect(ottla_cluster) as client:

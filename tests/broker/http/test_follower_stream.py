@@ -78,7 +78,7 @@ async def world():
     await asyncio.wait_for(world.task, 10)
 
 
-async def test_data_that_is_there_is_answered_in_the_call_that_asks(world):
+async def test_available_data_is_returned_synchronously(world):
     world.append()
     world.ask(name(0))
     assert world.stream.sent.qsize() == 1
@@ -99,7 +99,7 @@ async def test_an_append_ends_the_long_poll_and_all_of_one_step_go_together(worl
     assert world.stream.sent.empty()
 
 
-async def test_a_newer_request_hurries_the_answer_of_the_one_before(world):
+async def test_a_newer_request_completes_the_one_before(world):
     world.ask(name(0))
     assert world.stream.sent.empty()
     world.ask(name(0))
@@ -109,14 +109,14 @@ async def test_a_newer_request_hurries_the_answer_of_the_one_before(world):
     assert (await world.stream.next())[0] == 2
 
 
-async def test_a_wait_that_is_over_is_answered_with_nothing(world):
+async def test_an_expired_wait_gets_an_empty_response(world):
     world.ask(name(0), wait_ms=60_000)
     world.ask(wait_ms=1)
     assert (await world.stream.next())[0] == 1
     assert (await world.stream.next())[0] == 2, "a shorter wait than the one before it"
 
 
-async def test_a_follower_that_reads_short_answers_gets_them(world):
+async def test_a_follower_that_supports_compact_responses_gets_them(world):
     world.append()
     world.stream.on_message(encode_frame(1, ReplicaFetchRequest(60_000, BUDGET, (name(0),), short=True)))
     [(number, epoch, size, high_watermark, _)], [data] = decode_compact_response(await world.stream.sent.get())
@@ -134,7 +134,7 @@ async def test_a_short_question_that_is_none_is_refused(world):
     assert await world.over() == (CloseCode.PROTOCOL_ERROR, b"OTTLA-BAD-FRAME")
 
 
-async def test_whoever_sends_something_else_is_told_and_the_session_ends(world):
+async def test_any_other_message_gets_an_error_and_ends_the_session(world):
     world.stream.on_message(encode_frame(1, DescribeNodeRequest()))
     assert await world.over() == (CloseCode.PROTOCOL_ERROR, b"OTTLA-BAD-FRAME")
     assert world.session.clock.closed
@@ -152,7 +152,7 @@ async def test_a_bug_of_ours_ends_the_stream_and_hangs_nobody(world, monkeypatch
     assert await world.over() == (CloseCode.INTERNAL_ERROR, b"")
 
 
-async def test_a_stream_that_was_lost_is_answered_no_more(world):
+async def test_a_lost_stream_gets_no_more_responses(world):
     world.ask(name(0))
     world.stream.lost = True
     world.append()

@@ -68,7 +68,7 @@ def three(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:
         yield servers
 
 
-def test_each_group_is_told_by_one_node_with_the_records_that_it_has_not_read(three: LocalCluster) -> None:
+def test_each_group_is_reported_by_one_node_with_its_lag(three: LocalCluster) -> None:
     found = told_by_all(three, LAG, lambda nodes: sum(map(len, nodes)) == len(GROUPS))
     assert sorted(labels for node in found for labels in node) == sorted((group, "t") for group in GROUPS)
     assert {lag for node in found for lag in node.values()} == {21}
@@ -202,7 +202,7 @@ class Measured:
         return read(self._all.exposition().decode(), LAG)
 
 
-async def test_figures_are_computed_for_readers_and_not_for_each_of_them() -> None:
+async def test_metrics_are_computed_on_demand_and_shared_by_readers() -> None:
     measured = Measured()
     assert measured.times == 0
     assert [await measured.told() for _ in range(3)] == [{("g", "t"): 7}] * 3
@@ -223,7 +223,7 @@ async def test_a_reader_does_not_wait_for_slow_leaders(monkeypatch: pytest.Monke
     await measured.metrics.stop()
 
 
-async def test_unknown_and_old_figures_are_missing() -> None:
+async def test_unknown_and_old_metrics_are_missing() -> None:
     measured = Measured()
     assert await measured.told()
     measured.response = None

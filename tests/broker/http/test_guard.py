@@ -76,7 +76,7 @@ async def test_one_that_spoke_is_not(monkeypatch):
         assert gate.guard._silent == {}
 
 
-async def test_one_too_many_is_told_so_and_the_nodes_own_streams_still_come_in():
+async def test_a_connection_over_the_limit_gets_an_error_and_node_streams_are_still_accepted():
     async with Gate(connections_max=2) as gate:
         for _ in range(2):
             assert b"200" in (await gate.get())[1]
@@ -96,7 +96,7 @@ async def test_beyond_the_reserve_nobody_comes_in(monkeypatch):
         assert len(gate.runner.server.connections) == 1
 
 
-async def test_a_place_is_free_again_once_a_connection_ends():
+async def test_a_slot_is_free_again_once_a_connection_ends():
     async with Gate(connections_max=1) as gate:
         await gate.get()
         gate.writers[0].close()
@@ -107,7 +107,7 @@ async def test_a_place_is_free_again_once_a_connection_ends():
 
 
 @pytest.mark.parametrize("path", ["/internal/raft", "/health/live", ""])
-async def test_strangers_cannot_use_up_the_places_of_nodes(monkeypatch, path):
+async def test_unauthenticated_clients_cannot_use_up_the_slots_of_nodes(monkeypatch, path):
     """Connections without a proof are closed first, beginning with the address that has the most."""
     monkeypatch.setattr(guard_module, "RESERVED_FOR_NODES", 4)
     async with Gate(connections_max=1) as gate:
@@ -122,7 +122,7 @@ async def test_strangers_cannot_use_up_the_places_of_nodes(monkeypatch, path):
         assert b"503" in (await gate.get())[1]
 
 
-async def test_a_new_client_over_the_quota_of_its_address_is_told_when_to_come_again():
+async def test_a_new_client_over_the_quota_of_its_address_learns_when_to_retry():
     async with Gate(over_quota_s=lambda host: 2.5 if host == "127.0.0.2" else 0.0) as gate:
         assert b"200" in (await gate.get())[1]
         reader, line = await gate.get(host="127.0.0.2")
@@ -131,6 +131,6 @@ async def test_a_new_client_over_the_quota_of_its_address_is_told_when_to_come_a
         assert b"200" in (await gate.get("/internal/raft", "127.0.0.2"))[1]
 
 
-def test_uvloop_tells_them_too(monkeypatch):
+def test_uvloop_reports_them_too(monkeypatch):
     """Nodes run on uvloop, whose transports are of another class."""
     uvloop.run(test_beyond_the_reserve_nobody_comes_in(monkeypatch))

@@ -62,7 +62,7 @@ def test_each_partition_and_group_is_on_one_page(servers: LocalCluster) -> None:
 GROUP_T = (("consumergroup", "g"), ("topic", "t"))
 
 
-def test_one_node_can_tell_of_all(servers: LocalCluster) -> None:
+def test_one_node_can_report_on_all(servers: LocalCluster) -> None:
     read(next(iter(servers)), "?scope=cluster")  # its requests to the other nodes add lines to their pages
     pages, whole = [read(server) for server in servers], read(next(iter(servers)), "?scope=cluster")
     for name in set().union(*pages):

@@ -47,7 +47,7 @@ async def test_a_bug_of_ours_gives_nothing_away():
     assert "secret" not in str(document)
 
 
-async def test_an_answer_that_has_begun_is_broken_off_not_followed_by_another():
+async def test_a_response_that_has_begun_is_aborted_not_followed_by_another():
     async def handler(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse()
         await response.prepare(request)

@@ -145,7 +145,7 @@ def produce(size: int = 3, acks: int = -1) -> ProduceRequest:
     return ProduceRequest(acks, 1000, (ProducePartition(TOPIC, 0, size),))
 
 
-async def test_requests_begin_in_order_and_answers_leave_as_they_complete():
+async def test_requests_begin_in_order_and_responses_leave_as_they_complete():
     door = Door()
     async with door.open() as ws:
         for number in (7, 8, 9):
@@ -156,7 +156,7 @@ async def test_requests_begin_in_order_and_answers_leave_as_they_complete():
             assert (await answer(ws))[0] == (7, 8, 9)[place]
 
 
-async def test_batches_follow_their_answer():
+async def test_batches_follow_their_response():
     door = Door()
     async with door.open() as ws:
         await ws.send_bytes(encode_frame(1, FetchRequest(0, 0, 100, (FetchPartition(TOPIC, 0, 0),))))
@@ -165,7 +165,7 @@ async def test_batches_follow_their_answer():
         assert await answer(ws) == (1, FetchResponse(()), b"abc")
 
 
-async def test_no_answer_to_acks_none():
+async def test_no_response_to_acks_none():
     door = Door()
     async with door.open() as ws:
         await ws.send_bytes(encode_frame(1, produce(acks=0), [b"xyz"]))
@@ -176,7 +176,7 @@ async def test_no_answer_to_acks_none():
         assert (await answer(ws))[0] == 2
 
 
-async def test_a_bug_behind_a_request_answers_it_and_the_stream_goes_on():
+async def test_a_bug_in_a_handler_fails_the_request_and_the_stream_continues():
     door = Door()
     async with door.open() as ws:
         for number in (1, 2):
@@ -218,7 +218,7 @@ def bad_frames() -> list[bytes]:
 
 
 @pytest.mark.parametrize("frame", bad_frames(), ids=range(len(bad_frames())))
-async def test_what_is_no_request_is_told_and_ends_the_stream(frame):
+async def test_an_invalid_request_is_reported_and_ends_the_stream(frame):
     door = Door()
     async with door.open() as ws:
         await ws.send_bytes(frame)
@@ -243,7 +243,7 @@ def bad_messages() -> list[bytes]:
 
 
 @pytest.mark.parametrize("frame", bad_messages(), ids=range(len(bad_messages())))
-async def test_a_message_that_is_no_request_is_answered_and_the_stream_goes_on(frame):
+async def test_a_message_that_is_no_request_gets_an_error_and_the_stream_continues(frame):
     door = Door()
     async with door.open() as ws:
         for _ in range(10):  # more than may be under way at once
@@ -259,7 +259,7 @@ async def test_a_message_that_is_no_request_is_answered_and_the_stream_goes_on(f
     await asyncio.wait_for(door.total.idle(), 10)
 
 
-async def test_text_is_told_and_ends_the_stream():
+async def test_a_text_frame_is_reported_and_ends_the_stream():
     door = Door()
     async with door.open() as ws:
         await ws.send_str("hello")
@@ -360,7 +360,7 @@ async def test_a_client_that_never_reads_is_dropped_and_its_memory_given_back():
         await asyncio.wait_for(door.total.idle(), 10)
 
 
-async def test_a_produces_answer_counts_until_the_client_takes_it():
+async def test_a_produce_response_counts_until_the_client_reads_it():
     door = Door(replace(SETTINGS, stream_send_timeout_ms=50))
     long = ProduceResponse((ProduceResult(TOPIC, 0, ErrorCode.NONE, message="x" * (8 << 20)),))
     async with door.open() as ws:

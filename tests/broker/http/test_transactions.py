@@ -98,7 +98,7 @@ def test_a_record_that_is_refused_later_aborts_all(ottla_cluster: LocalCluster) 
         assert values(client, "t") == [b"2"]
 
 
-def test_more_requests_at_once_than_a_node_has_room_for(ottla_cluster: LocalCluster) -> None:
+def test_more_concurrent_requests_than_a_node_has_capacity_for(ottla_cluster: LocalCluster) -> None:
     with sync.connect(ottla_cluster) as client, ThreadPoolExecutor(40) as threads:
         client.admin.create_topic("t", partitions=1)
         sent = [{"topic": "t", "value": {"data": number}} for number in range(40)]

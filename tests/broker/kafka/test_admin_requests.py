@@ -30,7 +30,7 @@ ALTERED, CHANGED = ConfigsAltered(1), PartitionsChangedResponse(1, 1)
 
 @pytest.mark.parametrize(("number", "operation"), [(0, "set"), (1, "delete"), (2, "append"), (3, "subtract")])
 @pytest.mark.parametrize("dry", [True, False])
-async def test_configs_are_changed_as_the_number_says(number: int, operation: str, dry: bool) -> None:
+async def test_configs_are_changed_according_to_the_operation_code(number: int, operation: str, dry: bool) -> None:
     schema = request_class(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1)
     config = inner(schema, "resources", "configs")(name="cleanup.policy", config_operation=number, value="delete")
     resource = inner(schema, "resources")(resource_type=2, resource_name="t", configs=(config,))
@@ -101,7 +101,7 @@ async def test_a_move_without_replicas_calls_one_off(
     assert move.replicas == meant
 
 
-async def test_fenced_brokers_are_told_where_they_are_asked_for() -> None:
+async def test_fenced_brokers_are_listed_on_request() -> None:
     brokers = tuple(
         BrokerEndpoint(BrokerId(number), "h", 1, fenced=number == 2, kafka_host="h", kafka_port=9092)
         for number in (1, 2)
@@ -183,7 +183,7 @@ async def test_moves_are_listed_of_all_topics_none_or_some(topics: tuple[str, ..
 
 
 @pytest.mark.parametrize(("named", "told"), [(True, [(0, 84)]), (False, [])])
-async def test_elections_that_were_not_needed_are_told_to_who_named_them(named: bool, told: list[Any]) -> None:
+async def test_unneeded_elections_are_reported_if_the_request_named_them(named: bool, told: list[Any]) -> None:
     schema = request_class(ApiKey.ELECT_LEADERS, 2)
     view = FakeView(
         PartitionsChangedResponse(1, 0, (PartitionFailure("t", 0, ErrorCode.ELECTION_NOT_NEEDED, "it leads"),))
@@ -233,7 +233,7 @@ async def test_a_topic_is_not_created_beside_one_of_the_same_name_in_metrics(nam
     assert len(view.asked) == (code in (0, 36))
 
 
-async def test_a_refusal_ends_the_connection_only_if_the_answer_has_no_place_for_it() -> None:
+async def test_a_refusal_ends_the_connection_only_if_the_response_has_no_error_field() -> None:
     async def aside(call: Any) -> Any:
         return call()
 

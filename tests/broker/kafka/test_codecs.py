@@ -37,7 +37,7 @@ KNOWN = sorted({int(code) for code in KioError} & {int(code) for code in ErrorCo
 ERRORS = st.sampled_from([ErrorCode(code) for code in KNOWN])
 NAMES = st.text(max_size=20)
 INT32 = st.integers(min_value=-(2**31), max_value=2**31 - 1)
-FEW = examples(15, by_day=5)
+FEW = examples(15, quick=5)
 """The number of examples for each version of a request."""
 OFFSETS = st.none() | st.integers(min_value=0, max_value=2**63 - 1).map(Offset)
 UUIDS = st.binary(min_size=16, max_size=16).filter(any)
@@ -321,14 +321,14 @@ def test_metadata_responses_are_written_as_kio_reads_them(version: int, data: st
                 assert set(shown.offline_replicas) == set(partition.replicas) - set(addresses)
 
 
-@settings(deadline=None, max_examples=examples(300, by_day=100))
+@settings(deadline=None, max_examples=examples(300, quick=100))
 @given(data=st.binary(max_size=120), version=st.sampled_from(versions(ApiKey.PRODUCE)))
 def test_any_bytes_are_a_produce_request_or_malformed(data: bytes, version: int) -> None:
     with contextlib.suppress(Malformed):
         decode_produce(memoryview(data), 0, version)
 
 
-@settings(deadline=None, max_examples=examples(300, by_day=100))
+@settings(deadline=None, max_examples=examples(300, quick=100))
 @given(data=st.binary(max_size=120), key=st.sampled_from(list(ApiKey)))
 def test_any_bytes_are_a_request_or_malformed(data: bytes, key: ApiKey) -> None:
     with contextlib.suppress(Malformed):
@@ -379,7 +379,7 @@ def primitive(metadata: Any) -> st.SearchStrategy[Any]:
 
 
 @pytest.mark.parametrize(("key", "version"), [each for each in every_version() if each[0] is not ApiKey.PRODUCE])
-@settings(deadline=None, max_examples=examples(4, by_day=2), suppress_health_check=list(HealthCheck))
+@settings(deadline=None, max_examples=examples(4, quick=2), suppress_health_check=list(HealthCheck))
 @given(data=st.data())
 def test_requests_are_read_as_kio_writes_them(key: ApiKey, version: int, data: st.DataObject) -> None:
     entity = data.draw(values_for(request_class(key, version)))
@@ -397,7 +397,7 @@ def test_a_count_is_not_believed(count: bytes) -> None:
         decode(ApiKey.METADATA, 12, memoryview(count))
 
 
-def test_a_fetch_is_given_no_more_than_there_is_room_for() -> None:
+def test_a_fetch_returns_no_more_than_its_byte_limit() -> None:
     schema = request_class(ApiKey.FETCH, 12)
     written = body_of(
         schema(max_wait=timedelta(0), min_bytes=1, max_bytes=1 << 20, topics=(), forgotten_topics_data=())
@@ -422,7 +422,7 @@ def test_null_is_taken_only_where_it_may_stand(key: ApiKey, version: int, body: 
         decode(key, version, memoryview(body))
 
 
-def test_a_tagged_field_is_as_long_as_it_says() -> None:
+def test_a_tagged_field_has_its_declared_length() -> None:
     plain = body_of(
         request_class(ApiKey.FETCH, 12)(max_wait=timedelta(0), min_bytes=1, topics=(), forgotten_topics_data=())
     )
@@ -442,7 +442,7 @@ def test_the_primitives_refuse_what_has_no_size() -> None:
 
 
 @pytest.mark.parametrize(("version", "code"), [(12, None), (13, ErrorCode.COORDINATOR_NOT_AVAILABLE)])
-def test_metadata_tells_of_a_refusal_where_there_is_a_place_for_it(version: int, code: ErrorCode | None) -> None:
+def test_metadata_reports_a_refusal_where_it_has_an_error_field(version: int, code: ErrorCode | None) -> None:
     body = _encode_refusal(version, ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "not now"))
     found = read_response(ApiKey.METADATA, version, body)
     assert (found.brokers, found.topics, getattr(found, "error_code", None)) == ((), (), code)
@@ -455,7 +455,7 @@ BY_SCHEMA = [(key, version) for key, version in every_version() if key in _handl
 @pytest.mark.parametrize(("key", "version"), BY_SCHEMA)
 def test_responses_are_written_as_kio_writes_them(key: ApiKey, version: int) -> None:
     rng = random.Random(f"{key.name} {version}")
-    for _ in range(examples(20, by_day=6)):
+    for _ in range(examples(20, quick=6)):
         response = example(load_response_schema(key, version), rng)
         assert encode(key, version, _mapping(response)) == body_of(response)
 

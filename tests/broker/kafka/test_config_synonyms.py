@@ -60,7 +60,7 @@ def test_a_topics_synonyms_are_in_the_order_of_their_precedence(servers: LocalCl
     assert "internal.segment.bytes" not in configs
 
 
-def test_a_broker_has_the_configs_that_tools_look_for(servers: LocalCluster) -> None:
+def test_a_broker_has_the_configs_that_tools_expect(servers: LocalCluster) -> None:
     configs = described(servers, BROKER, "1")
     assert configs["log.retention.ms"] == ("2000", *RETENTION)
     assert configs["num.partitions"] == ("2", ("num.partitions", "2", STATIC), ("num.partitions", "6", DEFAULT))

@@ -189,7 +189,7 @@ async def settle() -> None:
         await asyncio.sleep(0)
 
 
-async def test_produces_are_begun_as_they_come_and_answered_in_order() -> None:
+async def test_produces_start_on_arrival_and_responses_keep_their_order() -> None:
     story = Story()
     for number in (1, 2, 3):
         story.send(ApiKey.PRODUCE, number)
@@ -218,7 +218,7 @@ async def test_anything_else_waits_for_what_came_before_and_is_waited_for() -> N
     assert story.answered == [1, 2, 3]
 
 
-async def test_what_wants_no_answer_gets_none() -> None:
+async def test_a_request_that_expects_no_response_gets_none() -> None:
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"!")
     story.send(ApiKey.PRODUCE, 2)
@@ -229,7 +229,7 @@ async def test_what_wants_no_answer_gets_none() -> None:
     assert story.door.inflight == 0
 
 
-async def test_a_large_answer_is_written_in_its_pieces_and_none_is_missing() -> None:
+async def test_a_large_response_is_written_in_its_pieces_and_none_is_missing() -> None:
     story = Story()
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
@@ -241,7 +241,7 @@ async def test_a_large_answer_is_written_in_its_pieces_and_none_is_missing() -> 
     assert whole not in story.transport.written
 
 
-async def test_a_failed_produce_without_answer_ends_the_connection() -> None:
+async def test_a_failed_produce_without_response_ends_the_connection() -> None:
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"x")
     assert story.transport.aborted
@@ -249,7 +249,7 @@ async def test_a_failed_produce_without_answer_ends_the_connection() -> None:
     assert story.door.inflight == 0
 
 
-async def test_too_many_requests_stop_the_reading_until_some_are_answered() -> None:
+async def test_too_many_requests_pause_reading_until_some_complete() -> None:
     story = Story()
     for number in range(4):
         story.send(ApiKey.PRODUCE, number)
@@ -268,7 +268,7 @@ async def test_too_many_bytes_stop_it_too() -> None:
     assert story.transport.reading
 
 
-async def test_nothing_is_read_while_the_node_has_no_room() -> None:
+async def test_nothing_is_read_while_the_node_has_no_capacity() -> None:
     story = Story()
     story.door.has_room = asyncio.Event()
     story.send(ApiKey.PRODUCE, 1)
@@ -281,7 +281,7 @@ async def test_nothing_is_read_while_the_node_has_no_room() -> None:
     assert story.transport.reading
 
 
-async def test_a_client_that_does_not_read_gets_no_next_answer_made() -> None:
+async def test_no_next_response_is_built_for_a_client_that_does_not_read() -> None:
     story = Story()
     story.send(ApiKey.HEARTBEAT, 1)
     story.send(ApiKey.HEARTBEAT, 2)
@@ -296,7 +296,7 @@ async def test_a_client_that_does_not_read_gets_no_next_answer_made() -> None:
     assert story.door.unsent_bytes == 0
 
 
-async def test_a_client_may_read_a_large_answer_slowly_but_must_read(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_may_read_a_large_response_slowly_but_must_read(monkeypatch: pytest.MonkeyPatch) -> None:
     story, looks, aborted = Story(replace(LIMITS, frame_timeout_s=0.001)), 0, asyncio.Event()
 
     def read_by_now(transport: asyncio.BaseTransport | None) -> int:
@@ -362,7 +362,7 @@ async def test_a_request_that_is_none_ends_its_connection(frame: bytes) -> None:
     assert story.door.inflight == 0
 
 
-async def test_versions_of_api_versions_that_are_unknown_are_answered_all_the_same() -> None:
+async def test_unknown_versions_of_api_versions_still_get_a_response() -> None:
     story = Story()
     story.receive(on_the_wire(struct.pack(">hhi", ApiKey.API_VERSIONS, 99, 5) + b"whatever"))
     await settle()
@@ -390,7 +390,7 @@ async def test_a_connection_that_is_lost_as_soon_as_it_asked_gives_back_too() ->
     assert (story.door.inflight, story.door.begun) == (0, [])
 
 
-async def test_no_more_produces_are_begun_than_may_be_unanswered() -> None:
+async def test_produces_in_flight_are_limited() -> None:
     story = Story()
     one = on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, 1, 0))
     story.receive(b"".join(one[:8] + struct.pack(">i", number) + one[12:] for number in range(20)))
@@ -431,7 +431,7 @@ async def test_one_that_may_not_stay_is_closed_at_once() -> None:
     assert transport.aborted
 
 
-async def test_deadlines_first_word_whole_request_idle() -> None:
+async def test_deadlines_first_byte_whole_request_idle() -> None:
     story, loop = Story(), asyncio.get_running_loop()
     left = story.connection.deadline_s - loop.time()
     assert LIMITS.first_s - 1 < left <= LIMITS.first_s
@@ -445,7 +445,7 @@ async def test_deadlines_first_word_whole_request_idle() -> None:
     assert story.connection.deadline_s - loop.time() <= LIMITS.frame_timeout_s
 
 
-async def test_idle_is_who_has_asked_nothing_since_its_last_answer() -> None:
+async def test_a_connection_is_idle_without_a_request_since_its_last_response() -> None:
     story, loop = Story(), asyncio.get_running_loop()
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
@@ -454,7 +454,7 @@ async def test_idle_is_who_has_asked_nothing_since_its_last_answer() -> None:
     assert story.connection.deadline_s - loop.time() > LIMITS.idle_s - 1
 
 
-async def test_who_takes_no_answer_in_time_is_hung_up_on() -> None:
+async def test_a_client_that_reads_no_response_in_time_is_disconnected() -> None:
     story = Story(replace(LIMITS, frame_timeout_s=0.0))
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
@@ -473,7 +473,7 @@ async def test_requests_that_wait_are_known_as_busy() -> None:
     assert not story.connection.busy
 
 
-async def test_one_that_is_idle_ends_as_soon_as_the_door_finishes() -> None:
+async def test_an_idle_connection_ends_as_soon_as_the_server_drains() -> None:
     story = Story()
     story.connection.finish()
     story.connection.finish()
@@ -481,7 +481,7 @@ async def test_one_that_is_idle_ends_as_soon_as_the_door_finishes() -> None:
     assert not story.transport.aborted
 
 
-async def test_one_that_is_busy_ends_after_its_last_answer_and_takes_no_more_requests() -> None:
+async def test_a_busy_connection_ends_after_its_last_response_and_accepts_no_more_requests() -> None:
     story = Story()
     for key, number in ((ApiKey.PRODUCE, 1), (ApiKey.HEARTBEAT, 2), (ApiKey.PRODUCE, 3)):
         story.send(key, number)
@@ -511,7 +511,7 @@ async def test_one_that_finishes_is_read_on_for_an_end_with_unread_bytes_would_b
     assert story.door.begun == [0, 1, 2, 3]
 
 
-async def test_half_a_request_is_forgotten_where_the_door_finishes() -> None:
+async def test_a_partial_request_is_dropped_when_the_server_drains() -> None:
     story = Story()
     story.receive(struct.pack(">i", 500_000) + b"part")
     story.connection.finish()
@@ -520,7 +520,7 @@ async def test_half_a_request_is_forgotten_where_the_door_finishes() -> None:
     assert (story.door.partial, story.door.begun, story.transport.aborted) == (0, [], False)
 
 
-async def test_usual_requests_are_answered_in_order_without_a_task() -> None:
+async def test_fast_path_requests_are_handled_in_order_without_a_task() -> None:
     story, tasks = Story(), asyncio.all_tasks()
     story.send(ApiKey.FETCH, 1, b"u")
     story.send(ApiKey.PRODUCE, 2, b"U")
@@ -534,7 +534,7 @@ async def test_usual_requests_are_answered_in_order_without_a_task() -> None:
     assert (story.door.inflight, story.connection.busy, asyncio.all_tasks()) == (0, False, tasks)
 
 
-async def test_no_usual_request_overtakes_another_request() -> None:
+async def test_no_fast_path_request_overtakes_another_request() -> None:
     story = Story()
     for key, number in ((ApiKey.PRODUCE, 1), (ApiKey.FETCH, 2), (ApiKey.PRODUCE, 3)):
         story.send(key, number, b"u")
@@ -548,7 +548,7 @@ async def test_no_usual_request_overtakes_another_request() -> None:
     assert story.answered == [1, 2, 3]
 
 
-async def test_no_more_usual_produces_are_begun_than_may_be_unanswered() -> None:
+async def test_fast_path_produces_in_flight_are_limited() -> None:
     story = Story()
     story.receive(b"".join(on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, n, 0) + b"u") for n in range(5)))
     assert (story.door.begun, story.transport.reading) == ([0, 1, 2, 3], False)
@@ -561,7 +561,7 @@ async def test_no_more_usual_produces_are_begun_than_may_be_unanswered() -> None
 
 
 @pytest.mark.parametrize(("key", "tail"), [(ApiKey.FETCH, b"u"), (ApiKey.PRODUCE, b"U")])
-async def test_a_client_that_does_not_read_gets_no_next_usual_answer(key: ApiKey, tail: bytes) -> None:
+async def test_a_client_that_does_not_read_gets_no_next_fast_path_response(key: ApiKey, tail: bytes) -> None:
     story = Story()
     story.connection.pause_writing()
     story.send(key, 1, tail)
@@ -576,7 +576,7 @@ async def test_a_client_that_does_not_read_gets_no_next_usual_answer(key: ApiKey
     assert (story.answered, story.door.unsent_bytes, story.connection.busy) == ([1, 2], 0, False)
 
 
-async def test_a_lost_connection_forgets_its_usual_produces() -> None:
+async def test_a_lost_connection_forgets_its_fast_path_produces() -> None:
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"u")
     story.send(ApiKey.PRODUCE, 2, b"u")
@@ -584,7 +584,7 @@ async def test_a_lost_connection_forgets_its_usual_produces() -> None:
     assert (story.door.forgotten, story.door.inflight) == ([1, 2], 0)
 
 
-async def test_a_finishing_connection_ends_once_after_its_last_usual_answer() -> None:
+async def test_a_draining_connection_ends_once_after_its_last_fast_path_response() -> None:
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"u")
     story.connection.finish()

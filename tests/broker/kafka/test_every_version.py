@@ -36,7 +36,7 @@ def raw(servers: LocalCluster) -> Iterator[Raw]:
 
 
 @pytest.mark.parametrize(("key", "version"), [each for each in every_version() if each[0] not in OF_LOGINS])
-def test_it_is_answered(raw: Raw, key: ApiKey, version: int) -> None:
+def test_it_gets_a_response(raw: Raw, key: ApiKey, version: int) -> None:
     rng = random.Random(f"{key.name} {version}")
     for _ in range(6):
         entity = example(request_class(key, version), rng)
@@ -53,7 +53,9 @@ def _lonely(version: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("version", [-1, 5, 99, 32767])
-def test_who_asks_for_unknown_versions_is_told_the_known_ones_and_may_go_on(raw: Raw, version: int) -> None:
+def test_a_request_for_unknown_versions_gets_the_supported_ones_and_the_client_may_continue(
+    raw: Raw, version: int
+) -> None:
     raw.send(struct.pack(">hhi", ApiKey.API_VERSIONS, version, 9) + b"\x00\x04test\x00\x00\x00")
     response = raw.receive()
     assert response is not None
@@ -66,7 +68,7 @@ def test_who_asks_for_unknown_versions_is_told_the_known_ones_and_may_go_on(raw:
     assert raw.ask(request_class(ApiKey.API_VERSIONS, 0)()).error_code == 0
 
 
-def test_pipelined_requests_are_answered_in_their_order(raw: Raw) -> None:
+def test_pipelined_requests_get_responses_in_order(raw: Raw) -> None:
     rng = random.Random(1)
     asked = [ApiKey.METADATA, ApiKey.FETCH, ApiKey.API_VERSIONS, ApiKey.LIST_GROUPS, ApiKey.METADATA]
     for number, key in enumerate(asked):

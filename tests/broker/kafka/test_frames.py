@@ -75,7 +75,7 @@ def test_who_announces_much_costs_little_until_it_comes() -> None:
     assert reader.held_bytes <= 2 * (len(body) + 1)
 
 
-def test_all_connections_may_announce_something_and_leave_room_for_who_brings_it() -> None:
+def test_announced_request_sizes_leave_capacity_for_connections_that_send_data() -> None:
     settings = load_settings({})
     reader = RequestFrameReader(bytearray(1 << 16), settings.frame_bytes_max)
     feed(reader, struct.pack(">i", settings.frame_bytes_max) + b"x", [])

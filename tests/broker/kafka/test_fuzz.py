@@ -25,7 +25,7 @@ from .examples import example
 from .kio_bytes import every_version, frame_of, on_the_wire, request_class
 from .node import Raw
 
-INPUTS = examples(100_000, by_day=25_000)
+INPUTS = examples(100_000, quick=25_000)
 MEMORY_MAX = 256 << 20
 EDGES = (b"\xff\xff\xff\xff", b"\x7f\xff\xff\xff", b"\x80\x00\x00\x00", b"\xff\xff\xff\xff\x0f", b"\x00", b"\xff" * 10)
 

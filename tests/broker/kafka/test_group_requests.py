@@ -65,7 +65,7 @@ def join(version: int, **fields: Any) -> Any:
         (5, {"rebalance_timeout": milliseconds(9), "group_instance_id": "i"}, True, 9, "i"),
     ],
 )
-async def test_a_join_means_what_its_version_can_say(
+async def test_a_join_is_interpreted_according_to_its_version(
     version: int, fields: dict[str, Any], needs_id: bool, rebalance_ms: int, instance: str | None
 ) -> None:
     view = FakeView(JoinGroupResponse(ErrorCode.MEMBER_ID_REQUIRED, member_id="given"))
@@ -83,14 +83,14 @@ async def test_a_join_without_a_protocol_has_null_for_it_where_that_is_known(ver
 
 
 @pytest.mark.parametrize(("version", "code", "asked"), [(4, 0, 1), (5, 23, 0)])
-async def test_a_sync_says_its_protocol_where_it_can(version: int, code: int, asked: int) -> None:
+async def test_a_sync_includes_its_protocol_where_the_version_allows(version: int, code: int, asked: int) -> None:
     view = FakeView(SyncGroupResponse(ErrorCode.NONE))
     sync = request_class(ApiKey.SYNC_GROUP, version)(group_id="g", generation_id=1, member_id="m", assignments=())
     assert ((await handled(view, sync))["error_code"], len(view.asked)) == (code, asked)
 
 
 @pytest.mark.parametrize(("version", "code"), [(2, 25), (3, 0)])
-async def test_a_member_that_leaves_alone_is_told_of_itself(version: int, code: int) -> None:
+async def test_a_single_leaving_member_gets_its_own_result(version: int, code: int) -> None:
     view = FakeView(LeaveGroupResponse(ErrorCode.NONE, (LeftMember("m", None, ErrorCode.UNKNOWN_MEMBER_ID),)))
     schema = request_class(ApiKey.LEAVE_GROUP, version)
     asked = schema(group_id="g", member_id="m") if version < 3 else schema(group_id="g", members=())
@@ -100,7 +100,7 @@ async def test_a_member_that_leaves_alone_is_told_of_itself(version: int, code: 
 
 @pytest.mark.parametrize(("timeout_ms", "meant"), [(-1, None), (0, 0), (500, 500)])
 @pytest.mark.parametrize("regex", [None, "", "a.*"])
-async def test_a_heartbeat_of_kip_848_says_only_what_has_changed(
+async def test_a_heartbeat_of_kip_848_contains_only_what_has_changed(
     timeout_ms: int, meant: int | None, regex: str | None
 ) -> None:
     view = FakeView(ConsumerGroupHeartbeatResponse(ErrorCode.NONE, member_epoch=3))
@@ -158,7 +158,7 @@ def commit(version: int, generation: int = 4, epoch: int = 2, offset: int = 9, *
 
 
 @pytest.mark.parametrize(("generation", "epoch"), [(-1, -1), (4, 2), (0, 0)])
-async def test_a_commit_arrives_as_it_was_said(generation: int, epoch: int) -> None:
+async def test_a_commit_arrives_unchanged(generation: int, epoch: int) -> None:
     view = FakeView(OffsetCommitResponse(ErrorCode.NONE, (CommittedPartition("t", 3, ErrorCode.NONE),)))
     assert code_of(await handled(view, commit(8, generation, epoch, name="t"))) == 0
     [asked] = view.asked
@@ -178,14 +178,14 @@ async def test_a_commit_arrives_as_it_was_said(generation: int, epoch: int) -> N
     ],
 )
 @pytest.mark.parametrize("refused", [True, False])
-async def test_a_commit_that_is_refused_is_told_at_each_partition(
+async def test_a_refused_commit_is_reported_for_each_partition(
     version: int, error: ErrorCode, told: int, refused: bool
 ) -> None:
     view = FakeView(error if refused else OffsetCommitResponse(error))
     assert code_of(await handled(view, commit(version, name="t"))) == told
 
 
-async def test_a_commit_to_an_id_that_is_nobodys_is_told_so() -> None:
+async def test_a_commit_to_an_unknown_id_gets_an_error() -> None:
     view = FakeView(OffsetCommitResponse(ErrorCode.NONE))
     assert code_of(await handled(view, commit(10, topic_id=NO_ID))) == 100
     assert view.asked == []
@@ -222,7 +222,7 @@ async def test_committed_offsets_all_none_or_some() -> None:
     ]
 
 
-async def test_a_fetch_of_offsets_that_is_refused_is_told_at_each_partition_too() -> None:
+async def test_a_refused_offset_fetch_is_reported_for_each_partition_too() -> None:
     """Versions below 2 have no other place for the error."""
     schema = request_class(ApiKey.OFFSET_FETCH, 1)
     topics = (inner(schema, "topics")(name="t", partition_indexes=(0,)),)

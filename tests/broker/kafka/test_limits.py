@@ -18,7 +18,7 @@ from ...examples import examples
 from .kio_bytes import frame_of, inner, read_response, request_class, split_header
 from .node import Raw
 
-MANY = examples(10_000, by_day=2_000)
+MANY = examples(10_000, quick=2_000)
 SERVED = 300
 
 
@@ -74,7 +74,7 @@ def _until_served(small: LocalCluster) -> None:
     raise AssertionError("nobody is served any more")
 
 
-def test_one_that_says_nothing_or_half_a_word_is_hung_up_on() -> None:
+def test_a_client_that_sends_nothing_or_a_partial_frame_is_disconnected() -> None:
     with cluster(kafka=True, handshake_timeout_ms=200, stream_send_timeout_ms=200) as running:
         with Raw(running.kafka_servers[0]) as silent, Raw(running.kafka_servers[0]) as slow:
             slow.write(struct.pack(">i", 100) + b"half")
@@ -133,7 +133,7 @@ def code_of_large(connection: Raw, entity: Any) -> int:
     return int(read_response(key, version, split_header(key, version, response)[1]).error_code)
 
 
-def test_who_does_not_take_answers_is_dropped_and_holds_nobody_up() -> None:
+def test_a_client_that_reads_no_responses_is_dropped_and_blocks_no_other() -> None:
     with cluster(kafka=True, stream_send_timeout_ms=500) as running:
         host, port = running.kafka_servers[0].split(":")
         greedy = socket.create_connection((host, int(port)), timeout=30)

@@ -30,11 +30,11 @@ async def opened(**flags: Any) -> KafkaListener | None:
     return await open_kafka(load_settings({"insecure": True, **flags}), Metrics(), budgets())
 
 
-async def test_a_door_that_is_off_is_none() -> None:
+async def test_a_disabled_listener_does_not_listen() -> None:
     assert await opened(kafka="off") is None
 
 
-async def test_a_port_that_is_taken_is_told_at_the_start() -> None:
+async def test_a_port_in_use_is_reported_at_the_start() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(KafkaPortTaken, match="--kafka HOST:PORT") as refused:
@@ -52,7 +52,7 @@ async def test_nobody_is_let_in_before_the_node_is_ready() -> None:
     await listener.server.close()
 
 
-async def test_a_port_that_another_node_has_taken_is_told_though_that_one_is_not_ready_either() -> None:
+async def test_a_port_of_another_node_is_reported_though_that_one_is_not_ready_either() -> None:
     listener = await opened(kafka="127.0.0.1:0")
     assert listener is not None
     with pytest.raises(KafkaPortTaken):
@@ -99,7 +99,7 @@ def produce(version: int, **changes: Any) -> Any:
     return schema(**given, topic_data=(topic(name="t", partition_data=(data,)),))
 
 
-def test_who_asks_the_wrong_node_is_told_the_right_one(three: LocalCluster) -> None:
+def test_the_wrong_node_names_the_right_one(three: LocalCluster) -> None:
     leader, other = leader_and_other(three)
     with Raw(three.kafka_servers[other - 1]) as connection:
         response = connection.ask(produce(10))
@@ -122,7 +122,7 @@ def test_who_asks_the_wrong_node_is_told_the_right_one(three: LocalCluster) -> N
         ({"acks": 7}, 21),
     ],
 )
-def test_a_bad_batch_is_refused_with_kafkas_code_and_the_connection_goes_on(
+def test_a_bad_batch_is_refused_with_kafkas_code_and_the_connection_continues(
     three: LocalCluster, change: dict[str, Any], code: int
 ) -> None:
     leader, _ = leader_and_other(three)
@@ -134,7 +134,7 @@ def test_a_bad_batch_is_refused_with_kafkas_code_and_the_connection_goes_on(
         assert result.error_code == 0
 
 
-def test_a_producer_that_nobody_knows_any_more_goes_on_where_it_is(three: LocalCluster) -> None:
+def test_an_unknown_producer_continues_at_its_sequence(three: LocalCluster) -> None:
     """Most clients cannot begin again (decision 18)."""
     leader, _ = leader_and_other(three)
     with Raw(three.kafka_servers[leader - 1]) as connection:
@@ -182,14 +182,14 @@ def test_zstd_needs_a_version_of_produce_that_knows_it(three: LocalCluster) -> N
             assert result.error_code == code
 
 
-def test_http_at_this_door_is_told_where_to_go(three: LocalCluster) -> None:
+def test_http_at_the_kafka_port_gets_the_right_address(three: LocalCluster) -> None:
     with pytest.raises(urllib.error.HTTPError) as refused:
         urllib.request.urlopen(f"http://{three.kafka_servers[0]}/metrics", timeout=10)
     assert refused.value.code == 400
     assert b"OTTLA-WRONG-PORT" in refused.value.read()
 
 
-def test_a_node_without_the_door_leads_what_kafka_clients_cannot_see() -> None:
+def test_a_node_without_the_kafka_listener_leads_what_kafka_clients_cannot_see() -> None:
     with cluster(kafka=False) as running, sync.connect(running.servers) as client:
         [node] = client.admin.describe_cluster().nodes
         assert node.endpoint.kafka_port is None

@@ -73,7 +73,7 @@ def test_a_short_message_without_headers_is_read_too(raw: Raw) -> None:
 
 
 @pytest.mark.parametrize("error", [33, 34, 58])
-def test_an_error_is_the_last_answer(raw: Raw, error: int) -> None:
+def test_an_error_is_the_last_response(raw: Raw, error: int) -> None:
     if error == 33:
         assert begin(raw, "GSSAPI").error_code == error
     else:

@@ -51,7 +51,7 @@ async def test_offsets_are_asked_for_by_position_or_time(
 
 
 @pytest.mark.parametrize(("current", "meant"), [(-1, None), (0, 0), (6, 6)])
-async def test_who_asks_for_an_epochs_end_says_which_it_believes_in(current: int, meant: int | None) -> None:
+async def test_a_request_for_an_epochs_end_includes_the_current_epoch(current: int, meant: int | None) -> None:
     schema = request_class(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4)
     partition = inner(schema, "topics", "partitions")(partition=0, current_leader_epoch=current, leader_epoch=3)
     view = FakeView(OffsetForLeaderEpochResponse((EpochEnd(TOPIC_ID, 0, ErrorCode.UNKNOWN_TOPIC_ID),)))
@@ -75,7 +75,7 @@ async def test_records_are_deleted_to_an_offset_or_to_the_high_watermark(offset:
 
 
 @pytest.mark.parametrize(("acks", "timeout_ms", "meant_ms"), [(-1, 500, 500), (1, 0, 0), (1, -5, 0)])
-async def test_a_produce_waits_for_whom_and_how_long_it_says(acks: int, timeout_ms: int, meant_ms: int) -> None:
+async def test_a_produce_honours_acks_and_timeout(acks: int, timeout_ms: int, meant_ms: int) -> None:
     seen: list[Any] = []
 
     def begin(request: Any, batches: Any, source, **options: Any) -> Any:
@@ -110,7 +110,7 @@ async def test_a_produce_waits_for_whom_and_how_long_it_says(acks: int, timeout_
     ("fenced", "host", "told"),
     [(False, "named", ("named", 9)), (False, "", ("10.0.0.1", 9)), (True, "named", None)],
 )
-def test_a_broker_is_where_it_says_or_where_the_client_came(
+def test_a_broker_has_its_advertised_address_or_the_one_the_client_used(
     fenced: bool, host: str, told: tuple[str, int] | None
 ) -> None:
     listener = SimpleNamespace(host=host, port=9)
@@ -122,7 +122,7 @@ def test_a_broker_is_where_it_says_or_where_the_client_came(
     assert view.addresses(KafkaClient("", "10.0.0.1")) == ({} if told is None else {2: told})
 
 
-def test_who_leads_instead_is_told_with_its_address_where_the_client_can_reach_it() -> None:
+def test_the_new_leader_is_named_with_its_address_where_the_client_can_reach_it() -> None:
     view: Any = FakeView(addresses={1: AdvertisedAddress("one", 1), 2: AdvertisedAddress("two", 2)})
     for leaders, told in (([1], []), ([2, 1, 2, 3], [(2, "two", 2)]), ([3], [])):
         tags = node_endpoints(view, KafkaClient("", ""), map(BrokerId, leaders))

@@ -102,7 +102,7 @@ def test_clients_must_log_in(servers: LocalCluster) -> None:
 
 
 @pytest.mark.parametrize("version", [1, 9, 12])
-def test_a_forbidden_topic_looks_like_one_that_does_not_exist(servers: LocalCluster, version: int) -> None:
+def test_a_forbidden_topic_is_indistinguishable_from_a_missing_one(servers: LocalCluster, version: int) -> None:
     schema = request_class(ApiKey.METADATA, version)
     one = inner(schema, "topics")
     by_id = {"topic_id": None} if version >= 10 else {}

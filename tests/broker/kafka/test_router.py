@@ -62,13 +62,13 @@ async def calls_for(entity: Any, view: FakeView) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize(("topics", "aside"), [(0, 0), (20, 0), (5_000, 1)])
-async def test_a_large_answer_is_written_aside(topics: int, aside: int) -> None:
+async def test_a_large_response_is_encoded_in_a_thread(topics: int, aside: int) -> None:
     schema = request_class(ApiKey.LIST_CONFIG_RESOURCES, 1)
     assert await calls_for(schema(resource_types=()), FakeView(topics)) == (0, aside)
 
 
 @pytest.mark.parametrize(("resources", "aside"), [(3, 0), (5_000, 1)])
-async def test_a_large_request_is_read_aside(resources: int, aside: int) -> None:
+async def test_a_large_request_is_decoded_in_a_thread(resources: int, aside: int) -> None:
     assert await calls_for(describe(map(str, range(resources))), FakeView(0)) == (aside, aside)
 
 
@@ -84,7 +84,7 @@ async def test_others_get_their_turn_while_much_is_described() -> None:
     assert seen[0] < 100
 
 
-async def test_what_is_asked_for_twice_is_told_once() -> None:
+async def test_what_is_requested_twice_is_returned_once() -> None:
     view = FakeView(0)
     response = await describe_configs(view, KafkaClient("", ""), None, describe("t" for _ in range(20_000)))  # type: ignore[arg-type]
     assert (len(response["results"]), view.asked) == (1, 1)

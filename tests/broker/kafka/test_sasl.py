@@ -133,7 +133,7 @@ async def test_a_token_logs_in_until_it_expires_or_is_removed(door: Door) -> Non
         door.logins.check(caller, ApiKey.FETCH)
 
 
-async def test_a_wrong_token_gets_an_answer_and_then_an_error(door: Door) -> None:
+async def test_a_wrong_token_gets_a_response_and_then_an_error(door: Door) -> None:
     caller = door.caller()
     await door.begin(caller, "OAUTHBEARER")
     response, is_last = await door.send(caller, b"n,,\x01auth=Bearer wrong\x01\x01")

@@ -128,7 +128,7 @@ def upsertion(name: str, mechanism: int = 1, iterations: int = 4096, salt: bytes
     return one(name=name, mechanism=mechanism, iterations=iterations, salt=salt, salted_password=salted)
 
 
-async def test_the_quorum_gets_keys_in_place_of_salted_passwords() -> None:
+async def test_the_quorum_gets_keys_instead_of_salted_passwords() -> None:
     schema = request_class(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, 0)
     deletion = inner(schema, "deletions")
     view = FakeView(UsersAltered(1, (UserFailure("gone", ErrorCode.RESOURCE_NOT_FOUND, "there is no user gone"),)))

@@ -71,7 +71,7 @@ def test_times_that_mean_something_else(raw: Raw, timestamp: int, code: int, par
     assert (result.error_code, result.offset) == (code if found or code else 3, -1)
 
 
-def test_configs_are_all_told_of_where_none_are_named(raw: Raw) -> None:
+def test_all_configs_are_described_if_none_are_named(raw: Raw) -> None:
     schema = request_class(ApiKey.DESCRIBE_CONFIGS, 4)
     resource = inner(schema, "resources")
 
@@ -83,7 +83,7 @@ def test_configs_are_all_told_of_where_none_are_named(raw: Raw) -> None:
     assert told(()) == told(None) > told(("retention.ms",)) == {"retention.ms"}
 
 
-def test_topics_that_are_not_there_take_no_room_on_a_page(raw: Raw) -> None:
+def test_missing_topics_do_not_count_towards_a_page(raw: Raw) -> None:
     schema = request_class(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0)
     topic, cursor = inner(schema, "topics"), inner(schema, "cursor")
     names = ["a", "a1", "a2", "a3", "a4", "b", "b1", "c", "zz"]

@@ -141,7 +141,7 @@ def all_answered(monkeypatch: pytest.MonkeyPatch) -> asyncio.Event:
     return event
 
 
-async def test_what_waits_is_answered_and_every_connection_ends_without_a_reset(
+async def test_pending_requests_complete_and_every_connection_ends_without_a_reset(
     stopping: Stopping, polled: asyncio.Event, all_answered: asyncio.Event
 ) -> None:
     reading, first, second, idle, half = [await stopping.peer() for _ in range(5)]
@@ -198,7 +198,7 @@ class Slow:
 
 
 @pytest.mark.parametrize("finishing", [True, False])
-async def test_who_takes_a_last_answer_has_a_moment_to(tmp_path: Path, finishing: bool) -> None:
+async def test_a_client_has_time_to_read_its_last_response(tmp_path: Path, finishing: bool) -> None:
     settings = load_settings({"data": str(tmp_path), "kafka": "127.0.0.1:0"})
     door, slow = KafkaServer(settings, Metrics(), budgets()), Slow()
     door._connections[slow] = None  # type: ignore[index]

@@ -60,7 +60,7 @@ def test_a_member_gets_its_topics_and_tasks_and_everybody_can_see_them(
         assert client.admin.list_groups().groups == ()
 
 
-def test_what_the_cluster_cannot_create_is_said(servers: LocalCluster) -> None:
+def test_what_the_cluster_cannot_create_is_reported(servers: LocalCluster) -> None:
     topic = TopicInfo(name="app-x-changelog", partitions=0, replication_factor=5, topic_configs=())
     part = subtopology("0", source_topics=("lines",), state_changelog_topics=(topic,))
     with Raw(servers.kafka_servers[0]) as raw:

@@ -124,7 +124,7 @@ async def test_a_group_without_a_coordinator_joins_no_transaction() -> None:
 
 
 @pytest.mark.parametrize("version", [7, 8])
-async def test_a_client_that_wants_stable_offsets_is_told_of_unstable_ones(version: int) -> None:
+async def test_a_client_that_requires_stable_offsets_gets_an_error_for_unstable_ones(version: int) -> None:
     unstable = FetchedOffset("t", 0, error=ErrorCode.UNSTABLE_OFFSET_COMMIT)
     view = FakeView(OffsetFetchResponse(ErrorCode.NONE, (unstable,)))
     schema = request_class(ApiKey.OFFSET_FETCH, version)

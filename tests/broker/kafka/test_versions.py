@@ -21,7 +21,7 @@ BY_HAND = {ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.METADATA, ApiKey.API_VERSIONS, *
 
 
 @pytest.mark.parametrize(("key", "version"), every_version())
-def test_flexible_encodings_begin_where_the_schemas_say(key: ApiKey, version: int) -> None:
+def test_flexible_encodings_begin_at_the_versions_in_the_schemas(key: ApiKey, version: int) -> None:
     assert is_flexible(key, version) == request_class(key, version).__flexible__
 
 

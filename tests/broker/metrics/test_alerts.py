@@ -39,7 +39,7 @@ def metrics_in(expression: str) -> set[str]:
     return set(re.findall(r"\b[a-z][a-z_]*\b", plain)) - FUNCTIONS - FROM_PROMETHEUS
 
 
-def test_each_alert_says_what_to_do() -> None:
+def test_each_alert_has_a_remedy() -> None:
     assert [rule["alert"] for rule in rules()] == re.findall(r"^\| `(Ottla\w+)` \| ", PAGE, re.MULTILINE)
 
 

@@ -10,7 +10,7 @@ def samples(metrics: Metrics) -> dict[tuple[str, tuple[tuple[str, str], ...]], f
     return {(s.name, tuple(sorted(s.labels.items()))): s.value for family in families for s in family.samples}
 
 
-def test_bytes_are_told_as_counters() -> None:
+def test_bytes_are_exported_as_counters() -> None:
     metrics = Metrics()
     metrics.bytes_in += 7
     metrics.bytes_to_consumers += 3
@@ -21,7 +21,7 @@ def test_bytes_are_told_as_counters() -> None:
     assert found["ottla_fetch_bytes_total", (("to", "replica"),)] == 5
 
 
-def test_durations_are_told_as_a_histogram_whose_counts_only_rise() -> None:
+def test_durations_are_exported_as_a_histogram_whose_counts_only_rise() -> None:
     metrics = Metrics()
     for seconds in (0.0001, 0.0005, 0.002, 3.0, 60.0):
         metrics.answered("produce", seconds)

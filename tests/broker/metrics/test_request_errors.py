@@ -35,8 +35,8 @@ from tests.released.typed_messages import Channel, examples
 from ..kafka.examples import TOPIC, example
 from ..kafka.kio_bytes import frame_of, inner, read_response, request_class, split_header
 from ..kafka.node import Raw
+from ..kafka.test_fast_path import create, fetch, produce
 from ..kafka.test_permissions import connected
-from ..kafka.test_usual_requests import create, fetch, produce
 from ..security.test_permissions_of_the_sdk import sample
 
 SETTINGS = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}

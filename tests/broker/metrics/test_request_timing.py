@@ -41,7 +41,7 @@ from tests.log.builders import batch
 from tests.released.typed_messages import Channel, examples
 
 from ..http import test_streams as sdk
-from ..kafka import test_usual_requests as kafka
+from ..kafka import test_fast_path as kafka
 from ..kafka.examples import example
 from ..kafka.kio_bytes import request_class
 from ..kafka.node import Raw

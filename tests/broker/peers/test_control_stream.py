@@ -37,7 +37,7 @@ class FakeController:
         self.open.remove(epoch)
 
 
-async def test_a_broker_that_takes_no_answers_to_its_heartbeats_is_hung_up_on() -> None:
+async def test_a_broker_that_reads_no_heartbeat_responses_is_disconnected() -> None:
     transport, controller = FullTransport(), FakeController()
     stream = WebSocketStream(transport, FakeHttp(), message_bytes_max=1 << 20)  # type: ignore[arg-type]
     transport.protocol = stream

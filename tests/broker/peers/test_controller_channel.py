@@ -168,7 +168,7 @@ async def test_a_redirect_is_followed_with_the_same_sequence(channel, controller
     assert sequences(controllers.links[-1]) == [0]
 
 
-async def test_what_is_current_only_an_active_controller_says(channel, controllers):
+async def test_only_an_active_controller_reports_the_current_offset(channel, controllers):
     controllers.barriers += [None, LinkLost("broke"), 7]
     assert await channel.barrier(5) == 7
     assert [link.closed.is_set() for link in controllers.links] == [True, False]
@@ -237,7 +237,7 @@ async def test_a_removed_voter_still_reaches_the_controller(channel, controllers
     beating.cancel()
 
 
-async def test_a_new_leader_is_followed_though_the_last_one_still_answers(channel, controllers):
+async def test_a_new_leader_is_followed_though_the_last_one_still_responds(channel, controllers):
     """A leader that is cut off from the quorum does not know yet that it leads no more."""
     beating = asyncio.create_task(channel.beat_forever(lambda: 0))
     while not controllers.links:
@@ -328,7 +328,7 @@ async def test_a_controller_that_hangs_is_left_well_within_a_session(channel, co
     await asyncio.gather(beating, return_exceptions=True)
 
 
-async def test_an_inactive_controller_is_dialled_anew(channel, controllers):
+async def test_an_inactive_controller_is_dialled_again(channel, controllers):
     asking = asyncio.create_task(channel.commit_index())
     assert await asking == 5
     controllers.links[0].response = HeartbeatResult(False, 2, 5, False, False)
@@ -407,7 +407,7 @@ async def test_shrinks_are_counted_as_shrinks_even_if_the_image_comes_first():
 @pytest.mark.parametrize(
     ("answer_s", "sent_s"), [(0.001, [0.1, 0.25, 0.5, 0.75]), (0.3, [0.1, 0.4, 0.7])], ids=["quick", "slow"]
 )
-def test_heartbeats_follow_the_clock_unless_their_answers_are_late(answer_s: float, sent_s: list[float]) -> None:
+def test_heartbeats_follow_the_clock_unless_their_responses_are_late(answer_s: float, sent_s: list[float]) -> None:
     loop, link, times = SimulatedLoop(1), FakeLink(1), []
 
     async def heartbeat(beat: Heartbeat) -> HeartbeatResult | None:

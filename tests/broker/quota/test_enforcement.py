@@ -74,7 +74,7 @@ def fetch() -> Any:
     return schema(max_wait=timedelta(seconds=9), min_bytes=1, topics=(topic,), forgotten_topics_data=())
 
 
-def test_a_producer_over_its_quota_is_answered_and_then_not_read(servers: LocalCluster, limit: Limits) -> None:
+def test_a_producer_over_its_quota_gets_a_response_and_is_then_muted(servers: LocalCluster, limit: Limits) -> None:
     limit({"produce": LITTLE}, client="greedy")
     with Raw(servers.kafka_servers[0]) as raw, Raw(servers.kafka_servers[0]) as other:
         response = raw.ask(produce(), client="greedy")
@@ -205,7 +205,7 @@ def end_of_log(client: sync.Client) -> int | None:
     return client.admin.describe_topic(TOPIC).partitions[0].end_offset
 
 
-def test_the_sdk_gets_its_answer_late(servers: LocalCluster, limit: Limits, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sdk_gets_its_response_late(servers: LocalCluster, limit: Limits, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sdk_connection, "PAUSE_S_MAX", 2.0)
     limit({"produce": LITTLE}, user="ANONYMOUS")
     with sync.connect(servers) as client, client.producer(linger_ms=0) as producer:
@@ -229,7 +229,7 @@ def test_a_stream_of_events_is_counted(servers: LocalCluster, limit: Limits) -> 
         assert refused.value.code == 429
 
 
-def test_http_clients_are_told_when_to_come_again(servers: LocalCluster, limit: Limits) -> None:
+def test_http_clients_learn_when_to_retry(servers: LocalCluster, limit: Limits) -> None:
     limit({"produce": LITTLE, "consume": LITTLE}, user="ANONYMOUS")
     url = f"http://{servers.servers[0]}/v1/topics/{TOPIC}/records"
     for body in (b'{"value": {"data": 1}}', None):

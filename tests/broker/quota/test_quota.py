@@ -23,7 +23,7 @@ def test_a_pause_lasts_until_the_average_is_the_quota() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_who_pauses_as_told_gets_exactly_the_quota(seed: int) -> None:
+def test_a_client_that_honours_the_throttle_time_gets_exactly_the_quota(seed: int) -> None:
     rng = random.Random(seed)
     limit, now_s, used = rng.uniform(1, 1e6), 0.0, 0.0
     allowance = Allowance(limit, now_s)

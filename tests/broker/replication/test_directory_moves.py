@@ -182,7 +182,7 @@ async def test_a_record_that_waits_for_a_sync_during_the_switch_is_committed(bro
     assert started(broker.storage.crash(0)).get_or_create(replica.name, TOPIC).log_end_offset == 6
 
 
-async def test_a_move_that_fails_tells_why_and_can_be_repeated(broker: TwoDisks) -> None:
+async def test_a_failed_move_reports_the_reason_and_can_be_repeated(broker: TwoDisks) -> None:
     broker.storage.fail("write", error=errno.ENOSPC, name_contains=".log")
     await broker.ask(TARGET)
     await broker.idle()

@@ -171,7 +171,7 @@ async def test_a_limit_of_time_works_without_other_flush_settings() -> None:
             await asyncio.sleep(0.001)
 
 
-async def test_the_word_of_an_earlier_run_stands_until_it_is_taken_back() -> None:
+async def test_the_flush_guarantee_of_an_earlier_run_holds_until_it_is_revoked() -> None:
     broker = await a_broker(flush="ack")
     broker.executor.free.clear()
     set_config(broker, flush="os")
@@ -187,7 +187,7 @@ async def test_the_word_of_an_earlier_run_stands_until_it_is_taken_back() -> Non
     assert (await task).partitions[0].error is ErrorCode.NONE
 
 
-async def test_the_word_is_given_after_a_sync_and_taken_back_before_it_is_broken() -> None:
+async def test_the_flush_guarantee_is_given_after_a_sync_and_revoked_before_it_is_broken() -> None:
     broker = await a_broker()
     await produce(broker)
     assert not broker.storage.exists(PROMISE)
@@ -266,7 +266,7 @@ async def test_a_leader_makes_durable_what_an_earlier_run_left_without_being_ask
     task.cancel()
 
 
-async def test_a_sync_that_began_before_the_change_gives_no_word() -> None:
+async def test_a_sync_that_began_before_the_change_gives_no_guarantee() -> None:
     broker = await a_broker()
     log = broker.replica().log
     await produce(broker)

@@ -9,7 +9,7 @@ from .world import World
 SEEDS_PER_TEST = 25
 
 
-@pytest.mark.by_day(block=3)
+@pytest.mark.quick_cases(block=3)
 @pytest.mark.parametrize("short", [False, True], ids=["long", "short"])
 @pytest.mark.parametrize("block", range(8))
 def test_nothing_acknowledged_is_lost(block: int, short: bool):

@@ -82,7 +82,7 @@ class Leader:
 
 
 @pytest.mark.parametrize("block", range(2))
-async def test_the_short_path_answers_as_the_general_code(block: int) -> None:
+async def test_the_fast_path_responds_like_the_general_path(block: int) -> None:
     counts: Counter[str] = Counter()
     for seed in range(block * 40, block * 40 + 40):
         short, general = Leader(takes_short_path=True), Leader(takes_short_path=False)

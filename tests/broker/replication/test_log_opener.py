@@ -41,7 +41,7 @@ def opening(number: int, opened: list[int]) -> Callable[[], Any]:
     return open_log
 
 
-async def test_many_logs_take_little_room_in_the_executor_and_each_has_its_own_outcome() -> None:
+async def test_many_logs_need_few_executor_jobs_and_each_has_its_own_outcome() -> None:
     bugs: list[BaseException] = []
     executor, opened, count = Executor(), [], 5 * OPENS_PER_CALL
     opener = LogOpener(executor, BackgroundTasks(bugs.append))

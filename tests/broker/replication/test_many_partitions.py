@@ -129,7 +129,7 @@ async def test_a_node_that_dies_before_it_writes_the_checkpoints_does_not_miss_t
     assert again.logs.high_watermark(TopicPartition("other", 0)) == 1
 
 
-def test_placing_a_partition_does_not_look_at_the_others():
+def test_placing_a_partition_does_not_scan_the_others():
     class Unlisted(dict):
         __iter__ = values = items = None
 

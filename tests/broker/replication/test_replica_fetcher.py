@@ -189,7 +189,7 @@ async def test_divergence_truncates_and_asks_again(world):
     assert world.broker.replica().log.log_end_offset == 1
 
 
-async def test_an_answer_of_another_epoch_is_dropped(world):
+async def test_a_response_of_another_epoch_is_dropped(world):
     link = await world.link()
     await link.next()
     batch = leaders_batch(0)
@@ -199,7 +199,7 @@ async def test_an_answer_of_another_epoch_is_dropped(world):
     assert world.broker.replica().high_watermark == 0
 
 
-async def test_an_answer_that_overlaps_a_change_of_role_is_dropped(world):
+async def test_a_response_that_overlaps_a_change_of_role_is_dropped(world):
     quorum = world.broker.quorum
     link = await world.link()
     await link.next()
@@ -220,7 +220,7 @@ def rotten_batch(offset: int) -> bytes:
 
 
 @pytest.mark.parametrize("bad", [leaders_batch(7) + leaders_batch(7), rotten_batch(0), leaders_batch(0)[:-1]])
-async def test_damaged_batches_come_again_on_another_stream_and_then_the_leader_is_told(world, monkeypatch, bad):
+async def test_damaged_batches_are_refetched_on_another_stream_and_then_the_leader_is_notified(world, monkeypatch, bad):
     monkeypatch.setattr(replica_fetcher, "DAMAGED_RETRY_S", 0.001)
     first = await world.link()
     await first.next()
@@ -264,7 +264,7 @@ async def test_a_lost_stream_is_a_new_session_where_everything_is_named(world, h
     assert named(await again.next()) == {"T": 1, "U": 0}
 
 
-async def test_a_leader_that_says_nothing_is_given_up(world, monkeypatch):
+async def test_a_silent_leader_is_given_up(world, monkeypatch):
     monkeypatch.setattr(replica_fetcher, "RESPONSE_SLACK_S", -59.999)
     first = await world.link()
     first.abort()  # the next stream waits for a shorter time

@@ -112,7 +112,7 @@ async def test_images_that_come_while_a_log_opens_decide_its_role(quorum):
     assert broker.replica().leader_epoch == quorum.state().leader_epoch
 
 
-async def test_a_topic_deleted_while_its_log_opens_is_set_aside(quorum):
+async def test_a_topic_deleted_while_its_log_opens_is_retired(quorum):
     broker = OneBroker(quorum)
     await broker.start()
     broker.executor.free.clear()
@@ -170,7 +170,7 @@ async def test_a_topic_deleted_between_opening_and_registering_is_let_go(quorum)
     assert broker.manager.offline == {}
 
 
-async def test_setting_aside_does_not_wait_for_the_disk_where_images_are_applied(quorum):
+async def test_retiring_a_replica_does_not_wait_for_the_disk_where_images_are_applied(quorum):
     quorum.create("t", TOPIC, A)
     broker = OneBroker(quorum)
     await broker.start()
@@ -183,7 +183,7 @@ async def test_setting_aside_does_not_wait_for_the_disk_where_images_are_applied
     assert broker.storage.changes > changes
 
 
-async def test_a_replica_that_a_full_disk_took_offline_is_set_aside_with_its_topic(quorum):
+async def test_a_replica_that_a_full_disk_took_offline_is_retired_with_its_topic(quorum):
     quorum.create("t", TOPIC, A)
     broker = OneBroker(quorum)
     await broker.start()
@@ -209,7 +209,7 @@ async def test_a_damaged_log_takes_only_its_replica_out_of_service(quorum):
     assert broker.manager.offline == {}
 
 
-async def test_what_is_asked_of_the_wrong_broker_says_what_the_image_knows(quorum):
+async def test_the_wrong_broker_responds_with_what_the_image_knows(quorum):
     quorum.create("t", TOPIC, B, C)
     broker = OneBroker(quorum)
     await broker.start()
@@ -235,7 +235,7 @@ async def test_new_partitions_of_a_topic_are_opened_and_the_others_left_alone(qu
     assert broker.replica().leader is leader
 
 
-async def test_what_did_not_change_of_a_topic_is_not_looked_at(quorum, monkeypatch):
+async def test_unchanged_partitions_of_a_topic_are_not_visited(quorum, monkeypatch):
     quorum.create("t", TOPIC, A, B, C, partitions=3)
     broker = OneBroker(quorum)
     await broker.start()
@@ -272,7 +272,7 @@ async def test_laying_down_keeps_the_high_watermark_for_the_checkpoint(quorum):
     assert broker.replica().leader is None, "no image gives a role to one that has left"
 
 
-async def test_a_log_that_a_full_disk_kept_shut_opens_once_there_is_room(quorum, monkeypatch):
+async def test_a_log_that_a_full_disk_kept_closed_opens_once_there_is_space(quorum, monkeypatch):
     monkeypatch.setattr(replica_manager, "RETRY_S", 0.01)
     broker = OneBroker(quorum)
     await broker.start()

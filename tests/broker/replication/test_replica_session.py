@@ -137,7 +137,7 @@ async def test_a_later_question_is_held_to_the_logs_bounds_and_epochs_as_the_fir
     assert broker.replica().leader.followers[B].log_end == 1
 
 
-async def test_a_later_question_may_say_that_what_came_was_damaged(broker):
+async def test_a_later_fetch_may_report_that_the_data_was_damaged(broker):
     session, suspected = open_session(broker), []
     broker.replica().on_suspicion = lambda replica, offset: suspected.append(offset)
     append(broker, count=3)
@@ -147,7 +147,7 @@ async def test_a_later_question_may_say_that_what_came_was_damaged(broker):
     assert suspected == [3]
 
 
-async def test_an_idle_partition_has_nothing_to_say(broker):
+async def test_an_idle_partition_has_nothing_to_send(broker):
     session = open_session(broker)
     ask(session, name(0), name(1), name(2))
     response, parts = ask(session)
@@ -157,7 +157,7 @@ async def test_an_idle_partition_has_nothing_to_say(broker):
     assert [(result.partition, result.size > 0) for result in response.partitions] == [(1, True)]
 
 
-async def test_a_fetch_acknowledges_and_the_high_watermark_is_told_without_data(broker):
+async def test_a_fetch_acknowledges_and_the_high_watermark_is_sent_without_data(broker):
     first, second = open_session(broker, B), open_session(broker, C)
     append(broker)
     ask(first, name(offset=0))
@@ -259,7 +259,7 @@ async def test_a_batch_larger_than_the_rest_of_the_budget_goes_alone(broker):
     assert len(parts[0]) > 5000
 
 
-async def test_divergence_is_told_and_acknowledges_nothing(broker):
+async def test_divergence_is_reported_and_acknowledges_nothing(broker):
     session = open_session(broker)
     append(broker, count=2)
     response, _ = ask(session, name(offset=5, last_fetched_epoch=LeaderEpoch(0)))
@@ -292,7 +292,7 @@ async def test_forgotten_partitions_and_deleted_topics_leave_nothing_behind(brok
     assert ask(session)[0].partitions == ()
 
 
-async def test_a_disk_that_cannot_be_read_is_told_and_does_not_end_the_stream(broker):
+async def test_an_unreadable_disk_is_reported_and_does_not_end_the_stream(broker):
     session = open_session(broker)
     append(broker)
     append(broker)  # the last one is still in memory

@@ -24,7 +24,7 @@ async def fail() -> None:
     raise BUG
 
 
-async def test_a_failure_is_told_and_an_end_or_a_cancellation_is_not() -> None:
+async def test_a_failure_is_reported_and_an_end_or_a_cancellation_is_not() -> None:
     told: list[BaseException] = []
     tasks = BackgroundTasks(told.append)
     done = tasks.begin(asyncio.sleep(0), "done")

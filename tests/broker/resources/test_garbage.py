@@ -24,7 +24,7 @@ def collecting() -> Iterator[GcFreezer]:
     collections.stop()
 
 
-def test_a_survivor_is_not_looked_at_again(collecting) -> None:
+def test_a_survivor_is_not_scanned_again(collecting) -> None:
     survivor = Node()
     assert any(found is survivor for found in gc.get_objects())
     gc.collect()

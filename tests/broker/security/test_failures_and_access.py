@@ -16,7 +16,7 @@ from .accounts import user
 READ = AclEntry("topic", "orders", "literal", "User:a", "*", "read", "allow")
 
 
-def test_each_failure_is_answered_later_than_the_one_before() -> None:
+def test_each_failure_is_delayed_longer_than_the_one_before() -> None:
     now_s = [0.0]
     failed = FailedLogins(lambda: now_s[0])
     assert [failed.next_delay_s("h", "a") for _ in range(6)] == [0.1, 0.2, 0.4, 0.8, 1.6, 2.0]

@@ -58,7 +58,7 @@ def test_a_password_itself_is_accepted_only_from_this_machine(node: Node) -> Non
         node.caller(BASIC)
 
 
-def test_a_challenge_must_be_answered_in_time(node: Node) -> None:
+def test_a_challenge_needs_its_response_in_time(node: Node) -> None:
     assert node.caller(f"Bearer {node.token(CHALLENGE_MS / 1000 - 1)}") == "User:a"
     with pytest.raises(LoginFailed, match="too long"):
         node.token(CHALLENGE_MS / 1000 + 1)

@@ -233,7 +233,7 @@ def test_settings_that_cannot_work_are_refused(settings: dict[str, str], why: st
     assert "secret" not in str(refused.value)
 
 
-async def test_a_node_without_an_issuer_says_so(issuer: Issuer) -> None:
+async def test_a_node_without_an_issuer_reports_it(issuer: Issuer) -> None:
     await Node().refuses(issuer.token(), "no setting oauth.issuer")
 
 

@@ -132,7 +132,7 @@ async def test_a_password_is_not_taken_from_the_network(secured: Secured) -> Non
             await HttpAuthenticator(client.cluster).check("Basic x", "10.0.0.8", "describe", "cluster")
 
 
-async def test_in_mode_open_everybody_may_also_while_no_node_answers() -> None:
+async def test_in_mode_open_everything_is_permitted_also_while_no_node_responds() -> None:
     servers = await asyncio.to_thread(cluster().__enter__)
     try:
         async with ottla.connect(servers) as client:

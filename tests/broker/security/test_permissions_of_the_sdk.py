@@ -159,7 +159,7 @@ def test_a_request_is_served_in_part() -> None:
     assert [(each.topic_id, each.error) for each in results] == [("id-orders", 0), ("id-secret", 29)]
 
 
-def test_a_hidden_topic_looks_like_one_that_never_was() -> None:
+def test_a_hidden_topic_is_indistinguishable_from_a_missing_one() -> None:
     behind = Behind(entry("topic:orders", "read"))
     response = behind.ask(MetadataRequest(("orders", "secret", "never"), True))
     assert [(each.name, each.error, each.topic_id) for each in response.topics] == [
@@ -209,7 +209,7 @@ def test_the_ids_of_transactions_over_http_belong_to_their_user() -> None:
     assert not caller.may("write", "transactional-id", own_transactions("User:b") + "n1-0")
 
 
-def test_every_row_says_something() -> None:
+def test_every_row_has_a_rule() -> None:
     assert all(PERMISSIONS.values())
     assert any(isinstance(need, PerName) for row in PERMISSIONS.values() for need in row)
 

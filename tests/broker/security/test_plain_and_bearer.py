@@ -115,7 +115,7 @@ async def test_a_token_logs_its_user_in_until_it_expires(header: bytes, more: by
     ("token", "owner", "now_ms"),
     [(TOKEN, "a", 1_000), (TOKEN, "removed", 0), (TOKEN[:-1] + b"A", "a", 0), (b"x", "a", 0)],
 )
-async def test_a_token_that_is_not_valid_gets_an_answer_and_then_an_error(
+async def test_a_token_that_is_not_valid_gets_a_response_and_then_an_error(
     token: bytes, owner: str, now_ms: int
 ) -> None:
     exchange = bearer(with_token(owner), now_ms)

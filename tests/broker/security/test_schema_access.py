@@ -111,7 +111,7 @@ def test_who_sees_which_id(registry: Registry, user: str, path: str) -> None:
     assert registry.visible(user, path) == VISIBLE[user]
 
 
-def test_a_hidden_id_looks_like_one_that_does_not_exist(registry: Registry) -> None:
+def test_a_hidden_id_is_indistinguishable_from_a_missing_one(registry: Registry) -> None:
     hidden = registry.versions["layoffs-value"]["id"]
     status, document = registry.ask("reader", f"/schemas/ids/{hidden}")
     missing = registry.ask("admin", "/schemas/ids/999")

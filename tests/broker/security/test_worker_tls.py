@@ -102,7 +102,7 @@ async def port_of(tls: WorkerTls) -> AsyncIterator[str]:
 
 
 @pytest.mark.usefixtures("as_admin")
-async def test_a_worker_for_connectors_answers_tls(secured: Secured, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_connect_worker_serves_tls(secured: Secured, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "ottla.connect")
     running = asyncio.create_task(run_worker(",".join(secured.servers), group_of(), "127.0.0.1:0"))
     try:

@@ -22,7 +22,7 @@ class Channel:
         return 7
 
 
-async def test_the_reason_is_told_once_and_again_when_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_reason_is_logged_once_and_again_when_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata_catch_up, "NO_QUORUM_S", 0.001)
     channel, applied, told = Channel(), list[int](), asyncio.Queue[str]()
 

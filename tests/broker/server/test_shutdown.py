@@ -41,7 +41,7 @@ async def errors_of(connection: Connection, request: FetchRequest) -> list[Error
     return [result.error for result in response.partitions]
 
 
-async def test_who_waits_for_news_is_answered_and_told_farewell(node: Node, polled: asyncio.Event) -> None:
+async def test_a_long_poll_completes_and_gets_a_close_frame(node: Node, polled: asyncio.Event) -> None:
     async with aiohttp.ClientSession() as session, asyncio.timeout(HANGS_S):
         connection = await Connection.open(session, "127.0.0.1", node.port, SystemRandomSource())
         made = (await connection.request(CreateTopicRequest("t", 1, 1, {}), timeout_s=HANGS_S)).message

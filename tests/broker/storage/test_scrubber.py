@@ -121,7 +121,7 @@ async def test_a_segment_that_was_replaced_meanwhile_is_not_damage(world):
 
 
 @pytest.mark.parametrize("rotten", [True, False])
-async def test_a_follower_that_met_damage_has_its_leader_look(world, rotten):
+async def test_a_follower_that_met_damage_makes_its_leader_scrub(world, rotten):
     if rotten:
         world.rot(RECORDS_START + 3)
     session = ReplicaSession(B, world.broker.quorum.epochs[B], world.broker.manager.find, world.broker.clock)
@@ -137,7 +137,7 @@ async def test_damage_elsewhere_is_not_what_was_met(world):
     assert not world.scrubber._suspects
 
 
-async def test_whoever_suspects_for_ever_costs_a_look_now_and_then(world):
+async def test_endless_suspicion_costs_only_an_occasional_scrub(world):
     for _ in range(3):
         read(world.replica, asked(0, damaged=True), 1 << 20)
         assert world.scrubber.suspicions == 1
@@ -154,7 +154,7 @@ async def test_any_offset_may_be_suspected(world, offset):
     assert not world.is_given_up
 
 
-async def test_a_length_that_cannot_be_is_looked_at_by_itself(world):
+async def test_an_impossible_length_is_checked_by_itself(world):
     world.rot(8)  # the highest byte of the first batch's length
     result, data = read(world.replica, asked(0, damaged=False), 1 << 20)
     assert (result.error, data) == (ErrorCode.NONE, b""), "nothing is committed, so nothing is read"

@@ -102,7 +102,7 @@ def test_a_node_makes_a_certificate_once_and_renews_it_after_60_days(tmp_path: P
     assert (directory / "ca.pem").read_bytes() == authority_of(SECRET * 2).pem
 
 
-def test_the_process_that_makes_certificates_says_why_it_cannot(tmp_path: Path) -> None:
+def test_the_process_that_creates_certificates_reports_why_it_cannot(tmp_path: Path) -> None:
     with pytest.raises(NotIssued, match="a CA needs 32"):
         issue(CertificateRequest(b"short", None, str(tmp_path), "node", [], URI), "")
     assert "short" not in repr(CertificateRequest(b"short", None, str(tmp_path), "node", [], URI))

@@ -200,7 +200,7 @@ def backups_of(here: Coordinating) -> BackupApi:
     )
 
 
-async def test_commits_wait_until_the_backup_lets_them_go_on(here: Coordinating) -> None:
+async def test_commits_wait_until_the_backup_releases_them(here: Coordinating) -> None:
     here.reaches_leaders.set()
     backups = backups_of(here)
     await here.ask(InitTransactionsRequest("id", 60_000))

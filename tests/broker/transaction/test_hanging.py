@@ -91,7 +91,7 @@ def test_a_transaction_that_a_coordinator_knows_does_not_hang(one: OneNode, clie
         assert next(consumer).value == b"one"
 
 
-def test_a_producer_that_sends_while_the_coordinators_answer_keeps_its_records(
+def test_a_producer_that_sends_while_the_coordinators_respond_keeps_its_records(
     one: OneNode, client: sync.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its next transaction may have the same epoch, and no longer hangs when the answer arrives."""

@@ -105,7 +105,7 @@ async def test_one_that_a_coordinator_has_committed_is_committed_here_too() -> N
     assert watched.hanging.ended == [True]
 
 
-async def test_without_the_answers_of_all_coordinators_the_leader_asks_again() -> None:
+async def test_without_the_responses_of_all_coordinators_the_leader_asks_again() -> None:
     watched = Watched(first_offset=9)
     watched.hanging.known_by = None
     for _ in range(2):

@@ -57,7 +57,7 @@ async def test_the_coordinator_adds_the_partition_or_confirms_it(replica: Replic
     ]
 
 
-async def test_a_transaction_that_ends_meanwhile_needs_another_answer(replica: Replica) -> None:
+async def test_a_transaction_that_ends_meanwhile_needs_another_response(replica: Replica) -> None:
     def end() -> None:
         replica.append_marker(Marker(PRODUCER, EPOCH, False, 1), raises_epoch=False)
 

@@ -48,7 +48,7 @@ async def test_a_coordinator_knows_open_transactions_and_the_last_commit(
     assert (await find_transactions(coordinator, asked)).transactions == (expected,)
 
 
-async def test_a_coordinator_that_is_loading_cannot_tell() -> None:
+async def test_a_loading_coordinator_cannot_verify() -> None:
     async def certain(numbers: Any) -> Any:
         raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "loading")
 

@@ -7,7 +7,7 @@ from ottla.client.testing import cluster
 
 
 @pytest.mark.parametrize("is_remembered", [True, False])
-def test_readers_go_on_after_an_unclean_election_lost_a_marker(is_remembered: bool) -> None:
+def test_readers_continue_after_an_unclean_election_lost_a_marker(is_remembered: bool) -> None:
     """If the coordinator remembers the commit, the transaction stays committed."""
     with cluster(nodes=3) as servers, sync.connect(servers) as client:
         client.admin.create_topic("t", partitions=1, replication=2, config={"min.insync.replicas": 1})

@@ -33,7 +33,7 @@ class Link:
         self.closed = True
 
 
-async def test_a_stream_without_answers_is_replaced() -> None:
+async def test_a_stream_without_responses_is_replaced() -> None:
     links = [Link(carries=False), Link(carries=True)]
     dialed: list[Link] = []
 

@@ -59,7 +59,7 @@ def test_init(
     assert init(state, 2) == by_one_before
 
 
-def test_an_answer_that_was_lost_is_given_again() -> None:
+def test_a_lost_response_is_repeated() -> None:
     raised = shard.init(at(EMPTY), ProducerIdentity(P, 3), 60_000, N, NOW).transaction
     assert outcome(lambda: shard.init(raised, ProducerIdentity(P, 3), 60_000, N, NOW)) == (None, (P, 4))
     aborting = shard.init(at(ONGOING), ProducerIdentity(P, 3), 60_000, N, NOW).transaction
@@ -166,7 +166,7 @@ def test_a_producer_that_an_old_client_has_replaced_is_fenced(state: Transaction
 
 
 @pytest.mark.parametrize("commits", [True, False])
-def test_a_producer_whose_epochs_are_used_up_goes_on_with_a_new_id(commits: bool) -> None:
+def test_a_producer_whose_epochs_are_used_up_continues_with_a_new_id(commits: bool) -> None:
     last = ProducerIdentity(P, EPOCH_MAX)
     step = shard.end(at(ONGOING, EPOCH_MAX), last, commits=commits, version=2, new_id=N, now_ms=NOW)
     assert step.identity == (N, 0)
@@ -183,7 +183,7 @@ def test_a_producer_whose_epochs_are_used_up_goes_on_with_a_new_id(commits: bool
         shard.end(at(ONGOING, EPOCH_MAX), last, commits=commits, version=2, new_id=None, now_ms=NOW)
 
 
-def test_who_timed_out_hears_of_it_and_goes_on() -> None:
+def test_a_producer_that_timed_out_gets_an_error_and_continues() -> None:
     done = shard.completed(shard.aborted(at(ONGOING), N, NOW), NOW)
     old = ProducerIdentity(P, 3)
     assert outcome(lambda: shard.end(done, old, commits=True, version=2, new_id=N, now_ms=NOW)) == TA

@@ -1,7 +1,7 @@
 """Checks the promises of a consumer group, over a history that its members report. Pure.
 
 Operations. ``put-one``: ``{"p": partition, "v": value}``, ends with its offset ``o``. A member has four processes
-(group/told.py): ``handle``: a record ``{"p", "o", "v"}`` from when the handler has it until it is done, with ``epoch``
+(group/messages.py): ``handle``: a record ``{"p", "o", "v"}`` from when the handler has it until it is done, with ``epoch``
 and ``member`` id then; ``commit``: every attempt, ``{"offsets": [[p, o], ...], "epoch", "member", "auto"}``; ``fetch``
 of offsets, also by watchers who are no members; ``beat``: a heartbeat; ``own``: it begins with ``starts``: ``[[p,
 position | null], ...]``, ``disown``: it lets ``partitions`` go, ``how``: revoked, or lost (they are others' already);

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from ..group.told import LANES
+from ..group.messages import LANES
 from ..history import Pair
 from .findings import Findings
 

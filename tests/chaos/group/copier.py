@@ -6,7 +6,7 @@ from random import Random
 
 import ottla.client as sdk
 
-from .told import Order
+from .messages import Order
 
 COPY = "copied"
 """The topic that copiers write."""

@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 from ..history import History, Op
-from .told import BEATS, COMMITS, FETCHES, HANDLER, LANES
+from .messages import BEATS, COMMITS, FETCHES, HANDLER, LANES
 
 PARTITIONS = 6
 MEMBERS_MAX = 5

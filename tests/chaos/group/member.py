@@ -28,8 +28,8 @@ from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
 
 from .copier import copy
+from .messages import BEATS, COMMITS, FETCHES, HANDLER, Order, Told
 from .streamer import calculate
-from .told import BEATS, COMMITS, FETCHES, HANDLER, Order, Told
 
 HANDLE_S = (0.0, 0.02)
 SLOW_S = (0.4, 1.5)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ..history import Op
 from ..mutations import Ground, Mutation
-from .told import COMMITS, FETCHES, HANDLER, LANES
+from .messages import COMMITS, FETCHES, HANDLER, LANES
 
 OUTSIDE = 1_000_000
 LATE_NS = 6_000_000_000

@@ -7,7 +7,7 @@ history.
 from collections.abc import Callable
 
 from .histories import SESSION_NS, GroupModel, Reader
-from .told import COMMITS, FETCHES, HANDLER
+from .messages import COMMITS, FETCHES, HANDLER
 
 Script = Callable[[GroupModel], None]
 SECOND = 1_000_000_000

@@ -8,7 +8,7 @@ import ottla.client as sdk
 from ottla.streams import App, tumbling
 from ottla.streams.runtime.worker import ApplicationWorker
 
-from .told import Order
+from .messages import Order
 
 NUMBERS, COUNTS, SUMS, WINDOWS, LATE = "numbers", "counts", "sums", "windows", "late"
 """The topic that the application reads, and those that it writes."""

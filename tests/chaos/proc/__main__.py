@@ -13,7 +13,7 @@ from random import Random
 
 from ..faults.plan import Act
 from ..story import Config, Lived
-from . import room
+from . import sandbox
 from .arena import ProcessArena
 from .story import run_real
 
@@ -36,7 +36,7 @@ def main() -> int:
     unable = sorted(set(kinds) - ProcessArena.able)
     if unable:
         parser.error(f"not on real processes here: {', '.join(unable)}")
-    reason = room.why_not()
+    reason = sandbox.why_not()
     if reason is not None:
         print(reason, file=sys.stderr)
         return 2

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import msgspec
 
-from .doors import Order, Told
+from .fault_control import Order, Told
 from .network import address_of
 from .node import BUG
-from .room import ROOT
+from .sandbox import ROOT
 
 PORT = 7080
 OBEYED_S_MAX = 1.0

@@ -22,7 +22,7 @@ from ..judge import HEAL, facts_of
 from ..stage import Workload
 from ..story import Config
 from ..workloads import WORKLOADS
-from . import room
+from . import sandbox
 from .arena import ProcessArena
 from .dumps import dump_node
 from .stage import ProcessStage
@@ -176,5 +176,5 @@ async def live(directory: Path) -> bool:
 
 
 if __name__ == "__main__":
-    room.enter()
+    sandbox.enter()
     sys.exit(0 if asyncio.run(live(Path(sys.argv[1]))) else 1)

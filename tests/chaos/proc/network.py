@@ -29,7 +29,7 @@ def address_of(host: str) -> str:
 
 
 class Network:
-    """The packet filter of a room (room.py), which it needs. Every method takes some milliseconds."""
+    """The packet filter of a room (sandbox.py), which it needs. Every method takes some milliseconds."""
 
     async def open(self) -> None:
         """Set up the filter, which stops nothing yet."""

@@ -8,7 +8,7 @@ import contextlib
 import socket
 import sys
 
-from . import room
+from . import sandbox
 from .network import Network, address_of
 
 PORT = 7080
@@ -65,6 +65,6 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    room.enter()
+    sandbox.enter()
     asyncio.run(main())
     sys.exit(0)

@@ -1,7 +1,7 @@
 """`ottla start` with the doors of the fault injection: python -m tests.chaos.proc.node --data D --http H:P --join ...
 
 It runs the product's own command line and its own Node. Around it are only the parts that a test must reach: orders on
-standard input (doors.py), failpoints, and outgoing connections from the node's own address, so that a packet shows its
+standard input (fault_control.py), failpoints, and outgoing connections from the node's own address, so that a packet shows its
 sender. With OTTLA_BUG=NAME, it has a bug of tests.simulation.planted.
 """
 
@@ -23,7 +23,7 @@ from ottla.cli.main import main
 from tests.chaos.failpoints import armed
 from tests.simulation.planted import PLANTED
 
-from .doors import DooredStorage, Doors
+from .fault_control import DooredStorage, Doors
 
 BUG = "OTTLA_BUG"
 

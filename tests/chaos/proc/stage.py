@@ -5,8 +5,8 @@ import time
 from collections.abc import Coroutine
 from typing import Any
 
-from ..group.hands import Hear, RealHand
-from ..group.told import Order
+from ..group.messages import Order
+from ..group.runners import Hear, RealHand
 from ..history import History
 from .arena import ProcessArena
 

@@ -10,7 +10,7 @@ from ..checkers.verdict import RunFacts as _RunFacts, Verdict, judge, read_verdi
 from ..faults.plan import Act, plan
 from ..history import FAULTS_FILE, OPS_FILE, History, read_faults, read_ops
 from ..story import Config, Lived
-from . import room
+from . import sandbox
 from .arena import ProcessArena
 from .live import ORDER_FILE, RESULT_FILE, RunOrder, RunResult
 
@@ -29,7 +29,7 @@ def run_real(seed: int, config: Config, acts: Sequence[Act] | None = None, *, di
     logs afterwards, and also their data unless the verdict is good. Raises RuntimeError if there can be no room
     (room.why_not).
     """
-    reason = room.why_not()
+    reason = sandbox.why_not()
     if reason is not None:
         raise RuntimeError(reason)
     chosen = plan(seed, config.seconds, ProcessArena.able & set(config.nemeses)) if acts is None else acts
@@ -41,7 +41,7 @@ def run_real(seed: int, config: Config, acts: Sequence[Act] | None = None, *, di
         (directory / name).unlink(missing_ok=True)
     shutil.rmtree(directory / NODES, ignore_errors=True)
     (directory / ORDER_FILE).write_bytes(msgspec.json.encode(order))
-    code = room.run_inside(
+    code = sandbox.run_inside(
         "tests.chaos.proc.live",
         [str(directory)],
         limit_s=faults_s + LIMIT_S,
@@ -54,7 +54,7 @@ def _lived(order: RunOrder, directory: Path, code: int) -> Lived:
     verdict = read_verdict(directory) if (directory / RESULT_FILE).exists() else None
     if verdict is None:
         words = (directory / OUTPUT_FILE).read_text(errors="replace")[-1000:]
-        what = "was ended by the watchdog" if code == room.EXIT_TIMED_OUT else f"ended with {code}"
+        what = "was ended by the watchdog" if code == sandbox.EXIT_TIMED_OUT else f"ended with {code}"
         verdict = _failed(order, f"the runner {what}: {words}")
         result = RunResult([], {}, {}, [], what, order.faults_s + LIMIT_S)
     else:

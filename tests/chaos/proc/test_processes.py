@@ -12,9 +12,9 @@ from tests.chaos.checkers.replicas import check_replicas
 from tests.chaos.faults.plan import Act
 from tests.chaos.story import Config
 
-from . import room
-from .doors import DooredStorage, Doors, Order, Told
+from . import sandbox
 from .dumps import dump_node
+from .fault_control import DooredStorage, Doors, Order, Told
 from .story import run_real
 
 SUFFERED = (("kill", 3), ("pause", 5), ("partition", 37), ("kill", 29))
@@ -23,7 +23,7 @@ SUFFERED = (("kill", 3), ("pause", 5), ("partition", 37), ("kill", 29))
 
 @pytest.fixture
 def a_room() -> None:
-    reason = room.why_not()
+    reason = sandbox.why_not()
     if reason is not None:
         pytest.skip(reason)
 
@@ -42,15 +42,15 @@ def test_kills_pauses_and_cuts_lose_nothing(a_room, tmp_path):
 @pytest.mark.real_system
 @pytest.mark.processes
 def test_a_cut_stops_one_direction_and_is_counted(a_room, tmp_path):
-    code = room.run_inside("tests.chaos.proc.network_check", [], limit_s=60, output=tmp_path / "output")
+    code = sandbox.run_inside("tests.chaos.proc.network_check", [], limit_s=60, output=tmp_path / "output")
     assert code == 0, (tmp_path / "output").read_text()
 
 
 @pytest.mark.real_system
 @pytest.mark.processes
-def test_what_hangs_in_a_room_is_ended(a_room, tmp_path):
-    code = room.run_inside("http.server", ["0"], limit_s=0.5, output=tmp_path / "output")
-    assert code == room.EXIT_TIMED_OUT
+def test_what_hangs_in_a_sandbox_is_ended(a_room, tmp_path):
+    code = sandbox.run_inside("http.server", ["0"], limit_s=0.5, output=tmp_path / "output")
+    assert code == sandbox.EXIT_TIMED_OUT
 
 
 class ToldDoors(Doors):

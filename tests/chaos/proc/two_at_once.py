@@ -22,7 +22,7 @@ from random import Random
 from ottla.client.client import connect
 from tests.processes.load import PIPELINE, Load, verify
 
-from . import room
+from . import sandbox
 from .arena import ProcessArena
 
 TOPICS = ("one", "two", "three", "four")
@@ -141,14 +141,14 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--bug", help="plant one of tests.simulation.planted")
     options = parser.parse_args()
-    if not room.inside():
-        reason = room.why_not()
+    if not sandbox.inside():
+        reason = sandbox.why_not()
         if reason is not None:
             print(reason, file=sys.stderr)
             return 2
         limit_s = (options.times + 2) * ROUND_LIMIT_S
-        return room.run_inside("tests.chaos.proc.two_at_once", sys.argv[1:], limit_s=limit_s)
-    room.enter()
+        return sandbox.run_inside("tests.chaos.proc.two_at_once", sys.argv[1:], limit_s=limit_s)
+    sandbox.enter()
     directory = Path(tempfile.mkdtemp(prefix="ottla-two-"))
     kept = asyncio.run(rounds(options.times, options.seed, directory, options.bug))
     if kept:

@@ -12,8 +12,8 @@ from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError, TopicExists
 
 from ..group.copier import COPY
-from ..group.hands import Hand
-from ..group.told import GROUP, Order
+from ..group.messages import GROUP, Order
+from ..group.runners import Hand
 from ..stage import Stage, rng
 
 ORIGINAL, PARTITIONS = "original", 4

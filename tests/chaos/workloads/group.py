@@ -12,8 +12,8 @@ import contextlib
 import itertools
 from typing import Any, ClassVar
 
-from ..group.hands import Hand
-from ..group.told import GROUP, Order, Told
+from ..group.messages import GROUP, Order, Told
+from ..group.runners import Hand
 from ..stage import Stage, rng
 from .group_load import OUTSIDE, PARTITIONS, PRODUCERS, TOPIC, WATCH_EVERY_S, GroupLoad
 

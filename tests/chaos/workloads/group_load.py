@@ -10,7 +10,7 @@ from ottla.client.cluster.coordinator import GroupCoordinatorClient
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.protocol.committed_offsets import OffsetFetchRequest, OffsetFetchResponse, OffsetPartition
 
-from ..group.told import GROUP
+from ..group.messages import GROUP
 from ..stage import Stage, rng
 
 TOPIC, PARTITIONS = "group", 24

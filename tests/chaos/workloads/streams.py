@@ -10,8 +10,8 @@ from typing import Any, ClassVar
 from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError
 
+from ..group.messages import Order
 from ..group.streamer import COUNTS, LATE, NUMBERS, STORE, SUMS, WINDOWS
-from ..group.told import Order
 from ..stage import rng
 from .copy import PARTITIONS, RETRY_S, SEND_TIMEOUT_S, CopyWorkload
 

@@ -33,7 +33,7 @@ def planned(kind: str, directory: Path, capsys: pytest.CaptureFixture[str]) -> l
     return [*read(capsys.readouterr().out, directory, secret)]
 
 
-@pytest.mark.by_day(kind=1)
+@pytest.mark.quick_cases(kind=1)
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", ["systemd", "compose", "k8s"])
 def test_the_nodes_form_a_cluster_store_records_and_stop(

@@ -34,7 +34,7 @@ async def committed(client: Client, group: str = GROUP) -> dict[tuple[str, int],
     return {(p.topic, p.partition): p.committed for p in described.partitions}
 
 
-async def test_a_group_is_set_by_every_kind_of_place(client: Client) -> None:
+async def test_a_group_is_reset_to_every_kind_of_position(client: Client) -> None:
     admin = client.admin
     third = datetime.fromtimestamp(LONG_AGO_MS / 1000 + 2, UTC)
     for to, expected in (
@@ -96,7 +96,7 @@ async def test_what_the_log_does_not_hold_is_refused_and_nothing_is_set(client: 
 
 @pytest.mark.parametrize("validate_only", [True, False])
 @pytest.mark.parametrize("protocol", ["consumer", "classic"])
-async def test_members_are_told_of_before_the_act_too(client: Client, protocol: str, validate_only: bool) -> None:
+async def test_members_are_reported_in_a_dry_run_too(client: Client, protocol: str, validate_only: bool) -> None:
     admin = client.admin
     await admin.create_topic("others", partitions=1)
     await admin.set_offsets(GROUP, {("orders", 0): 2, ("others", 0): 0})

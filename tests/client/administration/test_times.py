@@ -25,7 +25,7 @@ NOW_MS = 1_793_577_600_000
         ("@793491200", 793_491_200),
     ],
 )
-def test_a_moment(text: str, moment: int) -> None:
+def test_a_valid_time(text: str, moment: int) -> None:
     assert parse_time(text, NOW_MS) == moment
 
 
@@ -46,6 +46,6 @@ def test_a_moment(text: str, moment: int) -> None:
         "@" + "9" * 30,
     ],
 )
-def test_no_moment(text: str) -> None:
+def test_an_invalid_time(text: str) -> None:
     with pytest.raises(ValueError, match="is no time"):
         parse_time(text, NOW_MS)

@@ -123,7 +123,7 @@ def test_while_a_callback_waits_the_member_stays_and_others_read(fake: FakeClust
 
 
 @pytest.mark.parametrize("what", ["next", "batches", "close", "leave", "close the client"])
-def test_a_callback_that_would_wait_for_itself_is_told_so(fake: FakeCluster, what: str) -> None:
+def test_a_callback_that_would_wait_for_itself_gets_an_error(fake: FakeCluster, what: str) -> None:
     fill(fake.create("t"), 0, 5)
     told: list[str] = []
 

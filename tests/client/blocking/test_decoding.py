@@ -221,7 +221,7 @@ def test_a_producer_encodes_in_the_thread_of_who_sends(fake: FakeCluster) -> Non
     ]
 
 
-async def test_a_record_that_waits_for_room_is_encoded_once() -> None:
+async def test_a_record_that_waits_for_buffer_space_is_encoded_once() -> None:
     seen: list[bytes] = []
     async with FakeCluster() as cluster, connect_async(cluster.servers) as client:
         cluster.create("t")

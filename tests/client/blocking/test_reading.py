@@ -23,7 +23,7 @@ async def blocking(servers: list[str], work: Callable[[sync.Client], Any]) -> An
 
 
 @pytest.mark.parametrize("taken", [1, 7, 12])
-async def test_who_leaves_a_reading_to_the_end_early_goes_on_where_that_was(taken: int) -> None:
+async def test_a_read_to_the_end_that_is_left_early_resumes_where_it_stopped(taken: int) -> None:
     async with FakeCluster() as cluster:
         topic = cluster.create("t", 2)
         for number in range(2):

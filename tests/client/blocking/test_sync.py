@@ -188,14 +188,14 @@ def test_an_exception_leaves_the_record_in_hand_to_the_next(fake: FakeCluster) -
     assert not fake.groups.members
 
 
-async def test_within_a_coroutine_it_says_so_at_once() -> None:
+async def test_within_a_coroutine_it_raises_at_once() -> None:
     with pytest.raises(OttlaError) as raised:
         connect(NOBODY).admin.list_topics()
     assert raised.value.code == "OTTLA-BLOCKING-IN-LOOP"
     assert ErrorCode.NONE == 0
 
 
-def test_nothing_goes_on_after_the_end(fake: FakeCluster) -> None:
+def test_nothing_runs_after_the_close(fake: FakeCluster) -> None:
     with connect(fake.servers) as client:
         pass
     with pytest.raises(OttlaError) as raised:
@@ -251,7 +251,7 @@ class LoopBetween(Lease):
 
 
 @pytest.mark.parametrize("at", [0, 1, 2])
-def test_a_record_that_is_taken_back_while_the_handler_goes_on_to_it_is_handled_or_read_again(at: int) -> None:
+def test_a_record_that_is_revoked_while_the_handler_advances_to_it_is_handled_or_read_again(at: int) -> None:
     hand = UnfinishedRecords(SystemClock())
     lease = LoopBetween(hand, at)
 

@@ -77,7 +77,7 @@ def test_the_first_cluster_of_a_process_loads_no_more_than_its_node_needs() -> N
     assert not loaded_by(FIRST_CLUSTER) & unwanted
 
 
-def test_the_kafka_door_loads_schemas_only_for_who_asks() -> None:
+def test_the_kafka_listener_loads_schemas_only_on_demand() -> None:
     found = loaded_by(WITH_KAFKA)
     assert found >= OF_KAFKA
     assert not found & (NEVER | OF_COMMANDS | OF_PEOPLE | OF_COLD_REQUESTS | OF_CLIENTS)

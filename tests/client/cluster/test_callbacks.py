@@ -196,7 +196,7 @@ class Mine:
         return broken() if self.is_broken else {sorted(members)[0]: everything}
 
 
-async def test_a_leader_whose_assignor_fails_makes_room_for_another() -> None:
+async def test_a_leader_whose_assignor_fails_yields_to_another() -> None:
     classic = {"group": "g", "protocol": "classic", "session_timeout_s": 30.0}
     async with real_cluster(nodes=1, num_partitions=2) as servers, connect(servers) as client:
         await client.admin.create_topic("t")

@@ -23,7 +23,7 @@ def failing_once(method: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-async def test_they_go_on(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+async def test_they_continue(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(Sender, "_metadata_is_old", failing_once(Sender._metadata_is_old))
     monkeypatch.setattr(Fetcher, "_is_open", staticmethod(failing_once(Fetcher._is_open)))
     async with asyncio.timeout(120), FakeCluster() as cluster, connect(cluster.servers) as client:

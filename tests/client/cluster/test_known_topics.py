@@ -26,7 +26,7 @@ def handle(index: int, *topics: TopicMetadata) -> MetadataResponse:
     return MetadataResponse("c", index, BrokerId(1), None, 1, (broker,), topics)
 
 
-def test_an_answer_older_than_a_change_that_was_heard_of_still_tells_of_new_topics() -> None:
+def test_a_response_older_than_a_known_change_still_adds_new_topics() -> None:
     cluster = Cluster(())
     cluster._apply(handle(3, topic("a", 3)))
     cluster.saw_index(9)  # another topic was created meanwhile
@@ -43,7 +43,7 @@ def test_an_answer_older_than_a_change_that_was_heard_of_still_tells_of_new_topi
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_the_order_of_answers_does_not_matter(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_order_of_responses_does_not_matter(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata, "TOPICS_MAX", 4)  # more would be dropped
     rng = random.Random(seed)
     known = TopicCache()

@@ -24,7 +24,7 @@ from tests.client.fake_broker import FakeCluster
 from ...nobody import NOBODY
 
 
-async def test_metadata_never_looks_back() -> None:
+async def test_metadata_never_regresses() -> None:
     """One node is behind. The client asks for at least the index that it has seen, and ignores older answers."""
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
         cluster.create("t")
@@ -94,7 +94,7 @@ async def test_clients_that_all_name_one_node_spread_over_the_others() -> None:
         assert min(counts) >= 4
 
 
-async def test_a_node_that_has_too_many_connections_says_so() -> None:
+async def test_a_node_that_has_too_many_connections_reports_it() -> None:
     async with cluster_of_nodes(connections_max=1) as running, connect(running.servers):
         with pytest.raises(ConnectFailed, match=r"serves connections\.max connections already"):
             await connect(running.servers).__aenter__()
@@ -126,7 +126,7 @@ async def test_many_lookups_at_once_ask_for_each_topic_once() -> None:
         assert sorted(asked) == sorted(names)
 
 
-async def test_a_refresh_after_a_change_does_not_share_an_answer_from_before() -> None:
+async def test_a_refresh_after_a_change_does_not_share_a_response_from_before() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         before = asyncio.create_task(client.cluster.refresh(("t",)))
@@ -158,7 +158,7 @@ async def test_dead_nodes_are_passed_by() -> None:
             await asyncio.wait_for(client.cluster.refresh(("t",)), 5)
 
 
-async def test_a_node_that_says_nothing_is_not_waited_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_node_is_not_waited_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node lost its power. Its stream is still open, and nothing reports the loss."""
     monkeypatch.setattr(cluster_module, "REQUEST_TIMEOUT_S", 0.05)
     async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
@@ -229,7 +229,7 @@ def test_servers_that_are_none(text: Any) -> None:
 
 
 @pytest.mark.parametrize("url", ["http://127.0.0.1:7480", "https://127.0.0.1:7480/v1"])
-def test_an_address_of_the_web_is_told_what_is_wrong_with_it(url: str) -> None:
+def test_a_web_address_gets_an_error_that_explains_it(url: str) -> None:
     with pytest.raises(ConfigError) as raised:
         ottla.client.connect(url)
     assert str(raised.value).endswith(f"Leave {url.partition(':')[0]}:// out: 127.0.0.1:7480")

@@ -67,7 +67,7 @@ def used(fake: FakeCluster) -> Iterator[Used]:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_it_is_told(used: Used, way: str) -> None:
+def test_it_is_reported(used: Used, way: str) -> None:
     async def elsewhere() -> None:
         async with asyncio.timeout(SECONDS_MAX):
             await WAYS[way](used)

@@ -50,7 +50,7 @@ def hears_of_the_return(process: "subprocess.Popen[str]") -> bool:
     return process.stderr.readline().startswith("The cluster answers again, after ")
 
 
-def test_readers_are_told() -> None:
+def test_readers_get_an_error() -> None:
     """All readers share one outage, since each needs seconds to be sure of it."""
     with cluster(num_partitions=1) as servers, ExitStack() as programs:
         send(servers, "one\n")
@@ -67,7 +67,7 @@ def test_readers_are_told() -> None:
         assert [reader.stdout.readline() for reader in readers if reader.stdout] == ["two\n"] * 3
 
 
-def test_a_writer_is_told() -> None:
+def test_a_writer_gets_an_error() -> None:
     with (
         cluster(num_partitions=1) as servers,
         running("-m", "ottla.cli.main", "produce", "outage", "--servers", ",".join(servers)) as process,

@@ -218,7 +218,7 @@ def test_a_login_trusts_only_the_ca_that_was_compared(capsys: pytest.CaptureFixt
         _trusted(fingerprints(other), known, yes=True)
 
 
-def test_a_login_that_fails_says_what_to_correct(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failed_login_explains_what_to_correct(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(secret_file=str(directory / "cluster.key"), kafka=True) as servers:
         with sync.connect(servers) as client:
             client.admin.add_user("admin", "password", is_super=True)

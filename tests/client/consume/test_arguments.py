@@ -179,7 +179,7 @@ async def test_a_start_at_what_is_no_offset_is_refused(start: Any) -> None:
         connect(NOBODY).consumer("t", start=start)
 
 
-async def test_a_bug_that_ends_the_commits_is_told_to_who_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_bug_that_ends_the_commits_is_raised_to_the_reader(monkeypatch: pytest.MonkeyPatch) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 5)
         async with in_group(client) as consumer:

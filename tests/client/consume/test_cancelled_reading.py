@@ -94,7 +94,7 @@ def consumer_of(client: Client, grouped: bool) -> AnyConsumer:
 
 @pytest.mark.parametrize("grouped", [False, True], ids=["alone", "in a group"])
 @pytest.mark.parametrize("seed", range(12))
-async def test_cancelled_anywhere_it_goes_on_where_it_was(seed: int, grouped: bool) -> None:
+async def test_cancelled_anywhere_it_continues_where_it_was(seed: int, grouped: bool) -> None:
     random = Random(seed)
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t", PARTITIONS)
@@ -160,7 +160,7 @@ async def test_a_close_by_another_task_does_not_finish_what_is_not_handed_out_ye
 
 @pytest.mark.parametrize("grouped", [False, True], ids=["alone", "in a group"])
 @pytest.mark.parametrize("cancelled", [0, 1, 2], ids=["at once", "later", "not"])
-async def test_a_batch_goes_on_from_where_another_task_sought_while_it_filled(cancelled: int, grouped: bool) -> None:
+async def test_a_batch_continues_from_where_another_task_sought_while_it_filled(cancelled: int, grouped: bool) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         topic = cluster.create("t")
         fill(topic, 0, 5)

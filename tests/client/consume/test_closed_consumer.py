@@ -59,7 +59,7 @@ async def refused(work: Callable[[], Any]) -> None:
     assert raised.value.code == "OTTLA-CLOSED"
 
 
-async def test_every_door_of_a_consumer_of_one_topic() -> None:
+async def test_every_method_of_a_consumer_of_one_topic() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 10, per_batch=10)
         async with client.consumer("t") as consumer:
@@ -70,7 +70,7 @@ async def test_every_door_of_a_consumer_of_one_topic() -> None:
         assert consumer.metrics().records_read == 1
 
 
-async def test_every_door_of_a_consumer_in_a_group() -> None:
+async def test_every_method_of_a_consumer_in_a_group() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 10, per_batch=10)
         async with in_group(client) as consumer:

@@ -121,7 +121,7 @@ async def test_a_leader_that_knows_of_no_epoch_is_not_asked_again_and_again() ->
 
 
 @pytest.mark.parametrize("reset", ["error", "earliest"])
-async def test_a_group_that_goes_on_in_a_log_that_went_another_way_is_told(reset: str) -> None:
+async def test_a_group_that_resumes_in_a_diverged_log_gets_an_error(reset: str) -> None:
     """Other records have replaced those that the group has read. Without the epoch, it would skip some of them."""
     with real_cluster(3) as servers:
         async with connect(servers) as client:

@@ -123,7 +123,7 @@ def test_nothing_that_somebody_still_has_is_given_to_another() -> None:
     assert second == {"m0": first["m0"], "m1": held - first["m0"]}
 
 
-def test_range_keeps_numbers_together_and_static_members_in_their_place() -> None:
+def test_range_keeps_numbers_together_and_the_partitions_of_static_members() -> None:
     members = {"z": MemberSubscription(("a", "b"), instance_id="1"), "y": MemberSubscription(("a", "b"))}
     assert RangeAssignor().assign(members, {"a": 3, "b": 3}) == {
         "z": frozenset(TopicPartition(topic, n) for topic in "ab" for n in (0, 1)),

@@ -148,7 +148,7 @@ def _owned(*numbers: int) -> frozenset[TopicIdPartition]:
     return frozenset(TopicIdPartition(TopicId("id"), number) for number in numbers)
 
 
-def test_a_revocation_is_said_before_anything_new_is_taken() -> None:
+def test_a_revocation_is_reported_before_anything_new_is_taken() -> None:
     member = joined(0, 1)
     member.heartbeat()
     member.accept(_handle(1, 1, 2), 0.0, 0.1)
@@ -162,7 +162,7 @@ def test_a_revocation_is_said_before_anything_new_is_taken() -> None:
     assert member.next_step() == Assign(_owned(2))
 
 
-def test_what_has_not_changed_is_not_said_again_and_all_of_it_after_a_loss() -> None:
+def test_unchanged_fields_are_sent_again_only_after_a_loss() -> None:
     member = joined(0)
     assert member.heartbeat().topic_partitions is not None
     member.accept(ConsumerGroupHeartbeatResponse(ErrorCode.NONE, "m", 1, 1000), 7.0, 0.1)
@@ -191,7 +191,7 @@ def test_a_fenced_member_loses_all_before_it_joins_again(error: ErrorCode) -> No
     assert (request.member_epoch, request.topic_partitions) == (0, ())
 
 
-def test_an_answer_from_before_the_loss_is_void() -> None:
+def test_a_response_from_before_the_loss_is_void() -> None:
     member = joined(0)
     member.heartbeat()
     member.fence()
@@ -219,7 +219,7 @@ def test_a_static_member_that_leaves_will_be_back() -> None:
     assert leaving.member_epoch == -2
 
 
-def test_what_is_being_begun_with_is_not_said_to_be_let_go() -> None:
+def test_partitions_being_started_are_not_reported_as_released() -> None:
     member = joined(0)
     member.heartbeat()
     member.accept(_handle(1, 0, 1), 0.0, 0.1)

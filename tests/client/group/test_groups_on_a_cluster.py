@@ -194,7 +194,9 @@ async def _kill_each(servers: LocalCluster, client: Client, options: dict[str, A
     [*({"group": "g", **each} for each in PROTOCOLS), {}],
     ids=["consumer", "cooperative", "eager", "no group"],
 )
-async def test_a_topic_made_anew_is_read_anew(options: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_recreated_topic_is_read_from_the_start(
+    options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     for module in (classic_membership, alone):
         monkeypatch.setattr(module, "METADATA_AGE_S", 0.2)
     async with cluster(group_min_session_timeout_ms=1000) as servers, connect(servers) as client:

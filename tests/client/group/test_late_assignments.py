@@ -33,7 +33,7 @@ class Stopped:
         return {key: OffsetAndMetadata(7) for key in keys}
 
 
-async def test_an_answer_that_comes_late_is_asked_for_again() -> None:
+async def test_a_late_response_is_requested_again() -> None:
     told: list[frozenset[TopicPartition]] = []
     clock = HandClock()
     topic = SimpleNamespace(topic_id="T")

@@ -115,7 +115,7 @@ def test_at_most_five_batches_are_in_flight_and_their_sequences_run_on() -> None
         due += batch.record_count
 
 
-def test_nothing_is_sent_that_would_push_an_unanswered_batch_out_of_what_a_broker_remembers() -> None:
+def test_nothing_is_sent_that_would_push_an_unacknowledged_batch_out_of_the_brokers_window() -> None:
     """The first answer hangs at a deposed leader. The next leader has the batch and accepts all that follow."""
     accumulator, broker = identified(batch_bytes=1), Log()
     for number in range(9):
@@ -171,7 +171,7 @@ def test_a_retry_keeps_its_sequence_and_goes_before_anything_new_one_at_a_time()
     assert drain(accumulator, 1.0) == [second]
 
 
-def test_a_batch_given_up_makes_the_next_start_anew_under_another_id() -> None:
+def test_a_failed_batch_makes_the_next_restart_its_sequence_under_another_id() -> None:
     accumulator = identified()
     for number in range(8):
         add(accumulator, P0, number)
@@ -204,7 +204,7 @@ def test_a_batch_that_may_be_stored_never_moves_to_another_id() -> None:
     assert accumulator.give_up(second)
 
 
-def test_old_batches_expire_also_in_flight_and_late_answers_are_nothing() -> None:
+def test_old_batches_expire_also_in_flight_and_late_responses_are_ignored() -> None:
     accumulator = identified(delivery_timeout_s=10.0)
     add(accumulator, P0, 1)
     (batch,) = drain(accumulator)

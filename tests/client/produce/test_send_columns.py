@@ -157,7 +157,7 @@ async def test_no_records_are_sent_at_once() -> None:
         assert not cluster.topics
 
 
-async def test_the_buffer_takes_all_or_none_and_send_columns_waits_for_room() -> None:
+async def test_the_buffer_takes_all_or_none_and_send_columns_waits_for_space() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(buffer_bytes=2_000, batch_size=500) as producer:

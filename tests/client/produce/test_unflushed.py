@@ -46,7 +46,7 @@ def test_lost_records_are_counted_once(servers: LocalCluster, program: str) -> N
     assert said_by(program, servers).count(LOST) == 1
 
 
-def test_nothing_is_said_of_flushed_records(servers: LocalCluster) -> None:
+def test_flushed_records_cause_no_warning(servers: LocalCluster) -> None:
     assert said_by(BLOCKING + "producer.flush()", servers) == ""
     assert said_by(BLOCKING + "producer.close()", servers) == ""
     assert said_by(ASYNCIO.replace("asyncio.run", "    await producer.close()\nasyncio.run"), servers).count(LOST) == 0

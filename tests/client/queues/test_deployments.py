@@ -71,7 +71,7 @@ async def left(client, topic) -> int:
     return found.waiting + found.held + found.delayed
 
 
-@pytest.mark.by_day(seed=2)
+@pytest.mark.quick_cases(seed=2)
 @pytest.mark.parametrize("seed", range(12))
 async def test_good_jobs_are_done_and_bad_ones_tried_as_often_as_allowed(client, servers, tmp_path, seed):
     """With odd seeds, one job kills the process that runs it.

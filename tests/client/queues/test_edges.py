@@ -57,7 +57,7 @@ async def test_a_hanging_job_stops_no_other(client):
         await hanging.ack()
 
 
-async def test_an_acknowledgement_makes_room_for_a_worker_that_waits(server, client):
+async def test_an_acknowledgement_frees_a_slot_for_a_worker_that_waits(server, client):
     await put(client, "room", 101, **{"share.partition.max.record.locks": 100})
     async with (
         ottla.connect(server) as other,

@@ -100,7 +100,7 @@ async def test_a_loop_acknowledges_a_job_when_it_asks_for_the_next(client):
             await asyncio.wait_for(queue.take(), 0.5)
 
 
-async def test_a_failing_job_is_retried_and_then_buried_with_its_reason(client, caplog):
+async def test_a_failing_job_is_retried_and_then_dead_lettered_with_its_reason(client, caplog):
     await put(client, "fails", b"bad", b"good", **{"share.delivery.count.limit": 3})
     attempts, over = [], asyncio.Event()
 

@@ -55,7 +55,7 @@ def addresses(tmp_path_factory):
 
 @pytest.mark.processes
 @pytest.mark.xdist_group("differential")
-def test_ottla_answers_as_apache_kafka_does(addresses):
+def test_ottla_responds_as_apache_kafka_does(addresses):
     """One test runs all seeds, so that parallel workers do not each start both brokers."""
     unknown, compared = [], 0
     for seed in SEEDS:

@@ -37,7 +37,7 @@ def test_a_batch_without_a_producer_is_not_copied() -> None:
     assert restored(before, is_committed=True) is before.buffer
 
 
-def test_what_was_not_committed_leaves_its_place() -> None:
+def test_what_was_not_committed_leaves_a_gap() -> None:
     marker = bytearray(build_marker(Marker(7, 2, commits=True, coordinator_epoch=0), 1_000))
     stamp(marker, 53, 9)
     for before, committed in ((stored(50), False), (RecordBatch.parse(marker), True)):

@@ -79,7 +79,7 @@ def test_a_wrong_field_has_its_code(what: str) -> None:
     assert code_of(data) == code
 
 
-def test_what_a_leader_sets_is_not_looked_at() -> None:
+def test_fields_that_a_leader_sets_are_ignored() -> None:
     assert code_of(with_field(GOOD, 0, ">q", -5)) is None
     assert code_of(with_field(GOOD, 12, ">i", 77)) is None
 

@@ -24,9 +24,9 @@ from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerEpoch, Pro
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.txn_index import AbortedTransaction
 from tests.log.builders import NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
+from tests.log.housekeeping import drive, housekeeper_of, inline, manager_of
 from tests.log.partition.replayed import replayed
 from tests.log.partition.test_transactions import marker
-from tests.log.upkeep import drive, housekeeper_of, inline, manager_of
 from tests.simulation.crashing_storage import CrashingStorage
 
 EPOCH = LeaderEpoch(0)

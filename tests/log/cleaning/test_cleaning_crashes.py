@@ -14,7 +14,7 @@ from ottla.log.directory.manager import LogManager
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import NOW_MS, PARTITION, TOPIC_ID, whole
-from tests.log.upkeep import drive, housekeeper_of, inline, manager_of, records_of
+from tests.log.housekeeping import drive, housekeeper_of, inline, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 T = TypeVar("T")
@@ -64,7 +64,7 @@ def newest(log: PartitionLog) -> dict[bytes | None, Record]:
     return {record.key: record for record in records_of(whole(log))}
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_cleaning_interrupted_anywhere(power: bool, seed: int) -> None:
@@ -190,7 +190,7 @@ def test_nothing_above_the_high_watermark_or_not_yet_durable_is_cleaned() -> Non
     assert whole(log) == content, "a power cut would take the newest record and leave no older one"
 
 
-def test_damaged_records_leave_a_log_uncleaned_and_say_so() -> None:
+def test_damaged_records_leave_a_log_uncleaned_and_are_reported() -> None:
     storage = CrashingStorage()
     manager, log = filled(storage)
     path = log.segments[0].path

@@ -9,7 +9,7 @@ from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.tools.verify import verify
 from tests.log.builders import DIRECTORY, NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, whole
-from tests.log.upkeep import drive, housekeeper_of, manager_of, records_of
+from tests.log.housekeeping import drive, housekeeper_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage
 
 E0 = LeaderEpoch(0)

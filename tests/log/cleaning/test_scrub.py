@@ -103,7 +103,7 @@ def test_a_log_that_went_is_not_condemned() -> None:
     assert "condemned" not in storage.listdir(DIRECTORY)
 
 
-def test_every_bit_that_rots_in_a_checkpoint_is_found_or_says_the_same() -> None:
+def test_every_flipped_bit_in_a_checkpoint_is_detected_or_harmless() -> None:
     storage = CrashingStorage()
     manager = LogManager(storage, DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     manager.checkpoint_high_watermarks({PARTITION: Offset(1234)})

@@ -18,8 +18,8 @@ from ottla.log.directory.log_move import LogMove
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, batch, whole
+from tests.log.housekeeping import drive, inline
 from tests.log.partition.replayed import replayed
-from tests.log.upkeep import drive, inline
 from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from ottla.log.partition.durability import DataDirectory
 
 from ...simulation.crashing_storage import CrashingStorage, SeededRandomSource
 from ..builders import TOPIC_ID, HandClock, batch
-from ..upkeep import drive, housekeeper_of
+from ..housekeeping import drive, housekeeper_of
 
 DATA, ONE, TWO = Path("/data"), Path("/one"), Path("/two")
 OWNER = DirectoryOwner("cluster-id", 1)
@@ -76,7 +76,7 @@ def test_another_order_and_another_directory_change_nothing_for_what_is_there() 
     assert again.lost == []
 
 
-async def test_a_failed_sync_fails_one_directory_and_the_other_goes_on() -> None:
+async def test_a_failed_sync_fails_one_directory_and_the_other_continues() -> None:
     storage, failed = CrashingStorage(), []
     directories = opened(storage)
     directories.damage_reported()
@@ -109,7 +109,7 @@ async def _look(directories: LogDirectories) -> None:
         await asyncio.sleep(0)
 
 
-def test_what_may_be_in_a_directory_that_cannot_be_opened_is_out_of_service_and_not_made_anew() -> None:
+def test_what_may_be_in_a_directory_that_cannot_be_opened_is_offline_and_not_recreated() -> None:
     storage = CrashingStorage()
     filled(storage)
     storage.break_below(ONE)
@@ -172,7 +172,7 @@ def test_a_node_without_any_directory_does_not_start() -> None:
         opened(storage)
 
 
-def test_strays_are_set_aside_and_a_second_copy_is_a_stray() -> None:
+def test_strays_are_retired_and_a_second_copy_is_a_stray() -> None:
     storage = CrashingStorage()
     filled(storage)
     storage.mkdir(TWO / "orders-0")
@@ -210,7 +210,7 @@ def test_a_new_topic_of_the_name_may_live_elsewhere() -> None:
     assert sum(f"orders-{0}" in held(storage, path) for path in (ONE, TWO)) == 1
 
 
-def test_whoever_appends_to_a_failed_directory_has_it_looked_at() -> None:
+def test_an_append_to_a_failed_directory_triggers_a_check() -> None:
     """A node ends itself at the first write to it, and not only a second later."""
     directory = DataDirectory(CrashingStorage(), DATA, HandClock())
     looked: list[bool] = []

@@ -15,7 +15,7 @@ from ottla.log.partition import log_copy
 from ottla.log.partition.checkpoint import read_epochs
 from tests.log.builders import PARTITION, TOPIC_ID, whole
 from tests.log.cleaning.test_cleaning_crashes import CONFIG as COMPACTED, EPOCH, keyed
-from tests.log.upkeep import drive, housekeeper_of, records_of
+from tests.log.housekeeping import drive, housekeeper_of, records_of
 
 from .moving import CHANGING, SOURCE, TARGET, Moving, held, started
 

@@ -50,7 +50,7 @@ def test_one_log_per_partition(storage: CrashingStorage) -> None:
         manager.get_or_create(PARTITION, OTHER_TOPIC_ID)
 
 
-def test_strays_are_set_aside_and_kept(storage: CrashingStorage) -> None:
+def test_strays_are_retired_and_kept(storage: CrashingStorage) -> None:
     manager = manager_of(storage)
     log = manager.get_or_create(PARTITION, TOPIC_ID)
     log.append_as_leader(batch(3), E0)
@@ -96,7 +96,7 @@ def test_a_new_topic_of_an_old_name_does_not_inherit_its_checkpoints(storage: Cr
     assert reopened.log_end_offset == 1
 
 
-def test_a_directory_that_is_gone_starts_anew(storage: CrashingStorage) -> None:
+def test_a_directory_that_is_gone_starts_empty(storage: CrashingStorage) -> None:
     """An operator removed it so that the replica is fetched again.
 
     The quorum must know this before it trusts the log.
@@ -147,7 +147,7 @@ def test_a_damaged_log_is_reported_until_the_quorum_knows(synced: bool) -> None:
     assert manager.quarantined == []
 
 
-def test_a_clean_stop_is_said_once(storage: CrashingStorage) -> None:
+def test_a_clean_shutdown_marker_counts_once(storage: CrashingStorage) -> None:
     manager = manager_of(storage)
     assert manager.read_clean_shutdown() is None
     manager.get_or_create(PARTITION, TOPIC_ID).append_as_leader(batch(4), E0)
@@ -162,7 +162,7 @@ def test_a_clean_stop_is_said_once(storage: CrashingStorage) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b'{"version":1,"brokerEpoch":77}', b'{"version":0,"brokerEpoch":"x"}'])
-def test_a_marker_that_says_nothing(storage: CrashingStorage, content: bytes) -> None:
+def test_an_empty_marker(storage: CrashingStorage, content: bytes) -> None:
     storage.mkdir(DATA)
     storage.open(DATA / ".kafka_cleanshutdown", create=True).append(content)
     assert manager_of(storage).read_clean_shutdown() is None
@@ -311,7 +311,7 @@ def test_an_unchanged_checkpoint_is_written_again_only_after_a_failure(
     assert checkpoint.read() == {PARTITION: 1}
 
 
-async def test_a_log_set_aside_before_its_turn_to_be_synced_is_no_failure(storage: CrashingStorage) -> None:
+async def test_a_log_retired_before_its_turn_to_be_synced_is_no_failure(storage: CrashingStorage) -> None:
     manager = manager_of(storage)
     manager.get_or_create(PARTITION, TOPIC_ID).append_as_leader(batch(3), E0)
 
@@ -324,7 +324,7 @@ async def test_a_log_set_aside_before_its_turn_to_be_synced_is_no_failure(storag
     assert manager.unsynced_bytes == 0
 
 
-async def test_a_log_set_aside_while_it_is_synced_is_no_failure(
+async def test_a_log_retired_while_it_is_synced_is_no_failure(
     storage: CrashingStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The topic is deleted on the loop while an executor syncs its directory, which gets another name."""
@@ -347,7 +347,7 @@ async def test_a_log_set_aside_while_it_is_synced_is_no_failure(
     assert other.append_as_leader(batch(1), E0).base_offset == 0
 
 
-async def test_produces_wait_for_room(storage: CrashingStorage) -> None:
+async def test_produces_wait_for_capacity(storage: CrashingStorage) -> None:
     manager = manager_of(storage, unsynced_bytes_max=1000)
     log = manager.get_or_create(PARTITION, TOPIC_ID)
     await manager.wait_for_capacity()

@@ -11,7 +11,7 @@ import pytest
 from ottla.log.errors import StorageFailed
 from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset
 from tests.log.builders import PARTITION, TOPIC_ID, batch, whole
-from tests.log.upkeep import batches_of, drive
+from tests.log.housekeeping import batches_of, drive
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
 from .moving import CHANGING, GROWING, SOURCE, TARGET, Moving, held, opened, started
@@ -43,7 +43,7 @@ def died(moving: Moving, power: bool) -> CrashingStorage:
     return moving.storage.crash(moving.storage.changes) if power else moving.storage.kill()
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("seed", range(8))
 def test_no_record_is_lost_at_any_write_of_a_move(seed: int, power: bool) -> None:
@@ -51,7 +51,7 @@ def test_no_record_is_lost_at_any_write_of_a_move(seed: int, power: bool) -> Non
     assert {moving.check_start(died(moving, power), power_was_lost=power) for moving in histories} == {SOURCE, TARGET}
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(6))
 def test_a_start_after_a_kill_may_lose_the_power_at_any_write(seed: int) -> None:
     for moving in interrupted(seed, GROWING, LAST_WRITES):
@@ -67,7 +67,7 @@ def test_a_start_after_a_kill_may_lose_the_power_at_any_write(seed: int) -> None
         moving.check_start(storage.crash(), power_was_lost=True)
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("dead", [SOURCE, TARGET], ids=["source", "target"])
 @pytest.mark.parametrize("seed", range(6))
 def test_while_one_disk_is_dead_the_log_is_whole_or_offline(seed: int, dead: Path) -> None:
@@ -96,7 +96,7 @@ def test_while_one_disk_is_dead_the_log_is_whole_or_offline(seed: int, dead: Pat
     assert served == {False, True}
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("left", [SOURCE, TARGET], ids=["source", "target"])
 @pytest.mark.parametrize("seed", range(4))
 def test_if_one_disk_is_gone_the_log_is_whole_or_reported_as_lost(seed: int, left: Path) -> None:

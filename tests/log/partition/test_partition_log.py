@@ -122,7 +122,7 @@ def test_the_size_limit_is_of_the_whole_batch(storage: CrashingStorage) -> None:
         open_log(storage.kill(), max_message_bytes=len(data) - 1).append_as_leader(data, E0)
 
 
-def test_a_duplicate_is_answered_and_not_stored_again(storage: CrashingStorage) -> None:
+def test_a_duplicate_is_acknowledged_and_not_stored_again(storage: CrashingStorage) -> None:
     log = open_log(storage)
     first = log.append_as_leader(batch(2, producer=(9, 0, 0)), E0)
     log.append_as_leader(batch(1, producer=(9, 0, 2)), E0)
@@ -491,7 +491,7 @@ def test_a_directory_belongs_to_one_topic(storage: CrashingStorage) -> None:
         open_log(storage)
 
 
-def test_starting_anew(storage: CrashingStorage) -> None:
+def test_starting_from_scratch(storage: CrashingStorage) -> None:
     log = open_log(storage, segment_bytes=200)
     for _ in range(5):
         log.append_as_leader(batch(1, producer=(1, 0, log.log_end_offset)), E0)

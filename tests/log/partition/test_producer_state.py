@@ -94,7 +94,7 @@ def test_silent_producers_are_forgotten() -> None:
     assert state.check(of(2, 0, 1)) is None
 
 
-def test_who_may_be_forgotten_goes_on_where_it_is() -> None:
+def test_a_producer_that_may_have_expired_continues_at_its_sequence() -> None:
     state = ProducerStateManager()
     assert state.check(of(1, 5, 7), may_be_forgotten=True) is None
     state.update(of(1, 5, 7), NOW_MS)

@@ -126,7 +126,7 @@ def test_power_cut_at_every_change(seed: int) -> None:
     assert shorter > 3
 
 
-@pytest.mark.by_day(seed=1)
+@pytest.mark.quick_cases(seed=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_power_cut_while_rolling_and_truncating_segments(seed: int) -> None:
     """A torn segment may have another one behind it. After a power cut, both are cut off from the tear on."""
@@ -286,7 +286,7 @@ def test_a_hole_of_zeros_at_the_end_is_cut() -> None:
 
 
 @pytest.mark.parametrize("damage", [b"", b"garbage!", bytes(80), b"\x7f" * 16], ids=repr)
-def test_a_bad_index_is_written_anew(damage: bytes) -> None:
+def test_a_bad_index_is_rebuilt(damage: bytes) -> None:
     storage = CrashingStorage()
     log = open_log(storage, index_interval_bytes=200)
     for _ in range(30):
@@ -387,7 +387,7 @@ def read_of_segments(storage: CountingStorage) -> list[int]:
     return [size for name, size in sorted(storage.reads.items()) if name.endswith(".log")]
 
 
-def test_after_a_clean_stop_only_the_tails_are_looked_at() -> None:
+def test_after_a_clean_stop_only_the_tails_are_checked() -> None:
     storage, log = long_log()
     log.settle()
     log.close()

@@ -16,7 +16,7 @@ from ottla.log.model import BrokerEpoch, LeaderEpoch, Offset, ProducerEpoch, Pro
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.txn_index import AbortedTransaction, TxnIndex
 from tests.log.builders import PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
-from tests.log.upkeep import drive, inline, manager_of
+from tests.log.housekeeping import drive, inline, manager_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
 
 from .replayed import replayed
@@ -234,7 +234,7 @@ class History:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_the_state_is_what_the_records_say(seed: int) -> None:
+def test_the_state_matches_the_records(seed: int) -> None:
     history = History(seed)
     steps = [history.send] * 6 + [history.end] * 4 + [history.truncate] * 2 + [history.send_plainly, history.commit]
     steps += [history.sync, history.restart, history.crash]

@@ -44,7 +44,7 @@ def test_an_offer_commits_nothing_and_promises_nothing(index: int, term: int) ->
     assert world.one.core.snapshot_offer is not None
 
 
-def test_an_offer_of_an_older_term_is_answered_and_ignored() -> None:
+def test_an_offer_of_an_older_term_gets_a_response_and_is_ignored() -> None:
     world = with_a_tail()
     world.hear(2, RequestVote(5, 9, 4, True))
     world.sent.clear()
@@ -73,7 +73,7 @@ def test_a_log_that_has_the_snapshots_entry_keeps_what_follows() -> None:
 
 
 @pytest.mark.parametrize(("index", "term"), [(5, 2), (6, 2), (9, 2)])
-def test_a_log_that_has_another_entry_there_starts_anew(index: int, term: int) -> None:
+def test_a_log_that_has_another_entry_there_is_reset(index: int, term: int) -> None:
     world = with_a_tail()
     snapshot = offer(world, index, term)
     world.sync()

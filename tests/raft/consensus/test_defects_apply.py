@@ -68,7 +68,7 @@ def test_d8_ours_runs_a_command_once_whatever_raises() -> None:
 # D9
 
 
-def test_d9_stock_answers_with_the_outcome_of_another_command() -> None:
+def test_d9_stock_responds_with_the_outcome_of_another_command() -> None:
     stock = Stock(3)
     stock.follow(2, 1, [])
     outcomes: list[Any] = []
@@ -103,7 +103,7 @@ def test_d9_forwarding_cannot_be_reached(kind: bytes) -> None:
 # D15
 
 
-def test_d15_stock_never_tells_what_became_of_a_command() -> None:
+def test_d15_stock_never_reports_the_outcome_of_a_command() -> None:
     with stock_clock() as clock:
         stock = Stock(3)
         stock.follow(2, 1, [])
@@ -118,7 +118,7 @@ def test_d15_stock_never_tells_what_became_of_a_command() -> None:
         assert outcomes == []
 
 
-async def test_d15_ours_tells_unknown_at_the_deadline(tmp_path: Any) -> None:
+async def test_d15_ours_reports_unknown_at_the_deadline(tmp_path: Any) -> None:
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         for node in nodes:

@@ -23,7 +23,7 @@ from ..stock import Stock, stock_clock, stock_pickle
 # D4
 
 
-def test_d4_stock_commits_by_an_answer_to_an_earlier_leadership() -> None:
+def test_d4_stock_commits_by_a_response_to_an_earlier_leadership() -> None:
     stock = Stock(3)
     stock.campaign()
     stock.hear(2, type="response_vote", term=1)
@@ -34,7 +34,7 @@ def test_d4_stock_commits_by_an_answer_to_an_earlier_leadership() -> None:
     assert stock.applied == [b"x"]
 
 
-def test_d4_ours_an_answer_to_an_earlier_leadership_commits_nothing() -> None:
+def test_d4_ours_a_response_to_an_earlier_leadership_commits_nothing() -> None:
     world = Lonely(3)
     world.lead()
     world.one.core._step_down(7, world.now)

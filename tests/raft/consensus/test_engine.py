@@ -171,7 +171,7 @@ def test_what_a_broken_connection_lost_is_sent_again_at_once() -> None:
     assert [entry[0] for entry in again[0].entries] == [b"\0x"]
 
 
-def test_a_commit_is_told_without_waiting_for_a_heartbeat() -> None:
+def test_a_commit_is_announced_without_waiting_for_a_heartbeat() -> None:
     world = Lonely(3)
     world.lead()
     world.sync()
@@ -218,19 +218,19 @@ class Follower(Lonely):
         return self.heard(NextIndex)
 
 
-def test_of_the_heartbeats_of_an_idle_leader_every_second_one_is_answered() -> None:
+def test_every_second_heartbeat_of_an_idle_leader_is_acknowledged() -> None:
     follower = Follower()
     responses = [len(follower.beat(1.0, prev=2)) for _ in range(8)]
     assert responses in ([1, 0] * 4, [0, 1] * 4)
 
 
-def test_a_heartbeat_that_comes_late_is_answered() -> None:
+def test_a_late_heartbeat_is_acknowledged() -> None:
     follower = Follower()
     follower.beat(2.0, prev=2)
     assert [len(follower.beat(1.6, prev=2)) for _ in range(4)] == [1] * 4
 
 
-def test_whatever_is_new_is_answered_at_once() -> None:
+def test_anything_new_is_acknowledged_at_once() -> None:
     follower = Follower()
     assert follower.beat(2.0, prev=2), "a heartbeat"
     follower.beat(0.1, entries=((X, 3, 5),), prev=2)
@@ -244,7 +244,7 @@ def test_whatever_is_new_is_answered_at_once() -> None:
     assert follower.beat(0.1, prev=2), "after a refusal"
 
 
-def test_nothing_counts_as_told_before_it_is_durable_nor_when_its_connection_is_lost() -> None:
+def test_nothing_counts_as_sent_before_it_is_durable_nor_when_its_connection_is_lost() -> None:
     follower = Follower()
     follower.beat(2.0, entries=((X, 3, 5),), prev=2)
     assert [response.success for response in follower.beat(0.1, prev=3)] == [False], (

@@ -5,10 +5,10 @@ import pytest
 from ..fuzz import EAGER, live_through
 
 SEEDS = 40
-SEEDS_BY_DAY = 6
+QUICK_SEEDS = 6
 
 
-@pytest.mark.by_day(seed=SEEDS_BY_DAY)
+@pytest.mark.quick_cases(seed=QUICK_SEEDS)
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_promises_hold_in_a_random_history(seed: int) -> None:
     assert live_through(seed).acked > 0
@@ -19,7 +19,7 @@ def installs() -> dict[int, int]:
     return {}
 
 
-@pytest.mark.by_day(seed=SEEDS_BY_DAY)
+@pytest.mark.quick_cases(seed=QUICK_SEEDS)
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_promises_hold_while_snapshots_replace_the_log(seed: int, installs: dict[int, int]) -> None:
     lived = live_through(seed, compaction=EAGER)
@@ -29,5 +29,5 @@ def test_promises_hold_while_snapshots_replace_the_log(seed: int, installs: dict
 
 def test_the_histories_had_snapshots_installed(installs: dict[int, int]) -> None:
     # A fuzz test without these events would prove nothing. Over many histories there are many.
-    if len(installs) >= SEEDS_BY_DAY:
+    if len(installs) >= QUICK_SEEDS:
         assert sum(installs.values()) > len(installs)

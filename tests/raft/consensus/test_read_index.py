@@ -38,7 +38,7 @@ def test_a_follower_gives_no_index() -> None:
     assert read(world.voters[leader.id % 3 + 1]) == [None]
 
 
-def test_a_minority_confirms_nothing_however_often_it_answers() -> None:
+def test_a_minority_confirms_nothing_however_often_it_responds() -> None:
     world = World(2, 5)
     leader = world.run_to_leader()
     for other in [node for node in world.ids if node != leader.id][1:]:

@@ -142,7 +142,7 @@ def fetcher_through(session: ClientSession, secret: bytes | None, cluster_id: st
     return fetcher
 
 
-async def test_a_transfer_goes_on_where_it_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_transfer_continues_where_it_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_transfer, "PIECE_BYTES", 10_000)
     served = Served()
     served.fail_after = 1
@@ -177,7 +177,7 @@ async def test_a_bad_range_is_refused(header: str) -> None:
                 assert response.status == 400
 
 
-async def test_an_answer_is_bound_to_the_question(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_response_is_bound_to_its_request(monkeypatch: pytest.MonkeyPatch) -> None:
     # An old answer, or one whose bytes were changed on the way, proves nothing.
     served = Served()
     real = SnapshotHandler.handle
@@ -246,7 +246,7 @@ class Offered:
         self.snapshot_offer: SnapshotOffer | None = None
 
 
-async def test_a_leader_that_is_gone_without_a_word_is_not_waited_for_once_another_offers(tmp_path: Path) -> None:
+async def test_a_leader_that_vanished_is_not_waited_for_once_another_offers(tmp_path: Path) -> None:
     voters = {number: VoterEndpoint("127.0.0.1", number) for number in (1, 2, 3)}
     snapshot_manager = SnapshotManager(
         cluster_id="c",

@@ -104,7 +104,7 @@ def test_a_new_leader_first_commits_an_entry_of_its_own_term() -> None:
     assert change(recoverable, set_of(*others)) is None
 
 
-def test_a_step_after_which_too_few_answer_is_refused() -> None:
+def test_a_step_after_which_too_few_respond_is_refused() -> None:
     world = World(1, 4, voters=4)
     leader = world.run_to_leader()
     silent = next(i for i in world.ids if i != leader.id)
@@ -143,7 +143,7 @@ def test_records_of_voters() -> None:
     assert history.newest == VoterRecord(0, set_of(1))
 
 
-@pytest.mark.by_day(seeds=1)
+@pytest.mark.quick_cases(seeds=1)
 @pytest.mark.parametrize("seeds", [range(first, first + 10) for first in range(0, 40, 10)], ids=str)
 def test_random_histories_lose_nothing(seeds: range) -> None:
     records = sum(live_through_changes(seed).records for seed in seeds)

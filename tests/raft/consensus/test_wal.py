@@ -161,7 +161,7 @@ def with_content(data: bytes) -> Any:
     return storage
 
 
-def test_damage_to_what_had_been_durable_refuses_to_start_and_says_where() -> None:
+def test_damage_to_durable_entries_refuses_the_start_and_names_the_position() -> None:
     data, middle, _ = written()
     for position in range(middle):
         bad = bytearray(data)
@@ -180,7 +180,7 @@ def test_a_file_cut_anywhere_gives_the_records_before_the_cut() -> None:
 
 
 @pytest.mark.parametrize("size", [None, 0, 5])
-def test_a_log_that_is_gone_is_not_made_anew(size: int | None) -> None:
+def test_a_missing_log_is_not_recreated(size: int | None) -> None:
     # With an empty log it could vote twice in a term.
     storage = fresh()
     WriteAheadLog.open(WAL_DIRECTORY, storage).close()
@@ -302,7 +302,7 @@ async def test_a_failed_sync_ends_group_commit() -> None:
     assert wal.synced_index == 0
 
 
-def test_an_entry_out_of_place_is_damage(tmp_path: Path) -> None:
+def test_an_entry_out_of_sequence_is_damage(tmp_path: Path) -> None:
     header = written()[0][: FILE_HEADER.size]
     data = header + encode_record(Append(2, 1, b"x"), FILE_HEADER.size, 0)
     with pytest.raises(WalDamaged, match="entry 2"):

@@ -221,7 +221,7 @@ def test_a_full_disk_keeps_the_present_file_in_use() -> None:
     assert WriteAheadLog.open(WAL_DIRECTORY, storage.kill()).last_index == 4
 
 
-def test_a_reset_that_finds_no_room_changes_nothing() -> None:
+def test_a_reset_on_a_full_disk_changes_nothing() -> None:
     storage = many_files()
     wal = WriteAheadLog.open(WAL_DIRECTORY, storage)
     before = state_of(wal), wal.position

@@ -58,7 +58,7 @@ def test_who_keeps_failing_never_settles() -> None:
         assert balancer.round(_incarnation(image, second), float(second)) is None
 
 
-def test_a_round_moves_few_and_the_next_goes_on() -> None:
+def test_a_round_moves_few_and_the_next_continues() -> None:
     cluster, balancer = unbalanced(ELECTIONS_AT_ONCE + 7), Balancer(300.0)
     balancer.round(cluster.image, 0.0)
     first = balancer.round(cluster.image, SETTLE_S)
@@ -71,7 +71,7 @@ def test_a_round_moves_few_and_the_next_goes_on() -> None:
     assert len(second.elections) == 7
 
 
-def test_long_after_anybody_came_looks_are_rare() -> None:
+def test_checks_are_rare_long_after_the_last_node_joined() -> None:
     cluster, balancer = unbalanced(), Balancer(300.0)
     balanced = replace(cluster.image, topics={})
     looks: list[float] = []

@@ -371,7 +371,7 @@ async def test_submit_stamps_our_time_and_returns_the_result(world: World) -> No
     assert world.quorum.proposed[-1].proposed_at_ms == world.time.now_ms()
 
 
-async def test_submit_tells_failed_from_unknown(world: World) -> None:
+async def test_submit_distinguishes_failed_from_unknown(world: World) -> None:
     world.quorum.outcomes = [Outcome.FAILED, Outcome.UNKNOWN]
     failed = await world.controller.submit(Command(0, None, AllocateProducerIds(7)))
     unknown = await world.controller.submit(Command(0, None, AllocateProducerIds(7)))
@@ -408,7 +408,7 @@ async def test_a_probe_that_breaks_condemns_nobody(world: World) -> None:
     assert "broker 3: the check failed; the next pass repeats it" in [line["event"] for line in logs]
 
 
-async def test_a_broker_whose_metadata_differs_from_the_majority_is_told(world: World) -> None:
+async def test_a_broker_whose_metadata_differs_from_the_majority_is_notified(world: World) -> None:
     def beat(broker: int, digest: bytes) -> HeartbeatResult:
         report = Heartbeat(BrokerId(broker), world.epoch(broker), 0, ImageDigest(1000, digest))
         return world.controller.heartbeat(report)
@@ -420,7 +420,7 @@ async def test_a_broker_whose_metadata_differs_from_the_majority_is_told(world: 
     assert not beat(1, b"x").diverged
 
 
-async def test_what_is_current_only_the_active_leader_says(world: World) -> None:
+async def test_only_the_active_leader_reports_the_current_offset(world: World) -> None:
     assert await world.controller.barrier() == world.quorum.applied_index
     world.quorum.outcomes.append(Outcome.FAILED)
     assert await world.controller.barrier() is None, "a majority did not answer"
@@ -429,7 +429,7 @@ async def test_what_is_current_only_the_active_leader_says(world: World) -> None
     assert await world.controller.barrier() is None
 
 
-async def test_a_new_controller_knows_nothing_about_levels_before_it_is_told(world: World) -> None:
+async def test_a_new_controller_knows_no_feature_levels_before_they_are_reported(world: World) -> None:
     def unfit() -> set[int]:
         return {*world.controller._levels.who_prevents(world.machine.image, 2, (), world.time.now)}
 

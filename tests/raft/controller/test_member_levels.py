@@ -65,7 +65,7 @@ def why(heard: MemberLevels, body: Body, level: int = 2, opened: int = 1) -> str
     return heard.feature_level_error(replace(image(1, 2, 3, level=level), open_level=opened), body, 1.0) or ""
 
 
-def test_a_level_rises_only_if_every_other_member_has_said_that_it_knows_it() -> None:
+def test_a_feature_level_rises_only_if_every_other_member_supports_it() -> None:
     assert why(told(1, 2, 3), SetLevel(2), level=1) == ""
     assert why(told(1, 2), SetLevel(2), level=1) == "not all members know level 2: node 3 does not answer"
     assert why(told(1, 2), SetLevel(2, (BrokerId(3),)), level=1) == ""

@@ -16,7 +16,7 @@ from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerId
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation, cluster_mismatch
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 
-from .test_forming import JOIN, VOTERS, A, B, local, says_formed
+from .test_bootstrap import JOIN, VOTERS, A, B, local, says_formed
 
 ONE, OTHER_ONE, TWO = Generation(1, "aa"), Generation(1, "bb"), Generation(2, "cc")
 PATH = Path("/data")
@@ -181,7 +181,7 @@ async def test_a_refused_node_asks_at_once_and_follows() -> None:
         assert directory.identity.node_id == 1
 
 
-async def test_the_leader_of_a_recovered_quorum_tells_silent_members(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_leader_of_a_recovered_quorum_notifies_silent_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.raft.membership.generations.POLL_S", 0.0)
     with opened(CrashingStorage()) as directory:
         watched = Watched(in_cluster(directory, ONE))

@@ -135,7 +135,7 @@ async def test_slow_commands_leave_turns_to_other_tasks(tmp_path: Path) -> None:
         assert watcher.observer.applied_index == 13
 
 
-async def test_it_goes_on_with_another_voter_when_its_own_dies_and_hears_of_the_new_leader(tmp_path: Path) -> None:
+async def test_it_continues_with_another_voter_when_its_own_dies_and_hears_of_the_new_leader(tmp_path: Path) -> None:
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         async with watching(nodes) as watcher:
@@ -183,7 +183,7 @@ async def test_a_voter_that_stays_behind_what_it_heard_of_is_left(tmp_path: Path
 
 
 @pytest.mark.parametrize("options", [{"secret": b"another"}, {"secret": None}, {"cluster_id": "another"}])
-async def test_nothing_is_told_to_who_cannot_prove_to_belong(tmp_path: Path, options: dict[str, object]) -> None:
+async def test_nothing_is_revealed_without_proof_of_membership(tmp_path: Path, options: dict[str, object]) -> None:
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         last = await propose(leader, 2)
@@ -206,7 +206,7 @@ async def test_a_voter_that_stood_for_a_term_nobody_heard_of_hides_no_leader(tmp
             assert watcher.observer.term == leader.q.term
 
 
-async def test_where_no_voter_answers_nobody_leads(tmp_path: Path) -> None:
+async def test_no_leader_is_known_if_no_voter_responds(tmp_path: Path) -> None:
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         async with watching(nodes) as watcher:
@@ -252,7 +252,7 @@ async def test_one_whose_history_is_another_stops(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "query", ["", "after=-1", "after=1&term=1&leader=1&leader_term=1&wait_ms=x", "after=1" + "9" * 40]
 )
-async def test_a_question_that_is_none_gets_a_clear_answer(tmp_path: Path, query: str) -> None:
+async def test_a_malformed_request_gets_a_clear_error(tmp_path: Path, query: str) -> None:
     async with (
         cluster(tmp_path, 1) as nodes,
         ClientSession(f"http://127.0.0.1:{nodes[0].port}") as session,
@@ -291,7 +291,7 @@ def make_log(terms: list[int], base: EntryId | None = None) -> WriteAheadLog:
     st.integers(0, 12),
     st.integers(1, 14),
 )
-def test_only_applied_entries_are_told_in_order_without_a_gap(
+def test_only_applied_entries_are_served_in_order_without_a_gap(
     terms: list[int], compacted: int, applied: int, after: int
 ) -> None:
     wal = make_log(terms)
@@ -312,7 +312,7 @@ def test_only_applied_entries_are_told_in_order_without_a_gap(
         assert all(entry == wal.entry(entry[1]) for entry in response.entries)
 
 
-def test_an_answer_is_bounded() -> None:
+def test_a_response_is_bounded() -> None:
     wal = make_log([])
     for index in range(2, 2000):
         wal.add(bytes(1000), index, 1)
@@ -325,7 +325,7 @@ def test_another_term_at_the_same_index_is_a_divergence() -> None:
         handle_tail(make_log([1, 1, 2]), 4, None, VIEW, EntryId(3, 2))
 
 
-def test_answers_survive_the_wire() -> None:
+def test_responses_survive_the_wire() -> None:
     response = TailResponse(7, VIEW, ((b"\x00a", 3, 1),), SnapshotId(2, 1, 5, 6))
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(response), type=TailResponse) == response
 

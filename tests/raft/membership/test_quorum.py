@@ -202,7 +202,7 @@ async def test_a_voter_alone_leads_at_once_and_remembers(tmp_path: Path) -> None
         assert node.q.commit_index == node.q.applied_index == node.q.last_index
 
 
-async def test_stopping_the_leader_hands_over(tmp_path: Path) -> None:
+async def test_stopping_the_leader_transfers_leadership(tmp_path: Path) -> None:
     async with cluster(tmp_path) as nodes:
         leader = await until(nodes, lambda: active(nodes))
         term = leader.q.term

@@ -366,7 +366,7 @@ STEPS = st.lists(
 
 
 @settings(
-    max_examples=examples(400, by_day=100),
+    max_examples=examples(400, quick=100),
     deadline=None,
     derandomize=True,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.large_base_example],
@@ -383,7 +383,7 @@ def test_random_histories_keep_every_invariant_and_every_committed_record(
 
 
 # The first four find a bug that ignores the members' broker epochs or the partition epoch in AlterPartition.
-@pytest.mark.by_day(seed=15)
+@pytest.mark.quick_cases(seed=15)
 @pytest.mark.parametrize("seed", [180, 1074, 1401, 1968, *range(60)])
 def test_long_histories_commit_lose_disks_and_elect_from_everywhere(seed: int) -> None:
     rng = random.Random(seed)
@@ -400,7 +400,7 @@ MOVES = st.lists(
 
 
 @settings(
-    max_examples=examples(150, by_day=50),
+    max_examples=examples(150, quick=50),
     deadline=None,
     derandomize=True,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.large_base_example],
@@ -416,7 +416,7 @@ def test_histories_with_moves_elections_and_drains(
     check_second_machine(history)
 
 
-@pytest.mark.by_day(seed=15)
+@pytest.mark.quick_cases(seed=15)
 @pytest.mark.parametrize("seed", range(40))
 def test_with_manual_recovery_nobody_without_a_committed_record_ever_leads_unasked(seed: int) -> None:
     """This is true in whatever order power cuts take unsynced records from all replicas of a partition."""
@@ -435,7 +435,7 @@ def test_with_manual_recovery_nobody_without_a_committed_record_ever_leads_unask
     assert sources <= {None, "isr", "elr"}
 
 
-@pytest.mark.by_day(seed=15)
+@pytest.mark.quick_cases(seed=15)
 @pytest.mark.parametrize("seed", range(30))
 def test_long_histories_with_moves_elections_and_drains(seed: int) -> None:
     rng = random.Random(seed)
@@ -446,7 +446,7 @@ def test_long_histories_with_moves_elections_and_drains(seed: int) -> None:
     check_second_machine(history)
 
 
-@pytest.mark.by_day(seed=15)
+@pytest.mark.quick_cases(seed=15)
 @pytest.mark.parametrize("seed", range(60))
 def test_long_histories_with_copies_offline_and_copies_that_a_power_cut_spares(seed: int) -> None:
     rng = random.Random(seed)
@@ -459,7 +459,7 @@ def test_long_histories_with_copies_offline_and_copies_that_a_power_cut_spares(s
 
 
 @settings(
-    max_examples=examples(100, by_day=40), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=examples(100, quick=40), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
 )
 @given(MOVES, st.integers(1, 4), st.floats(0, 1))
 def test_a_snapshot_in_the_middle_changes_nothing(

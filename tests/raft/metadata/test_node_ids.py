@@ -16,6 +16,6 @@ def next_id(*retired: str) -> CommandResult:
     return assign_node_id(DecisionContext(image, 1, None, None), AssignNodeId(DirectoryId("new"), BrokerId(4))).result
 
 
-def test_a_decommissioned_node_makes_room_and_keeps_its_id() -> None:
+def test_a_decommissioned_node_frees_its_slot_and_keeps_its_id() -> None:
     assert isinstance(next_id(), Refused)
     assert next_id(f"d{MAX_BROKERS}") == NodeIdAssigned(BrokerId(MAX_BROKERS + 1))

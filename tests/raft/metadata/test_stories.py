@@ -250,7 +250,7 @@ def test_an_accepted_alter_partition_ends_all_that_were_sent_before_it(three: Cl
     assert code(three.alter(1, 3, before=before)) == "INVALID_UPDATE_VERSION"
 
 
-def test_draining_hands_over_and_leaves_only_where_min_insync_allows(three: Cluster) -> None:
+def test_draining_transfers_leadership_and_leaves_only_where_min_insync_allows(three: Cluster) -> None:
     three.drain(1)
     assert three.state() == (2, (2, 3), ())
     three.drain(2)
@@ -353,7 +353,7 @@ def test_refusals(three: Cluster, body: Body, expected: str) -> None:
     assert three.events[-1][1] == ()
 
 
-def test_a_config_nearly_right_is_answered_with_the_right_one(three: Cluster) -> None:
+def test_a_misspelled_config_gets_the_right_one_suggested(three: Cluster) -> None:
     refused = three(CreateTopic("u", topic_id(2), configs={"min.insync.replica": "1"}))
     assert isinstance(refused, Refused)
     assert "did you mean min.insync.replicas?" in refused.message
@@ -415,7 +415,7 @@ def test_producer_id_blocks_never_overlap(three: Cluster) -> None:
 # Requesters
 
 
-def test_a_repeated_sequence_is_answered_and_not_executed(three: Cluster) -> None:
+def test_a_repeated_sequence_gets_its_result_and_is_not_executed(three: Cluster) -> None:
     requester = Requester(BrokerId(1), three.epoch(1), 7)
     first = three(AllocateProducerIds(10), requester)
     assert three(AllocateProducerIds(10), requester) == first
@@ -492,7 +492,7 @@ def five() -> Cluster:
     return cluster
 
 
-def test_a_move_adds_then_catches_up_then_removes_and_hands_over_the_leadership(five: Cluster) -> None:
+def test_a_move_adds_then_catches_up_then_removes_and_transfers_the_leadership(five: Cluster) -> None:
     before = five.partition()
     assert _move(five, 4, 5, 2) == PartitionsChanged(1, ())
     moving = five.partition()

@@ -51,6 +51,6 @@ def test_recorded_decisions_still_stand(path: Path) -> None:
     assert perform(recorded).splitlines() == recorded.splitlines()
 
 
-def test_the_transcripts_tell_of_every_kind_of_command() -> None:
+def test_the_transcripts_cover_every_kind_of_command() -> None:
     told = {type(command.body) for path in TRANSCRIPTS for command in commands_of(path.read_text())}
     assert told == set(Body.__args__)

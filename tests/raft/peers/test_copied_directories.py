@@ -12,7 +12,7 @@ def test_a_node_may_restart_and_connect_as_often_as_it_likes() -> None:
     assert not any(refusals(*((f"run {second // 3}", second, second + 0.1) for second in range(60))))
 
 
-def test_both_are_refused_from_the_moment_in_which_the_first_speaks_again() -> None:
+def test_both_are_refused_as_soon_as_the_first_sends_again() -> None:
     found = refusals(("a", 0, 0.1), ("b", 1, 1.1), ("a", 2, 2.1), ("b", 2.05, 2.2), ("a", 3, 3.1))
     assert found == [False, False, True, True, True]
 

@@ -3,6 +3,6 @@
 from .base import Bug
 from .care import CARE
 from .changes import CHANGES
-from .keeper import KEEPER
+from .voter_planner import KEEPER
 
 BUGS: dict[str, Bug] = {**CHANGES, **KEEPER, **CARE}

@@ -40,7 +40,7 @@ from ottla.raft.peers.session import PeerSession
 
 from ..crashing_storage import CrashingStorage, SeededRandomSource
 from ..loop import SimulatedLoop
-from .ledgers import Ledgers
+from .generation_checkers import Ledgers
 from .machine import Machine
 from .voter import Voter
 from .world import CLUSTER, PORT, QuorumWorld, chance_of

@@ -29,7 +29,7 @@ from ottla.raft.consensus.wal_segments import Segments, WalFull
 
 from ..loop import PROCESS
 from ..network import host_of
-from .ledger import Ledger
+from .safety_checker import Ledger
 
 Around = Callable[..., Any]
 

@@ -17,7 +17,7 @@ from .story import run_seed
 
 SEEDS = 50
 SEEDS_PER_TEST = 10
-SEEDS_BY_DAY = (0, 1, 4, 7, 13, 26)
+QUICK_SEEDS = (0, 1, 4, 7, 13, 26)
 """One of these finds each planted bug (planted.py) that any of SEEDS finds within FAULTY_S."""
 FAULTY_S = 20.0
 MOVING_SEEDS, MOVING_S = (0, 10, 12), 30.0
@@ -25,10 +25,10 @@ MOVING_SEEDS, MOVING_S = (0, 10, 12), 30.0
 another disk."""
 
 
-@pytest.mark.by_day(seeds=1)
+@pytest.mark.quick_cases(seeds=1)
 @pytest.mark.parametrize(
     "seeds",
-    [SEEDS_BY_DAY, *(range(first, first + SEEDS_PER_TEST) for first in range(0, SEEDS, SEEDS_PER_TEST))],
+    [QUICK_SEEDS, *(range(first, first + SEEDS_PER_TEST) for first in range(0, SEEDS, SEEDS_PER_TEST))],
     ids=str,
 )
 def test_what_raft_promises_holds_at_every_step(seeds: Sequence[int]) -> None:
@@ -42,7 +42,7 @@ def test_what_raft_promises_holds_at_every_step(seeds: Sequence[int]) -> None:
     assert total.mechanisms["snapshot installed"] + total.mechanisms["truncated on conflict"] > 0
 
 
-@pytest.mark.by_day(seeds=1)
+@pytest.mark.quick_cases(seeds=1)
 @pytest.mark.parametrize("seeds", [MOVING_SEEDS, *(range(first, first + 10) for first in range(0, SEEDS, 10))], ids=str)
 def test_voters_may_change_move_and_be_lost_meanwhile(seeds: Sequence[int]) -> None:
     for seed in seeds:

@@ -27,8 +27,8 @@ from ..crashing_storage import CrashingStorage, PowerCut, SeededRandomSource
 from ..loop import SimulatedLoop
 from ..network import Pair, host_of
 from ..world import Violation, seeded
-from .ledger import Ledger
 from .machine import Command, Machine
+from .safety_checker import Ledger
 from .voter import HostClock, Voter
 
 PORT = 7080

@@ -16,7 +16,7 @@ from ottla.streams.steps.step import TaskContext
 from .runs import difference
 
 
-@pytest.mark.by_day(seed=12)
+@pytest.mark.quick_cases(seed=12)
 @pytest.mark.parametrize("seed", range(400))
 def test_a_random_program_equals_its_definition_however_its_input_arrives(seed: int) -> None:
     assert difference(seed) is None

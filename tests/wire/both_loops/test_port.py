@@ -92,7 +92,7 @@ def connect_with_another_ca(port: int) -> None:
         ssl.create_default_context().wrap_socket(connection, server_hostname="localhost")
 
 
-async def test_one_port_serves_both_and_connections_from_before_go_on(loaded: LoadedCertificate) -> None:
+async def test_one_port_serves_both_and_connections_from_before_continue(loaded: LoadedCertificate) -> None:
     async with Served(loaded) as served:
         early = await served.connect()
         assert await echoes(*early)
@@ -110,7 +110,7 @@ async def test_one_port_serves_both_and_connections_from_before_go_on(loaded: Lo
 
 
 @pytest.mark.parametrize("passes", range(6))
-async def test_a_connection_from_the_moment_of_the_change_is_answered(loaded: LoadedCertificate, passes: int) -> None:
+async def test_a_connection_made_during_the_change_is_served(loaded: LoadedCertificate, passes: int) -> None:
     async with Served(loaded) as served:
         with socket.create_connection(("127.0.0.1", served.number)) as client:
             client.setblocking(False)
@@ -123,7 +123,7 @@ async def test_a_connection_from_the_moment_of_the_change_is_answered(loaded: Lo
 
 
 @pytest.mark.parametrize("passes", range(6))
-async def test_a_connection_from_the_moment_of_closing_ends(loaded: LoadedCertificate, passes: int) -> None:
+async def test_a_connection_made_during_closing_ends(loaded: LoadedCertificate, passes: int) -> None:
     async with Served(loaded) as served:
         with socket.create_connection(("127.0.0.1", served.number)) as client:
             client.setblocking(False)
@@ -156,7 +156,7 @@ async def test_half_a_hello_costs_nothing_and_delays_nobody(loaded: LoadedCertif
             assert await reader.readexactly(1) == b"\x16", "the server's hello"
 
 
-async def test_a_client_that_says_nothing_is_closed_and_so_is_the_oldest_of_too_many(loaded: LoadedCertificate) -> None:
+async def test_a_silent_client_is_closed_and_so_is_the_oldest_of_too_many(loaded: LoadedCertificate) -> None:
     async with Served(loaded, first_s=0.05) as served:
         served.accept_tls()
         reader, _ = await served.connect()

@@ -154,7 +154,7 @@ async def test_what_is_no_handshake_is_refused(changed: dict[str, str]) -> None:
         assert response.status == 400
 
 
-async def test_a_server_that_does_not_upgrade_is_told_apart() -> None:
+async def test_a_server_that_does_not_upgrade_is_recognized() -> None:
     async def busy(request: web.Request) -> web.Response:
         return web.Response(status=503, text="later")
 

@@ -53,7 +53,7 @@ def test_the_cluster_with_its_nodes(servers: LocalCluster) -> None:
     assert (found["problems"], found["unanswered"], found["security"]) == ([], [], "open")
 
 
-def test_topics_have_their_figures_and_come_in_parts(servers: LocalCluster) -> None:
+def test_topics_have_their_metrics_and_come_in_pages(servers: LocalCluster) -> None:
     found = ask(servers, "/v1/topics?sort=-records&limit=2")
     assert [(row["topic"], row["records"]) for row in found["topics"]] == [("orders", 30), ("logs-a", 0)]
     assert found["topics"][0]["groups"] == [{"group": "billing", "lag": 18}]
@@ -81,7 +81,7 @@ def test_a_topic_is_made_shown_changed_and_deleted(servers: LocalCluster) -> Non
     assert refused(servers, "/v1/topics/new")[0] == 404
 
 
-def test_a_group_gets_another_place(servers: LocalCluster) -> None:
+def test_the_offsets_of_a_group_can_be_reset(servers: LocalCluster) -> None:
     body = {"to": "end", "topic": "orders"}
     seen = ask(servers, "/v1/groups/seeker/offsets?dry_run=true", "POST", body)
     assert seen["changes"] == [

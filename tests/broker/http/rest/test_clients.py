@@ -54,7 +54,7 @@ def test_the_bytes_a_second_of_each_client(servers: LocalCluster, monkeypatch: p
         assert found[0]["requests_per_s"] > 1
 
 
-def test_a_node_that_does_not_answer_is_named(servers: LocalCluster) -> None:
+def test_a_node_that_does_not_respond_is_named(servers: LocalCluster) -> None:
     servers.pause(2)
     try:
         assert [each["node"] for each in ask(servers)["unanswered"]] == [2]

@@ -25,7 +25,7 @@ def written(servers: LocalCluster, node: int | None = None) -> list[float]:
     return [value or 0 for value in series]
 
 
-def test_it_is_there_before_anybody_looks(servers: LocalCluster) -> None:
+def test_it_exists_before_the_first_request(servers: LocalCluster) -> None:
     with sync.connect(servers) as client, client.producer() as producer:
         client.admin.create_topic("orders", partitions=4)  # so that both nodes lead some
         for number in range(4):

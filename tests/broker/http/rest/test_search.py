@@ -76,7 +76,7 @@ def test_a_topic_is_searched_from_the_newest_record_back(servers: LocalCluster) 
     assert response["back_to"] == 1_700_000_000_000
 
 
-def test_a_search_goes_on_where_it_stopped(servers: LocalCluster) -> None:
+def test_a_search_continues_where_it_stopped(servers: LocalCluster) -> None:
     numbers, more, searched = list[int](), "", 0
     while more is not None:
         some, response = found(servers, "paid", f"&limit=1&more={more}")

@@ -26,7 +26,9 @@ def offsets_of(taken):
 @pytest.mark.parametrize(
     ("said", "refused"), [(AcknowledgeType.ACK, AcknowledgeType.RETRY), (AcknowledgeType.REJECT, AcknowledgeType.ACK)]
 )
-def test_a_repeated_word_is_ok_and_another_one_is_not(said: AcknowledgeType, refused: AcknowledgeType) -> None:
+def test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not(
+    said: AcknowledgeType, refused: AcknowledgeType
+) -> None:
     jobs = jobs_with(3)
     first, second, _ = offsets_of(jobs.acquire("worker", 3))
     for job in (second, first):  # behind an unfinished job, and at the beginning

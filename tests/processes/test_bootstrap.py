@@ -93,7 +93,7 @@ async def assert_one_cluster(cluster: Cluster) -> None:
     assert [number for _, number in identities] == [node.number for node in cluster]
 
 
-@pytest.mark.by_day(order=1)
+@pytest.mark.quick_cases(order=1)
 @pytest.mark.parametrize("order", [(3, 2, 1), (1, 2, 3), (2, 3, 1)], ids=str)
 async def test_three_nodes_form_in_any_order(tmp_path, order):
     """Each node starts once the one before names those that it waits for.
@@ -131,7 +131,7 @@ async def test_nodes_that_are_killed_while_they_form_still_form(tmp_path):
         await cluster.__aexit__()
 
 
-async def test_a_forming_node_with_another_list_is_waited_for_by_name(tmp_path):
+async def test_a_bootstrapping_node_with_another_list_is_waited_for_by_name(tmp_path):
     """A list can still be corrected until a cluster has formed, so this is reported and not refused."""
     cluster = Cluster(tmp_path)
     others = ",".join(cluster.servers[:2])

@@ -46,18 +46,18 @@ def test_a_missing_schema_is_always_asked_for(known):
     assert known.get(asked("schemas/ids/1")) is None
 
 
-def test_a_leader_does_not_answer_other_nodes_from_memory(known):
+def test_a_leader_does_not_serve_other_nodes_from_its_cache(known):
     known.saw(asked("schemas/ids/1"), FOUND)
     assert known.get(asked("schemas/ids/1", passed_on=True)) is None
 
 
-def test_a_deletion_forgets_all_answers(known):
+def test_a_deletion_clears_the_cache(known):
     known.saw(asked("schemas/ids/1"), FOUND)
     known.saw(asked("subjects/a", "DELETE"), SchemasResponse(200, b"[1]"))
     assert known.get(asked("schemas/ids/1")) is None
 
 
-def test_the_answers_have_a_largest_size(known):
+def test_the_cache_is_bounded(known):
     large = SchemasResponse(200, bytes(BYTES_MAX // 2))
     for number in range(3):
         known.saw(asked(f"schemas/ids/{number}"), large)

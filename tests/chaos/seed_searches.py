@@ -3,9 +3,9 @@
 A kind of fault that has nothing to do with a bug only slows the hunt down, so each has its own few.
 """
 
-from .hunt import Hunt
-from .queue_hunts import QUEUE_HUNTS, QUEUE_WHY_NOT
-from .transaction_hunts import TXN_HUNTS, TXN_WHY_NOT
+from .queue_searches import QUEUE_HUNTS, QUEUE_WHY_NOT
+from .seed_search import Hunt
+from .transaction_searches import TXN_HUNTS, TXN_WHY_NOT
 
 SNAPSHOTS = {"raft_snapshot_entries": 20, "raft_log_entries_kept": 0}
 """With these settings, a voter that was away for a few seconds needs a snapshot."""

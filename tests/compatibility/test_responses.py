@@ -429,5 +429,5 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_answer_is_kafkas(where: Where, name: str) -> None:
+def test_the_response_matches_kafkas(where: Where, name: str) -> None:
     assert CASES[name].ask(where) == CASES[name].expected

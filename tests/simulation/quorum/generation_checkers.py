@@ -12,7 +12,7 @@ from ottla.raft.consensus.wal_format import WalRecord
 from ottla.raft.peers.identity import FIRST_GENERATION, Generation
 
 from ..loop import PROCESS
-from .ledger import Ledger
+from .safety_checker import Ledger
 
 
 class _Ignored(Ledger):

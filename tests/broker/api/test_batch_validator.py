@@ -70,7 +70,7 @@ async def test_a_record_without_a_key_is_refused(broker: OneBroker, size: int, c
     assert broker.replica().log.log_end_offset == 1
 
 
-async def test_an_ordinary_topic_is_not_looked_into(broker: OneBroker) -> None:
+async def test_batches_of_an_ordinary_topic_are_not_inspected(broker: OneBroker) -> None:
     set_policy(broker, "delete")
     producer = Producer(broker)
     assert await producer.errors(producer.send(records(None, size=BIG))) == [ErrorCode.NONE]
@@ -99,7 +99,7 @@ async def test_who_gave_up_is_stored_all_the_same(broker: OneBroker, acks: int) 
     assert not len(broker.replica()._acks), "and nobody waits for it any longer"
 
 
-async def test_whoever_waits_when_the_look_fails_is_told(broker: OneBroker) -> None:
+async def test_waiters_are_notified_when_the_inspection_fails(broker: OneBroker) -> None:
     async def broken(call):  # type: ignore[no-untyped-def]
         await asyncio.sleep(0)
         raise RuntimeError("the executor is gone")

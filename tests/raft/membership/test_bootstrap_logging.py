@@ -20,7 +20,7 @@ from ottla.raft.membership.identity import open_directory
         ("c", 7080, True, False),
     ],
 )
-def test_a_node_that_its_list_does_not_name_says_so_until_it_finds_itself(
+def test_a_node_that_its_list_does_not_name_logs_it_until_it_finds_itself(
     tmp_path: Path, host: str, port: int, found: bool, is_absent: bool
 ) -> None:
     with open_directory(tmp_path, SystemStorage(), SystemRandomSource()) as directory:

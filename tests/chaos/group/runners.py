@@ -13,7 +13,7 @@ import msgspec
 from tests.simulation.loop import SimulatedLoop
 
 from .member import live
-from .told import Order, Told
+from .messages import Order, Told
 
 ROOT = Path(__file__).parents[3]
 END_S_MAX = 20.0

@@ -48,7 +48,7 @@ def test_none_is_ignored_and_nan_is_the_largest_in_any_order(figure, values, exp
 @pytest.mark.parametrize(
     ("figure", "expected"), [(Count(), 3), (Distinct(), 2), (Collect(), [None, 5, None]), (First(), 5), (Last(), None)]
 )
-def test_none_in_the_other_figures(figure, expected):
+def test_none_in_the_other_aggregates(figure, expected):
     assert figure.result(state_of(figure, (None, 5, None))) == expected
 
 

@@ -43,7 +43,7 @@ class FakeView:
         return {BrokerId(number): AdvertisedAddress(caller.local_host, 9092) for number in (1, 2)}
 
 
-async def test_an_answer_holds_until_topics_brokers_or_the_controller_are_others() -> None:
+async def test_a_response_is_cached_until_topics_brokers_or_the_controller_change() -> None:
     view = FakeView()
     responses = MetadataHandler(view)  # type: ignore[arg-type]
     request = request_class(ApiKey.METADATA, 8)(
@@ -73,7 +73,7 @@ def request(*names: str) -> memoryview:
     return memoryview(body_of(schema(topics=topics, allow_auto_topic_creation=True)))
 
 
-async def test_what_is_missing_is_looked_for_again() -> None:
+async def test_missing_topics_are_looked_up_again() -> None:
     """A missing topic may be created without a change of this node's image, so each request looks again."""
     view = FakeView()
     responses = MetadataHandler(view)  # type: ignore[arg-type]
@@ -84,14 +84,14 @@ async def test_what_is_missing_is_looked_for_again() -> None:
             assert view.asked == times
 
 
-async def test_each_is_told_the_address_by_which_it_came() -> None:
+async def test_each_client_gets_the_address_by_which_it_connected() -> None:
     responses = MetadataHandler(FakeView())  # type: ignore[arg-type]
     for host in ("10.0.0.1", "10.0.0.2", "10.0.0.1"):
         body = await responses.handle(KafkaClient("", host), 4, request(), 0, aside)
         assert [broker.host for broker in read_response(ApiKey.METADATA, 4, body).brokers] == [host, host]
 
 
-async def test_an_answer_is_only_for_the_listener_that_was_asked() -> None:
+async def test_a_response_is_cached_per_listener() -> None:
     view = FakeView()
     responses = MetadataHandler(view)  # type: ignore[arg-type]
     for listener, asked in (("ONE", 1), ("TWO", 2), ("ONE", 2)):

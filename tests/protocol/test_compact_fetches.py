@@ -27,7 +27,7 @@ def test_a_question_is_read_as_it_was_written(positions):
 
 
 @given(st.lists(st.tuples(U32, U32, st.binary(max_size=40), U64, U64), max_size=5))
-def test_an_answer_is_read_as_it_was_written(parts):
+def test_a_response_is_read_as_it_was_written(parts):
     news = [(number, epoch, len(data), high, start) for number, epoch, data, high, start in parts]
     message = encode_compact_response(news) + b"".join(part[2] for part in parts)
     assert message[0] >= COMPACT
@@ -54,7 +54,7 @@ def test_other_bytes_are_refused(message):
 @pytest.mark.parametrize(
     "bad", [encode_compact_response([(1, 1, 5, 0, 0)]), encode_compact_response([(1, 1, 0, 0, 0)]) + b"more"], ids=str
 )
-def test_an_answer_has_exactly_the_bytes_that_it_announces(bad):
+def test_a_response_has_exactly_the_bytes_that_it_announces(bad):
     with pytest.raises(BadFrame):
         decode_compact_response(bad)
     with pytest.raises(BadFrame):

@@ -167,7 +167,7 @@ async def test_over_tls_pieces_are_encrypted(file: SystemFile, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("waiting", [b"", bytes(12_000_000)], ids=["sent", "read"])
-async def test_a_file_that_fails_ends_one_connection_and_then_tells_its_readers(
+async def test_a_file_that_fails_ends_one_connection_and_then_notifies_its_readers(
     file: SystemFile, waiting: bytes
 ) -> None:
     async with connected() as (transport, peer):

@@ -1,6 +1,6 @@
-"""The hunts for the planted bugs in queues, and the seeds that found them. See hunts.py."""
+"""The hunts for the planted bugs in queues, and the seeds that found them. See seed_searches.py."""
 
-from .hunt import Hunt
+from .seed_search import Hunt
 
 QUEUE_HUNTS: dict[str, Hunt] = {
     "taken_before_committed": Hunt("frozen-view,partition", workload="jobs", seed=0, found_by="taking-twice"),
@@ -27,15 +27,15 @@ QUEUE_HUNTS: dict[str, Hunt] = {
     "update_deleted_too_soon": Hunt("kill,rolling", workload="jobs"),
 }
 QUEUE_TESTS: dict[str, str] = {
-    "repeat_is_lost_lock": "tests/broker/share/test_jobs.py::test_a_repeated_word_is_ok_and_another_one_is_not",
+    "repeat_is_lost_lock": "tests/broker/share/test_in_flight_state.py::test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not",
     "window_by_offsets": "tests/client/queues/test_edges.py::test_a_hanging_job_stops_no_other",
-    "no_wake_at_ack": "tests/client/queues/test_edges.py::test_an_acknowledgement_makes_room_for_a_worker_that_waits",
-    "batch_dies_together": "tests/broker/share/test_jobs.py::"
+    "no_wake_at_ack": "tests/client/queues/test_edges.py::test_an_acknowledgement_frees_a_slot_for_a_worker_that_waits",
+    "batch_dies_together": "tests/broker/share/test_in_flight_state.py::"
     "test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone",
     "limit_only_at_release": "tests/broker/share/test_histories.py::limit_only_at_release",
-    "state_survives_truncation": "tests/broker/share/test_jobs.py::test_records_that_replaced_others_are_new_jobs",
-    "state_by_name": "tests/broker/share/test_keeper.py::test_a_topic_that_was_made_again_has_progress_of_its_own",
-    "state_epoch_ignored": "tests/broker/share/test_keeper.py::test_a_late_write_does_not_touch_what_began_anew",
+    "state_survives_truncation": "tests/broker/share/test_in_flight_state.py::test_records_that_replaced_others_are_new_jobs",
+    "state_by_name": "tests/broker/share/test_share_coordinator.py::test_a_topic_that_was_made_again_has_progress_of_its_own",
+    "state_epoch_ignored": "tests/broker/share/test_share_coordinator.py::test_a_late_write_does_not_touch_reinitialized_state",
     "state_compacted": "tests/broker/share/test_histories.py::state_compacted",
     "latest_at_first_fetch": "tests/client/queues/test_edges.py::"
     "test_a_group_that_begins_with_the_latest_record_gets_all_later_ones",
@@ -46,7 +46,7 @@ QUEUE_TESTS: dict[str, str] = {
     "test_members_of_a_small_group_have_all_partitions_of_their_topics",
     "whole_batch_to_one": "tests/client/queues/test_edges.py::test_a_worker_is_sent_only_the_jobs_that_it_takes",
     "takes_from_all_leaders": "tests/client/queues/test_queue.py::test_one_free_hand_has_one_job",
-    "lock_by_wall_clock": "tests/broker/share/test_jobs.py::"
+    "lock_by_wall_clock": "tests/broker/share/test_in_flight_state.py::"
     "test_locks_end_by_the_time_that_passes_and_not_by_the_clock_on_the_wall",
     "trims_unloaded": "tests/broker/share/test_trimming.py::test_jobs_are_deleted_when_all_groups_have_finished_them",
     "take_to_nobody": "tests/client/queues/test_edges.py::test_a_worker_that_is_gone_gets_no_job",

@@ -17,7 +17,7 @@ class FakeStream:
         pass
 
 
-def test_only_the_unanswered_question_fails() -> None:
+def test_only_the_request_without_a_response_fails() -> None:
     async def run() -> None:
         stream = FakeStream()
         link = RpcChannel(stream, lambda number, question: b"", lambda frame: (frame[0], "yes"), "the other")

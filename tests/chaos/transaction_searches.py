@@ -1,6 +1,6 @@
-"""The hunts for the planted bugs in transactions, and the seeds that found them. See hunts.py."""
+"""The hunts for the planted bugs in transactions, and the seeds that found them. See seed_searches.py."""
 
-from .hunt import Hunt
+from .seed_search import Hunt
 
 SHORT_SESSIONS = {"group_consumer_session_timeout_ms": 3000}
 """With this setting, a member that is cut off is removed before its transaction times out."""

@@ -51,7 +51,7 @@ async def test_an_exchange_that_fails_stops_the_node() -> None:
     assert str(errors[0]) == "a bug"
 
 
-async def test_a_node_that_stops_changes_its_seat_no_more() -> None:
+async def test_a_stopping_node_changes_its_role_no_more() -> None:
     errors: list[BaseException] = []
     seat = seat_of(errors)
     await seat.stop()

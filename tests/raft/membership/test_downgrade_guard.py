@@ -42,7 +42,7 @@ async def seal_for(storage: CrashingStorage, level: int) -> int:
         return len(pauses)
 
 
-async def test_a_seal_that_loses_its_power_anywhere_is_made_at_the_next_start() -> None:
+async def test_a_downgrade_guard_interrupted_by_power_loss_is_written_at_the_next_start() -> None:
     for change in range(1, 100):
         storage = CrashingStorage(change)
         with open_directory(PATH, storage, SeededRandomSource()) as directory:
@@ -65,7 +65,7 @@ async def test_a_seal_that_loses_its_power_anywhere_is_made_at_the_next_start() 
     raise AssertionError("the power was always cut")
 
 
-async def test_a_full_disk_delays_the_seal_and_a_broken_one_ends_the_node() -> None:
+async def test_a_full_disk_delays_the_downgrade_guard_and_a_broken_one_ends_the_node() -> None:
     full = CrashingStorage()
     with open_directory(PATH, full, SeededRandomSource()):
         pass

@@ -95,13 +95,13 @@ def found(response: Any) -> list[int]:
 # --- produce ---------------------------------------------------------------------------------------------------------
 
 
-def test_who_wants_no_answer_gets_none_and_its_records_are_there(raw: Raw, topic: str) -> None:
+def test_acks_0_gets_no_response_and_its_records_are_stored(raw: Raw, topic: str) -> None:
     raw.send(frame_of(produce(topic, batch(), acks=0)))
     assert found(raw.ask(fetch(topic, wait=LONG))) == [0]
 
 
 @pytest.mark.parametrize("records", [bytes(70), b"", None], ids=["broken", "empty", "none"])
-def test_who_wants_no_answer_is_hung_up_on_where_it_fails(raw: Raw, topic: str, records: bytes | None) -> None:
+def test_a_failure_with_acks_0_closes_the_connection(raw: Raw, topic: str, records: bytes | None) -> None:
     raw.send(frame_of(produce(topic, records, acks=0)))
     assert raw.receive() is None
 
@@ -198,7 +198,7 @@ def test_a_fetch_session_is_not_known(raw: Raw, topic: str) -> None:
     assert (response.error_code, response.session_id) == (0, 0)
 
 
-def test_who_believes_in_another_epoch_is_told(raw: Raw, topic: str) -> None:
+def test_a_request_with_another_epoch_gets_an_error(raw: Raw, topic: str) -> None:
     epoch = latest_epoch(raw, topic)
     for asked, code in ((epoch, 0), (epoch + 1, 75)):
         assert error_of(raw.ask(fetch(topic, epoch=asked))) == code
@@ -249,7 +249,7 @@ def latest_epoch(raw: Raw, topic: str) -> int:
     return int(result_of(raw.ask(list_offsets(topic, -2))).leader_epoch)
 
 
-def test_offsets_are_found_by_place_and_by_time_to_the_record(raw: Raw, topic: str) -> None:
+def test_offsets_are_found_by_position_and_by_time_to_the_record(raw: Raw, topic: str) -> None:
     raw.ask(produce(topic, batch(10, 20, 30)))
     raw.ask(produce(topic, batch(25)))
     told = [latest(raw, topic, timestamp) for timestamp in (-2, -1, -3, 0, 11, 20, 30, 31)]

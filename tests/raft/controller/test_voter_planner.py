@@ -180,13 +180,13 @@ def test_five_voters_are_spread_without_becoming_seven() -> None:
     assert (voters, sizes) == ((1, 2, 3, 6, 7), [6, 5, 6, 5])
 
 
-def test_no_vote_changes_its_rack_while_a_voter_does_not_answer() -> None:
+def test_no_vote_changes_its_rack_while_a_voter_does_not_respond() -> None:
     known = in_racks("aabc")
     known[3] = known[3]._replace(is_responsive=False)
     assert step((1, 2, 3), known) == VoterStep({})
 
 
-def test_of_too_many_voters_one_that_does_not_answer_leaves_first() -> None:
+def test_of_too_many_voters_one_that_does_not_respond_leaves_first() -> None:
     assert then((1, 2, 3), members(1, 2, 3, n2={"is_responsive": False}), VoterPolicy(1)) == (1, 3)
 
 
@@ -199,7 +199,7 @@ def test_a_learner_that_does_not_become_ready_lets_the_next_one_try() -> None:
     assert tried == [(4,), (5,), (4,), (5,)]
 
 
-def test_a_ready_learner_keeps_its_place_while_it_waits_for_another() -> None:
+def test_a_ready_learner_keeps_its_role_while_it_waits_for_another() -> None:
     known = members(1, 2, 3, 4, n3={"behind": None}, n4={"behind": None})
     slow = SlowLearners()
     slow.marked(known, (2, 3), READY, 0)

@@ -62,7 +62,7 @@ def join(crews, *workers):
     return crew
 
 
-async def test_idle_hands_get_jobs_before_those_that_read_ahead(crews):
+async def test_idle_workers_get_jobs_before_those_that_prefetch(crews):
     busy, idle, resting = FakeQueue(ahead=100), FakeQueue(idle=2), FakeQueue()
     crew = join(crews, busy, idle, resting)
     crew._arrived(jobs(5))
@@ -85,7 +85,7 @@ async def test_jobs_that_nobody_wants_any_more_are_given_back(crews):
     assert crew.job_fetcher.given_back == [(1, "give_back"), (2, "give_back")]
 
 
-async def test_a_worker_that_leaves_waits_for_its_answers_and_the_last_one_ends_the_requests(crews):
+async def test_a_worker_that_leaves_waits_for_its_responses_and_the_last_one_ends_the_requests(crews):
     first, last = FakeQueue(), FakeQueue(idle=1)
     crew = join(crews, first, last)
     for worker in (first, last):

@@ -25,7 +25,7 @@ def of_size(kind: str) -> RegisteredSchema:
     )
 
 
-def test_another_process_gives_the_same_answers() -> None:
+def test_another_process_gives_the_same_responses() -> None:
     old, new = of_size("integer"), of_size("string")
     assert run_here_or_in_subprocess(Normalize(old), StoredSchema) == StoredSchema(old.text.schema, old.text.schema)
     found: list[CompatibilityResult] = run_here_or_in_subprocess(

@@ -28,7 +28,7 @@ class Keeper:
         return result
 
 
-def test_progress_that_begins_anew_names_the_leader_that_has_the_old_one() -> None:
+def test_reinitialized_state_names_the_leader_that_has_the_old_one() -> None:
     keeper = Keeper()
     assert keeper.ask(InitializeState(KEY, 5, Offset(0))).leader_epoch == -1
     assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).state_epoch == 5
@@ -38,7 +38,7 @@ def test_progress_that_begins_anew_names_the_leader_that_has_the_old_one() -> No
     assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).start == 7
 
 
-def test_a_late_write_does_not_touch_what_began_anew() -> None:
+def test_a_late_write_does_not_touch_reinitialized_state() -> None:
     keeper = Keeper()
     keeper.ask(InitializeState(KEY, 5, Offset(0)))
     keeper.ask(ReadState(KEY, LeaderEpoch(3)))
@@ -56,7 +56,7 @@ def test_a_topic_that_was_made_again_has_progress_of_its_own() -> None:
     assert [keeper.ask(ReadState(key, LeaderEpoch(0))).start for key in (KEY, again)] == [5, 0]
 
 
-def test_a_late_removal_does_not_touch_what_began_anew() -> None:
+def test_a_late_removal_does_not_touch_reinitialized_state() -> None:
     keeper = Keeper()
     keeper.ask(InitializeState(KEY, 6, Offset(0)))
     keeper.ask(DeleteState(KEY, 5))

@@ -49,7 +49,7 @@ def door_of(tmp_path: Path, inflight: int = MAX, **served: Any) -> KafkaServer:
     return door
 
 
-async def test_who_waits_for_an_answer_is_not_idle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_waits_for_a_response_is_not_idle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(door_module, "SWEEP_S", 0.0)
     door, busy, idle = door_of(tmp_path), Silent(True), Silent(False)
     door._connections = {busy: None, idle: None}  # type: ignore[dict-item]
@@ -81,7 +81,7 @@ async def test_who_must_log_in_and_does_not_is_hung_up_on(tmp_path: Path, monkey
     assert not early.ended.is_set()
 
 
-async def test_who_was_about_to_come_in_is_not_let_in_where_the_door_finishes(tmp_path: Path) -> None:
+async def test_a_pending_connection_is_not_accepted_when_the_server_drains(tmp_path: Path) -> None:
     door, first, second = door_of(tmp_path), Silent(False), Silent(False)
     assert door.opened(first)  # type: ignore[arg-type]
     door.closed(first)  # type: ignore[arg-type]
@@ -90,7 +90,7 @@ async def test_who_was_about_to_come_in_is_not_let_in_where_the_door_finishes(tm
 
 
 @pytest.mark.parametrize(("inflight", "disk", "room"), [(MAX, True, True), (5, True, False), (MAX, False, False)])
-async def test_the_next_request_waits_for_room_in_the_node(
+async def test_the_next_request_waits_for_capacity_in_the_node(
     tmp_path: Path, inflight: int, disk: bool, room: bool
 ) -> None:
     assert door_of(tmp_path, inflight, has_room=lambda: disk).request_received(5) == room

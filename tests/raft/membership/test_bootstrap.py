@@ -216,7 +216,7 @@ def test_an_identity_that_cannot_be_trusted_is_refused(content: bytes, code: str
         pass
 
 
-def test_a_log_without_an_identity_is_not_formatted_anew() -> None:
+def test_a_log_without_an_identity_is_not_reformatted() -> None:
     storage = CrashingStorage()
     storage.mkdir(HOME / "wal")
     with (
@@ -345,7 +345,7 @@ async def test_a_moved_node_is_found_whose_vote_is_not_committed_yet(tmp_path: P
         assert found[2] == in_the_log[2]._replace(port=second.port)
 
 
-async def test_a_wrong_port_in_the_list_says_so(tmp_path: Path) -> None:
+async def test_a_wrong_port_in_the_list_is_reported(tmp_path: Path) -> None:
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(WRONG_PORT_RESPONSE.format(port=7080).encode())
@@ -388,7 +388,7 @@ async def test_a_node_whose_id_is_refused_stops(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[1]", b"\xff", b'{"nonce": 1}', bytes(4000)])
-async def test_a_request_to_join_that_is_none_gets_a_clear_answer(tmp_path: Path, body: bytes) -> None:
+async def test_a_malformed_join_request_gets_a_clear_error(tmp_path: Path, body: bytes) -> None:
     async with starting(tmp_path, None, b"s") as (nodes, session):
         for node in nodes:
             node.given = 9
@@ -435,7 +435,7 @@ class Noticed(list[str]):
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[1]", b"\xff", b'{"nonce": 1}', bytes(60_000)])
-async def test_any_request_gets_a_clear_answer(tmp_path: Path, body: bytes) -> None:
+async def test_any_request_gets_a_clear_response(tmp_path: Path, body: bytes) -> None:
     async with starting(tmp_path, None) as ([node], session):
         await node.form([], session)
         url = f"http://{node.address}/internal/forming"

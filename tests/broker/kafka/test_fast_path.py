@@ -182,7 +182,9 @@ def test_fetches_get_the_same_bytes_on_both_paths(filled: UUID, raw: Raw, paths:
 
 
 @pytest.mark.parametrize("version", FETCH_VERSIONS)
-def test_the_fetch_of_a_usual_consumer_takes_the_short_path(filled: UUID, raw: Raw, paths: Paths, version: int) -> None:
+def test_the_fetch_of_an_ordinary_consumer_takes_the_fast_path(
+    filled: UUID, raw: Raw, paths: Paths, version: int
+) -> None:
     asked = fetch(filled, {}, {"partition": 2}, version=version, max_wait=timedelta(seconds=30), isolation_level=1)
     first, second = raw.ask(asked).responses[0].partitions
     assert (first.high_watermark, len(first.records) > 2 * sum(SIZES), second.records) == (2 * len(SIZES), True, b"")
@@ -196,7 +198,7 @@ def test_a_partition_with_tags_needs_the_general_path(filled: UUID, raw: Raw, pa
     assert raw.receive() is None
 
 
-def test_unread_responses_leave_room_for_one_batch(
+def test_unread_responses_leave_capacity_for_one_batch(
     filled: UUID, raw: Raw, paths: Paths, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(MemoryBudget, "response_bytes_max", lambda self: 1)

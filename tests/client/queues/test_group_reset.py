@@ -42,7 +42,7 @@ async def work_off(queue: Queue[bytes, bytes]) -> None:
     assert sorted(seen) == JOBS
 
 
-async def test_a_waiting_worker_gets_the_jobs_of_a_group_that_begins_anew(client: Client) -> None:
+async def test_a_waiting_worker_gets_the_jobs_of_a_group_that_is_reset(client: Client) -> None:
     await put(client, "again")
     async with client.queue("again", group="again") as queue:
         await work_off(queue)
