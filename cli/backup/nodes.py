@@ -76,7 +76,7 @@ class Nodes:
 
     async def send_to_any(self, request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
         """Return the answer of any node. Raises OttlaError."""
-        message = (await self._client.cluster.send_to_any(request, attempt_s=TIMEOUT_S)).response
+        message = (await self._client.cluster.ask_any(request, attempt_s=TIMEOUT_S)).response
         if isinstance(message, ErrorResponse):
             raise _refusal(message)
         assert isinstance(message, kind)

@@ -256,7 +256,7 @@ async def _configure(client: Client, configs: Mapping[str, str], *, group: str |
 
 async def send_change(client: Client, request: Request, reply: type[ResponseT]) -> ResponseT:
     """Send a change of the metadata, and return the response. Raises OttlaError."""
-    response, _ = await client.cluster.send_to_any(request, attempt_s=CHANGE_TIMEOUT_S)
+    response, _ = await client.cluster.ask_any(request, attempt_s=CHANGE_TIMEOUT_S)
     if not isinstance(response, reply):
         raise refusal(response)
     return response
