@@ -20,7 +20,9 @@ TESTS = Path(__file__).parent
 TIERS = ("unit", "integration", "real_system", "nightly")
 REAL_SYSTEM_DIRECTORIES = (TESTS / "console", TESTS / "compatibility" / "differential", TESTS / "upgrade")
 QUICK_SEEDS = 5
-"""The values of a parameter ``seed`` that run by day, unless the test is marked ``quick_cases`` or needs a real system."""
+"""The values of a parameter ``seed`` that run in ``make test``, unless the test is marked ``quick_cases`` or needs a
+real system.
+"""
 PACKAGES = {path.parent.name for path in TESTS.parent.glob("*/__init__.py")} - {TESTS.name}
 INTEGRATION_MODULES = {"subprocess", "ottla.client.testing", "tests.simulation.world"}
 """Modules that start processes, nodes in threads, or simulated nodes."""

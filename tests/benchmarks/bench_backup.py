@@ -52,9 +52,9 @@ async def command(*words: str) -> float:
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.PIPE,
     )
-    _, said = await running.communicate()
-    assert running.returncode == 0, said.decode()
-    reported = re.search(r"in ([0-9.]+) s\.", said.decode())
+    _, output = await running.communicate()
+    assert running.returncode == 0, output.decode()
+    reported = re.search(r"in ([0-9.]+) s\.", output.decode())
     assert reported is not None
     return float(reported[1])
 

@@ -191,16 +191,16 @@ class Confluent:
         )
         outcomes: list[Any] = []
 
-        def told(error: Any, _: Any) -> None:
+        def reported(error: Any, _: Any) -> None:
             outcomes.append(error)
 
-        producer.produce(topic, value, on_delivery=told)
+        producer.produce(topic, value, on_delivery=reported)
         producer.flush(30)
         meter = Meter()
         for number in range(count):
             while True:
                 try:
-                    producer.produce(topic, value, on_delivery=told)
+                    producer.produce(topic, value, on_delivery=reported)
                     break
                 except BufferError:
                     producer.poll(0.01)

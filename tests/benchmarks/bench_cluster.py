@@ -6,7 +6,7 @@ Both sides send prebuilt bytes: 1 KB messages, for Ottla in batches of 64 KB and
 Kafka's protocol. With ``--sync`` neither acknowledges before the platter has it: flush=ack, and sync=always. Broker CPU
 is what the server processes used, per million messages. Nothing is asserted: the budgets stand in the last column.
 The data of each load is removed after it, on both sides. Memory that the machine has not used before is slow, and
-otherwise chance would decide which side gets it.
+otherwise luck would decide which side gets it.
 """
 
 import argparse

@@ -43,7 +43,7 @@ ROW = b'{"id":%d,"name":"customer %d","city":"Ulm","amount":12.50}'
 COLUMNS = "(id int PRIMARY KEY, name text, city text, amount numeric)"
 
 
-class Ledger(ClusterOffsetStore):
+class WatchedOffsetStore(ClusterOffsetStore):
     """Knows whether a transaction is open."""
 
     is_open = False
@@ -69,10 +69,10 @@ class Bench:
     async def run(self, settings: dict[str, Any], count: int) -> None:
         """Run a new connector until it has written so many records."""
         name = self.name()
-        ledger = Ledger(self.client, name)
-        task = make_task(self.client, check_connector(name, settings), ledger)
+        offset_store = WatchedOffsetStore(self.client, name)
+        task = make_task(self.client, check_connector(name, settings), offset_store)
         running = asyncio.create_task(task.run())
-        while task.records < count or ledger.is_open:
+        while task.records < count or offset_store.is_open:
             if running.done():
                 running.result()
             await asyncio.sleep(0.005)

@@ -70,8 +70,8 @@ async def first_record_s(directory: Path) -> float:
 async def first_test_cluster_s(directory: Path) -> float:
     """Return the time to the first node in a test's own process, which also loads the broker's modules."""
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", FIRST_CLUSTER, stdout=asyncio.subprocess.PIPE)
-    said, _ = await process.communicate()
-    return float(said)
+    output, _ = await process.communicate()
+    return float(output)
 
 
 async def test_cluster_s(directory: Path) -> float:

@@ -91,11 +91,11 @@ async def measured(keys: int, *, on_disk: bool, directory: Path) -> tuple[float,
     """Return the records per CPU second, and the CPU seconds that loading the store takes."""
     app = App("bench")
     app.stream("in", key=str, value=int).count("counts").to("out")
-    ledger = Endless(keys)
-    ledger.changelogs = Changelog(ledger._keys)  # type: ignore[assignment]
+    endless = Endless(keys)
+    endless.changelogs = Changelog(endless._keys)  # type: ignore[assignment]
     files = store_files(directory, StoreCache(app.memory_bytes), lambda: 0) if on_disk else nullcontext(in_memory)
     with files as storages:
-        engine = TransactionalEngine(app, ledger, {"in": 1}, lambda: 0, storages)  # type: ignore[arg-type]
+        engine = TransactionalEngine(app, endless, {"in": 1}, lambda: 0, storages)  # type: ignore[arg-type]
         began_s = time.process_time()
         engine.assign([("in", 0)])
         [task] = engine.tasks.values()
@@ -103,7 +103,7 @@ async def measured(keys: int, *, on_disk: bool, directory: Path) -> tuple[float,
         await task.loading
         loaded_s = time.process_time()
         running = asyncio.create_task(engine.run())
-        await ledger.is_done.wait()
+        await endless.is_done.wait()
         ended_s = time.process_time()
         running.cancel()
         await asyncio.wait([running])

@@ -27,7 +27,7 @@ def test_variables_of_the_command_line_are_not_the_nodes():
 
 
 @pytest.mark.parametrize(
-    ("sources", "said"),
+    ("sources", "message"),
     [
         ({"flags": {"num.partition": 3}}, "Did you mean num.partitions?"),
         ({"environment": {"OTTLA_RAKC": "a"}}, "OTTLA_RAKC"),
@@ -52,10 +52,10 @@ def test_variables_of_the_command_line_are_not_the_nodes():
         ({"flags": {"join": "a:1,b"}}, "HOST:PORT"),
     ],
 )
-def test_what_is_wrong_is_named(sources, said):
+def test_what_is_wrong_is_named(sources, message):
     with pytest.raises(ConfigError) as refused:
         load_settings(sources.pop("flags", {}), **sources)
-    assert said in str(refused.value)
+    assert message in str(refused.value)
 
 
 @pytest.mark.parametrize("text", ["", ":", "h:", ":1", "h:-1", "h:65536", "h:1x", "h:\u00b2", "h:" + "9" * 5000])

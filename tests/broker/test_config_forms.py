@@ -35,7 +35,7 @@ def test_settings_do_not_depend_on_the_form_of_the_file(
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "message"),
     [
         (CLEAN.encode("latin-1"), "line 1 is not UTF-8; save the text as UTF-8."),
         (CLEAN.encode("utf-16-le"), "UTF-8"),
@@ -43,14 +43,14 @@ def test_settings_do_not_depend_on_the_form_of_the_file(
     ],
 )
 def test_a_file_that_cannot_be_read_is_named_with_its_line(
-    content: bytes, said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    content: bytes, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "ottla.toml"
     path.write_bytes(content)
     assert run(["config", "lint", str(path)]) == 1
     error = capsys.readouterr().err
     assert error.startswith(f"OTTLA-CONFIG: {path} is not TOML: ")
-    assert said in error
+    assert message in error
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ from ottla.raft.consensus.pysyncobj_core import TERM_STEP_MAX, RaftInvariantBrok
 from ottla.raft.consensus.snapshot import SnapshotMeta, SnapshotStore, encode_snapshot
 from ottla.raft.consensus.snapshot_transfer import NONCE_HEADER, PROOF_HEADER, SNAPSHOT_PATH, SnapshotHandler
 from ottla.raft.consensus.transport import _decode_frame
-from ottla.raft.membership.bootstrap import BOOTSTRAP_PATH, PROOF_HEADER as FORMING_PROOF, BootstrapHandler
+from ottla.raft.membership.bootstrap import BOOTSTRAP_PATH, PROOF_HEADER as BOOTSTRAP_PROOF, BootstrapHandler
 from ottla.raft.membership.identity import open_directory
 from ottla.raft.metadata.commands import encode_command
 from ottla.raft.metadata.image_codec import decode_image, encode_image
@@ -43,7 +43,7 @@ SECRET = b"s" * 32
 A = PeerIdentity(node_id=1, cluster_id="c", directory_id="da")
 B = PeerIdentity(node_id=2, cluster_id="c", directory_id="db")
 DIRECTORIES = {1: "da", 2: "db"}
-CHANCE = SeededRandomSource(1)
+RNG = SeededRandomSource(1)
 PURPOSES: tuple[StreamPurpose, ...] = ("raft", "control", "replica")
 MEMORY_BYTES_MAX = 16 << 20
 
@@ -57,11 +57,11 @@ def nothing_is_made(tmp_path: Path) -> Iterator[Path]:
 
 
 def acceptance(purpose: StreamPurpose) -> ServerHandshake:
-    return ServerHandshake(B, SECRET, CHANCE, purpose=purpose, directories=DIRECTORIES)
+    return ServerHandshake(B, SECRET, RNG, purpose=purpose, directories=DIRECTORIES)
 
 
 def introduction(purpose: StreamPurpose, who: PeerIdentity = A, secret: bytes | None = SECRET) -> ClientHandshake:
-    return ClientHandshake(who, purpose, secret, CHANCE)
+    return ClientHandshake(who, purpose, secret, RNG)
 
 
 def stolen_proofs(purpose: StreamPurpose) -> list[bytes]:
@@ -256,21 +256,23 @@ async def test_a_bootstrap_request_without_a_proof_learns_and_changes_nothing(
     nothing_is_made: Path, tmp_path: Path
 ) -> None:
     rng, harmful = random.Random(3), pickles(nothing_is_made)
-    with open_directory(tmp_path / "data", SystemStorage(), CHANCE) as directory:
-        desk = BootstrapHandler(directory, ["a:1", "b:1"], SECRET, CHANCE)
-        bare = BootstrapHandler(directory, ["a:1", "b:1"], None, CHANCE)
-        before = desk.respond()
+    with open_directory(tmp_path / "data", SystemStorage(), RNG) as directory:
+        handler = BootstrapHandler(directory, ["a:1", "b:1"], SECRET, RNG)
+        bare = BootstrapHandler(directory, ["a:1", "b:1"], None, RNG)
+        before = handler.respond()
         hostile = [b"[" * 60_000, b'{"x":' + b"[" * 60_000, b'{"nonce":"\\ud800"}']
         valid = b'{"nonce":"n","asker":"x"}'
         for number in range(examples(1_000, quick=300)):
             body = valid if number % 10 == 0 else mutate(rng, valid, [*harmful, *hostile])
             proof = rng.choice(("", "0" * 64, "\xff", rng.randbytes(32).hex()))
-            request = make_mocked_request("POST", BOOTSTRAP_PATH, headers={FORMING_PROOF: proof}, payload=body_of(body))
-            assert (await desk.handle(request)).status == 403
-            request = make_mocked_request("POST", BOOTSTRAP_PATH, headers={FORMING_PROOF: ""}, payload=body_of(body))
+            request = make_mocked_request(
+                "POST", BOOTSTRAP_PATH, headers={BOOTSTRAP_PROOF: proof}, payload=body_of(body)
+            )
+            assert (await handler.handle(request)).status == 403
+            request = make_mocked_request("POST", BOOTSTRAP_PATH, headers={BOOTSTRAP_PROOF: ""}, payload=body_of(body))
             assert (await bare.handle(request)).status in (200, 400)
-        assert desk.respond() == before
-        assert not desk.asked.is_set()
+        assert handler.respond() == before
+        assert not handler.asked.is_set()
 
 
 async def test_no_piece_of_a_snapshot_goes_out_without_a_proof() -> None:
@@ -282,7 +284,7 @@ async def test_no_piece_of_a_snapshot_goes_out_without_a_proof() -> None:
     async def run(function: Any) -> Any:
         return function()
 
-    desk = SnapshotHandler(store, SECRET, "c", run)
+    handler = SnapshotHandler(store, SECRET, "c", run)
     seen = set()
     for _ in range(examples(1_000, quick=300)):
         index = rng.choice(("1", "", "-1", "9" * 19, "9" * 30, "1;2", "\N{ARABIC-INDIC DIGIT ONE}", "../../x"))
@@ -291,7 +293,7 @@ async def test_no_piece_of_a_snapshot_goes_out_without_a_proof() -> None:
             NONCE_HEADER: rng.choice(("", "ab", "\xff" * 50, "n" * 4000)),
             PROOF_HEADER: rng.choice(("", "0" * 64, rng.randbytes(32).hex(), "\xff")),
         }
-        response = await desk.handle(make_mocked_request("GET", f"{SNAPSHOT_PATH}?index={index}", headers=headers))
+        response = await handler.handle(make_mocked_request("GET", f"{SNAPSHOT_PATH}?index={index}", headers=headers))
         seen.add(response.status)
     assert seen == {400, 403}
 

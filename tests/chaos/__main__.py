@@ -1,12 +1,12 @@
 """Fault injection: ``python -m tests.chaos run|replay|check|selftest|shrink|report``.
 
-run --workload queue --seeds 0:300 --time 60 --nodes 5 --jobs 2     hunt
+run --workload queue --seeds 0:300 --time 60 --nodes 5 --jobs 2     seed search
 replay --seed 7 [--workload ...] [--trace FILE]                       one seed again, the same to the last byte
 check DIRECTORY                                                       judge a recorded history
 shrink --seed 7                                                       a small schedule that still fails
 report DIRECTORY                                                      write pages with figures
 selftest                                                              prove the checkers
-bugs                                                                  hunt planted bugs
+bugs                                                                  search seeds for planted bugs
 """
 
 import argparse

@@ -4,12 +4,12 @@ from collections.abc import Iterable
 
 from tests.simulation.planted import BUGS
 
-from .seed_searches import HUNTS, WHY_NOT
+from .seed_searches import SEARCHES, WHY_NOT
 
 
 def list_of(names: Iterable[str]) -> str:
     """Return a line for each bug. Those that these tests do not catch come last, with the reason."""
-    caught = [name for name in names if HUNTS[name].seed is not None]
+    caught = [name for name in names if SEARCHES[name].seed is not None]
     missed = [name for name in names if name not in caught]
     lines = [f"{name:34} {BUGS[name].rule}" for name in caught]
     if missed:

@@ -1,7 +1,7 @@
 """``python -m tests.chaos bugs`` checks that the fault injection finds the bugs that are planted for it.
 
-Each bug of tests.simulation.planted is hunted over seeds, in runs of the kind that tests.chaos.seed_searches names, until one
-fails that passes without the bug. Bugs that no seed catches show the gaps of the faults.
+Each bug of tests.simulation.planted is searched for over seeds, in runs of the kind that tests.chaos.seed_searches
+names, until one fails that passes without the bug. Bugs that no seed catches show the gaps of the faults.
 """
 
 import argparse
@@ -17,7 +17,7 @@ from tests.simulation.processes import process_pool
 from tests.simulation.world import ignore_logs
 
 from .bug_table import list_of
-from .seed_searches import HUNTS
+from .seed_searches import SEARCHES
 from .story import ENDS_ONLY, Lived, run_seed
 
 T = TypeVar("T")
@@ -25,11 +25,11 @@ R = TypeVar("R")
 
 SEEDS_MAX = 200
 OFFSETS = (0, 1000, 2000)
-"""The first seeds of the hunts whose median is printed."""
+"""The first seeds of the seed searches whose median is printed."""
 
 
 class Catch(NamedTuple):
-    """The result of a hunt. ``seed`` is None if the bug was not caught, and ``tried`` is the number of seeds."""
+    """The result of a seed search. ``seed`` is None if the bug was not caught, and ``tried`` is the number of seeds."""
 
     bug: str
     seed: int | None
@@ -39,14 +39,14 @@ class Catch(NamedTuple):
     alarms: tuple[int, ...] = ()  # seeds on which the code without the bug fails as well
 
 
-def hunt(bug: str, seeds: Iterable[int]) -> Catch:
+def seed_search(bug: str, seeds: Iterable[int]) -> Catch:
     """Return the first seed that catches the bug: its run fails, and the same run without the bug does not."""
     began, alarms, tried = time.process_time(), [], 0
     for tried, seed in enumerate(seeds, start=1):
-        found_by = _found(run_seed(seed, HUNTS[bug].config(bug)))
+        found_by = _found(run_seed(seed, SEARCHES[bug].config(bug)))
         if not found_by:
             continue
-        clean = run_seed(seed, HUNTS[bug].config(None)).verdict.valid
+        clean = run_seed(seed, SEARCHES[bug].config(None)).verdict.valid
         if clean is True:
             return Catch(bug, seed, found_by, tried, time.process_time() - began, tuple(alarms))
         if clean is False:
@@ -94,12 +94,12 @@ def _named(finding: str) -> str:
     return next((name for words, name in INVARIANTS.items() if words in finding), finding[:80])
 
 
-def hunt_some(work: tuple[str, tuple[int, int], int]) -> list[Catch]:
-    """Run the hunt over ``seeds``, and as many over others as the median needs."""
-    bug, (first, end), hunts = work
-    catches = [hunt(bug, range(first, end))]
+def search_some(work: tuple[str, tuple[int, int], int]) -> list[Catch]:
+    """Run the seed search over ``seeds``, and as many over others as the median needs."""
+    bug, (first, end), searches = work
+    catches = [seed_search(bug, range(first, end))]
     if catches[0].seed is not None:
-        catches += [hunt(bug, range(offset, offset + end - first)) for offset in OFFSETS[1:hunts]]
+        catches += [seed_search(bug, range(offset, offset + end - first)) for offset in OFFSETS[1:searches]]
     return catches
 
 
@@ -119,7 +119,7 @@ def again(bug: str, *, twice: bool = True) -> Again:
 
     Any change of the product's timing changes what a seed does. If the recorded one misses the bug, others are tried.
     """
-    recorded, wrong = HUNTS[bug], []
+    recorded, wrong = SEARCHES[bug], []
     assert recorded.seed is not None
     for seed in dict.fromkeys([recorded.seed, *range(SEEDS_MAX)]):
         first = run_seed(seed, recorded.config(bug))
@@ -141,7 +141,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--only", default="", help="these bugs, by comma")
     parser.add_argument("--seeds", default=f"0:{SEEDS_MAX}", help="FIRST:END, at most so many each")
     parser.add_argument(
-        "--hunts", type=int, default=1, choices=(1, 2, 3), help="from so many first seeds, for a median"
+        "--searches", type=int, default=1, choices=(1, 2, 3), help="from so many first seeds, for a median"
     )
     parser.add_argument("--recorded", action="store_true", help="run the recorded catches again, and the clean build")
     parser.add_argument("--list", action="store_true", help="print the rule that each bug breaks, and nothing else")
@@ -159,24 +159,24 @@ def main(arguments: argparse.Namespace) -> int:
         print(list_of(names))
         return 0
     if arguments.recorded:
-        return _rerun([name for name in names if HUNTS[name].seed is not None], arguments.jobs)
-    return _hunt_all(names, arguments)
+        return _rerun([name for name in names if SEARCHES[name].seed is not None], arguments.jobs)
+    return _search_all(names, arguments)
 
 
 def _rerun(names: list[str], jobs: int) -> int:
     failed = 0
     for name, (seed, found_by, wrong) in zip(names, _over(again, names, jobs), strict=True):
         failed += bool(wrong)
-        moved = "" if seed in (None, HUNTS[name].seed) else f"(now seed {seed}) "
+        moved = "" if seed in (None, SEARCHES[name].seed) else f"(now seed {seed}) "
         print(f"{'FAIL' if wrong else 'ok  '} {name:30} {moved}{found_by} {'; '.join(wrong)}", flush=True)
     print(f"{len(names) - failed} recorded catches held, {failed} did not")
     return failed
 
 
-def _hunt_all(names: list[str], arguments: argparse.Namespace) -> int:
+def _search_all(names: list[str], arguments: argparse.Namespace) -> int:
     first, _, end = arguments.seeds.partition(":")
     seeds, caught = (int(first), int(end) if end else int(first) + 1), 0
-    for catches in _over(hunt_some, [(name, seeds, arguments.hunts) for name in names], arguments.jobs):
+    for catches in _over(search_some, [(name, seeds, arguments.searches) for name in names], arguments.jobs):
         caught += catches[0].seed is not None
         _tell(catches)
         if arguments.results is not None:

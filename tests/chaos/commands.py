@@ -16,7 +16,7 @@ from .proc import sandbox
 from .proc.__main__ import show
 from .proc.story import run_real
 from .report import write_report
-from .run import ACTS_FILE, Tally, Told, directory_of, run_many, write_run
+from .run import ACTS_FILE, SeedReport, Tally, directory_of, run_many, write_run
 from .shrink import shrink
 from .story import Config, Lived, run_seed
 from .workloads import WORKLOADS
@@ -59,9 +59,9 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.backend == "proc":
         return _run_really(seeds, config_of(arguments), arguments.out)
     config, tally = config_of(arguments), Tally()
-    for told in run_many(seeds, config, arguments.out, jobs=arguments.jobs, keep=arguments.keep):
-        tally.add(told)
-        _tell(told, config, arguments.out)
+    for reported in run_many(seeds, config, arguments.out, jobs=arguments.jobs, keep=arguments.keep):
+        tally.add(reported)
+        _tell(reported, config, arguments.out)
     print(json.dumps(tally.summary(config.seconds), indent=1))
     failed, invalid = tally.count(False), tally.count("INVALID")
     unmet = tally.unmet(config.nemeses)
@@ -87,20 +87,20 @@ def _run_really(seeds: range, config: Config, out: Path) -> int:
     return failed
 
 
-def _tell(told: Told, config: Config, out: Path) -> None:
-    verdict = {True: "ok", False: "FAIL"}.get(told.valid, str(told.valid))  # type: ignore[call-overload]
-    calm = " calm" if told.calm else ""
-    speed = told.virtual_s / max(told.cpu_s, 1e-9)
+def _tell(reported: SeedReport, config: Config, out: Path) -> None:
+    verdict = {True: "ok", False: "FAIL"}.get(reported.valid, str(reported.valid))  # type: ignore[call-overload]
+    calm = " calm" if reported.calm else ""
+    speed = reported.virtual_s / max(reported.cpu_s, 1e-9)
     print(
-        f"{verdict:4} seed {told.seed}{calm} trace {told.digest} {told.virtual_s:.0f} s at {speed:.0f} s/s, "
-        f"{told.acked} acknowledged, {sum(told.effects.values())} faults",
+        f"{verdict:4} seed {reported.seed}{calm} trace {reported.digest} {reported.virtual_s:.0f} s at {speed:.0f} s/s, "
+        f"{reported.acked} acknowledged, {sum(reported.effects.values())} faults",
         flush=True,
     )
-    if told.valid is not True:
-        directory = directory_of(out, config, told.seed, calm=told.calm)
-        without_faults = f" --acts {directory / ACTS_FILE}" if told.calm else ""
-        print(f"     {'; '.join(told.because)[:600]}")
-        print(f"     again: {replay_command(told.seed, config)}{without_faults}")
+    if reported.valid is not True:
+        directory = directory_of(out, config, reported.seed, calm=reported.calm)
+        without_faults = f" --acts {directory / ACTS_FILE}" if reported.calm else ""
+        print(f"     {'; '.join(reported.because)[:600]}")
+        print(f"     again: {replay_command(reported.seed, config)}{without_faults}")
         print(f"     written down in {directory}", flush=True)
 
 

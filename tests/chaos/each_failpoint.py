@@ -1,8 +1,8 @@
 """``python -m tests.chaos failpoints``: a node dies at every named place of the product, one place after the other.
 
-A hunt with random places often meets the common ones, and the rare ones never. Here each place has runs of its own, on
-workloads and settings that pass it, until a node has died there. Every run must keep its promises. Before that, one run
-of each kind counts the places that it passes.
+A seed search with random places often meets the common ones, and the rare ones never. Here each place has runs of its
+own, on workloads and settings that pass it, until a node has died there. Every run must keep its promises. Before that,
+one run of each kind counts the places that it passes.
 """
 
 import argparse

@@ -31,16 +31,16 @@ def judge_run(ops: list[Op], faults: list[Fault], known: RunFacts) -> Verdict:
 
 def judge_directory(directory: Path) -> Verdict:
     """Judge a recorded run with the present checkers."""
-    told = read_verdict(directory)
+    reported = read_verdict(directory)
     known = (
         RunFacts()
-        if told is None
+        if reported is None
         else RunFacts(
-            workload=told.workload,
-            backend=told.backend,  # type: ignore[arg-type]
-            seed=told.seed,
-            trace_hash=told.trace_hash,
-            config=told.config,
+            workload=reported.workload,
+            backend=reported.backend,  # type: ignore[arg-type]
+            seed=reported.seed,
+            trace_hash=reported.trace_hash,
+            config=reported.config,
         )
     )
     return judge_run(read_ops(directory / OPS_FILE), read_faults(directory / FAULTS_FILE), known)

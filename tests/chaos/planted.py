@@ -111,14 +111,16 @@ class Planted:
         return f"said {sorted(errors)} and allowed {sorted(allowed)}"
 
 
-def _said(findings: Any) -> tuple[set[str], set[str]]:
+def _finding_names(findings: Any) -> tuple[set[str], set[str]]:
     return set(findings.errors), set(findings.allowed)
 
 
 def _planted(
     name: str, errors: str, script: Script, allowed: str = "", check: Callable[[list[Op]], Any] = check_queue
 ) -> Planted:
-    return Planted(name, lambda: _said(check(script.ops)), frozenset(errors.split()), frozenset(allowed.split()))
+    return Planted(
+        name, lambda: _finding_names(check(script.ops)), frozenset(errors.split()), frozenset(allowed.split())
+    )
 
 
 def planted() -> list[Planted]:
@@ -128,15 +130,15 @@ def planted() -> list[Planted]:
 
 def _groups() -> list[Planted]:
     return [
-        Planted(f"group: {name}", partial(_said_of_group, script), frozenset(errors.split()), frozenset())
+        Planted(f"group: {name}", partial(_findings_of_group, script), frozenset(errors.split()), frozenset())
         for name, errors, script in SCRIPTS
     ]
 
 
-def _said_of_group(script: Callable[[GroupModel], None]) -> tuple[set[str], set[str]]:
+def _findings_of_group(script: Callable[[GroupModel], None]) -> tuple[set[str], set[str]]:
     model = GroupModel(0)
     script(model)
-    return _said(check_group(model.history.ops))
+    return _finding_names(check_group(model.history.ops))
 
 
 def _logs() -> list[Planted]:
@@ -482,7 +484,7 @@ def _dump(node: str, **changes: Any) -> ReplicaDump:
 
 def _replicas(name: str, errors: str, **changes: Any) -> Planted:
     dumps = [_dump("n1"), _dump("n2"), _dump("n3", **changes)]
-    return Planted(name, lambda: _said(check_replicas(dumps)), frozenset(errors.split()), frozenset())
+    return Planted(name, lambda: _finding_names(check_replicas(dumps)), frozenset(errors.split()), frozenset())
 
 
 def _recovery(name: str, errors: str, ack_s: float, poll_s: float | None) -> Planted:
@@ -493,7 +495,10 @@ def _recovery(name: str, errors: str, ack_s: float, poll_s: float | None) -> Pla
         history.complete(history.invoke(1, "poll", [["poll"]]), "ok", [["poll", [[0, [[0, 1]]]]]])
     faults = [Fault(SECOND, "kill", "start", ["n1"]), Fault(10 * SECOND, "kill", "end", ["n1"])]
     return Planted(
-        name, lambda: _said(check_recovery(history.ops, faults, 10 * SECOND)[1]), frozenset(errors.split()), frozenset()
+        name,
+        lambda: _finding_names(check_recovery(history.ops, faults, 10 * SECOND)[1]),
+        frozenset(errors.split()),
+        frozenset(),
     )
 
 

@@ -1,30 +1,32 @@
-"""The hunts for the planted bugs in queues, and the seeds that found them. See seed_searches.py."""
+"""The seed searches for the planted bugs in queues, and the seeds that found them. See seed_searches.py."""
 
-from .seed_search import Hunt
+from .seed_search import SeedSearch
 
-QUEUE_HUNTS: dict[str, Hunt] = {
-    "taken_before_committed": Hunt("frozen-view,partition", workload="jobs", seed=0, found_by="taking-twice"),
-    "locks_end_with_leader": Hunt("kill,rolling", workload="jobs", seed=0, found_by="count-torn, two-holders"),
-    "takings_forgotten": Hunt(
+QUEUE_SEARCHES: dict[str, SeedSearch] = {
+    "taken_before_committed": SeedSearch("frozen-view,partition", workload="jobs", seed=0, found_by="taking-twice"),
+    "locks_end_with_leader": SeedSearch("kill,rolling", workload="jobs", seed=0, found_by="count-torn, two-holders"),
+    "takings_forgotten": SeedSearch(
         "kill,rolling", workload="jobs", seed=0, found_by="count-torn, resurrected, taking-twice"
     ),
-    "old_leader_writes_on": Hunt(
+    "old_leader_writes_on": SeedSearch(
         "frozen-view,partition", workload="jobs", seed=5, found_by="resurrected, taking-twice, two-holders"
     ),
-    "late_write_counts": Hunt("held-request@keep", workload="jobs", rate=60.0),
-    "any_taking_acks": Hunt("delay", workload="jobs", seed=1, found_by="count-torn, resurrected"),
-    "ack_answered_early": Hunt("kill,partition,frozen-view", workload="jobs", seed=1, found_by="count-torn"),
-    "timer_survives_ack": Hunt("delay", workload="jobs", seed=1, found_by="count-torn, resurrected, taking-twice"),
-    "start_skips_held": Hunt("kill,rolling", workload="jobs", seed=0, found_by="lost-job"),
-    "give_back_counts": Hunt("delay", workload="jobs", seed=0, found_by="count-torn"),
-    "taking_used_twice": Hunt("delay", workload="jobs", seed=1, found_by="count-torn, taking-twice"),
-    "dead_letter_given_up": Hunt("delay", workload="jobs", seed=1, found_by="lost-job"),
-    "dying_forgotten": Hunt("rolling,partition", workload="jobs", rate=60.0),
-    "merges_unlike": Hunt(
+    "late_write_counts": SeedSearch("held-request@keep", workload="jobs", rate=60.0),
+    "any_taking_acks": SeedSearch("delay", workload="jobs", seed=1, found_by="count-torn, resurrected"),
+    "ack_answered_early": SeedSearch("kill,partition,frozen-view", workload="jobs", seed=1, found_by="count-torn"),
+    "timer_survives_ack": SeedSearch(
+        "delay", workload="jobs", seed=1, found_by="count-torn, resurrected, taking-twice"
+    ),
+    "start_skips_held": SeedSearch("kill,rolling", workload="jobs", seed=0, found_by="lost-job"),
+    "give_back_counts": SeedSearch("delay", workload="jobs", seed=0, found_by="count-torn"),
+    "taking_used_twice": SeedSearch("delay", workload="jobs", seed=1, found_by="count-torn, taking-twice"),
+    "dead_letter_given_up": SeedSearch("delay", workload="jobs", seed=1, found_by="lost-job"),
+    "dying_forgotten": SeedSearch("rolling,partition", workload="jobs", rate=60.0),
+    "merges_unlike": SeedSearch(
         "kill,rolling", workload="jobs", seed=0, found_by="count-torn, lost-job, resurrected, taking-twice"
     ),
-    "renew_revives": Hunt("delay", workload="jobs", seed=18, found_by="resurrected"),
-    "update_deleted_too_soon": Hunt("kill,rolling", workload="jobs"),
+    "renew_revives": SeedSearch("delay", workload="jobs", seed=18, found_by="resurrected"),
+    "update_deleted_too_soon": SeedSearch("kill,rolling", workload="jobs"),
 }
 QUEUE_TESTS: dict[str, str] = {
     "repeat_is_lost_lock": "tests/broker/share/test_in_flight_state.py::test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not",

@@ -22,10 +22,10 @@ CONFIG_FILE = "config.json"
 TRACE_FILE = "trace.txt"
 SEEDS_FOR_EACH_KIND = 40
 CALM = ()
-"""The schedule of the run without faults, with which every hunt begins."""
+"""The schedule of the run without faults, with which every seed search begins."""
 
 
-class Told(msgspec.Struct):
+class SeedReport(msgspec.Struct):
     """A worker's report of a seed."""
 
     seed: int
@@ -71,14 +71,14 @@ def read_config(directory: Path) -> Config:
     return msgspec.json.decode((directory / CONFIG_FILE).read_bytes(), type=Config)
 
 
-def run_one(seed: int, config: Config, out: Path, *, calm: bool, keep: bool) -> Told:
+def run_one(seed: int, config: Config, out: Path, *, calm: bool, keep: bool) -> SeedReport:
     """Run one seed, and record it."""
     began = time.process_time()
     lived = run_seed(seed, config, CALM if calm else None)
     verdict = lived.verdict
     if keep or verdict.valid is not True:
         write_run(directory_of(out, config, seed, calm=calm), lived, report=verdict.valid is False)
-    return Told(
+    return SeedReport(
         seed=seed,
         calm=calm,
         valid=verdict.valid,
@@ -97,7 +97,7 @@ def run_one(seed: int, config: Config, out: Path, *, calm: bool, keep: bool) -> 
     )
 
 
-def run_many(seeds: Iterable[int], config: Config, out: Path, *, jobs: int, keep: bool) -> Iterator[Told]:
+def run_many(seeds: Iterable[int], config: Config, out: Path, *, jobs: int, keep: bool) -> Iterator[SeedReport]:
     """Run the first seed without faults, and then every seed, in order if there is one job."""
     seeds = list(seeds)
     work = [(seeds[0], config, out, True, keep), *((seed, config, out, False, keep) for seed in seeds)]
@@ -108,7 +108,7 @@ def run_many(seeds: Iterable[int], config: Config, out: Path, *, jobs: int, keep
         yield from (done.result() for done in as_completed([pool.submit(_run, each) for each in work]))
 
 
-def _run(work: tuple[int, Config, Path, bool, bool]) -> Told:
+def _run(work: tuple[int, Config, Path, bool, bool]) -> SeedReport:
     seed, config, out, calm, keep = work
     return run_one(seed, config, out, calm=calm, keep=keep)
 
@@ -117,45 +117,45 @@ class Tally:
     """Adds up the reports of the seeds."""
 
     def __init__(self) -> None:
-        self.told: list[Told] = []
+        self.reported: list[SeedReport] = []
         self.effects: Counter[str] = Counter()
         self.kinds: Counter[str] = Counter()
         self.passed: Counter[str] = Counter()
         self.died_at: Counter[str] = Counter()
 
-    def add(self, told: Told) -> None:
-        self.told.append(told)
-        self.effects.update(told.effects)
-        self.kinds.update(told.kinds)
-        self.passed.update(told.passed)
-        self.died_at.update(told.died_at)
+    def add(self, reported: SeedReport) -> None:
+        self.reported.append(reported)
+        self.effects.update(reported.effects)
+        self.kinds.update(reported.kinds)
+        self.passed.update(reported.passed)
+        self.died_at.update(reported.died_at)
 
     def count(self, valid: bool | str) -> int:
-        return sum(told.valid == valid for told in self.told)
+        return sum(reported.valid == valid for reported in self.reported)
 
     def unmet(self, kinds: Iterable[str]) -> list[str]:
-        """Return the kinds of fault that never changed anything, if the hunt was long enough for this."""
-        if len(self.told) <= SEEDS_FOR_EACH_KIND:
+        """Return the kinds of fault that never changed anything, if the seed search was long enough for this."""
+        if len(self.reported) <= SEEDS_FOR_EACH_KIND:
             return []
         return sorted(kind for kind in kinds if not self.kinds[kind])
 
     def summary(self, fault_s: float) -> dict[str, Any]:
         """Return the sums. ``fault_s`` is the virtual time with faults in each run, in seconds."""
-        hours = fault_s * sum(not told.calm for told in self.told) / 3600
-        cpu_s, virtual_s = sum(t.cpu_s for t in self.told), sum(t.virtual_s for t in self.told)
+        hours = fault_s * sum(not reported.calm for reported in self.reported) / 3600
+        cpu_s, virtual_s = sum(t.cpu_s for t in self.reported), sum(t.virtual_s for t in self.reported)
         return {
             "passed": self.count(True),
             "failed": self.count(False),
             "invalid": self.count("INVALID"),
-            "acknowledged": sum(told.acked for told in self.told),
-            "operations": sum(told.ops for told in self.told),
+            "acknowledged": sum(reported.acked for reported in self.reported),
+            "operations": sum(reported.ops for reported in self.reported),
             "virtual_s": round(virtual_s),
             "cpu_s": round(cpu_s),
             "virtual_s_per_cpu_s": round(virtual_s / max(cpu_s, 1e-9), 1),
             "effective_faults": sum(self.effects.values()),
             "effective_faults_per_hour": round(sum(self.effects.values()) / hours) if hours else 0,
             "faults": dict(sorted(self.effects.items())),
-            "first_ack_ms_max": max((told.recovery_ms or 0 for told in self.told), default=0),
+            "first_ack_ms_max": max((reported.recovery_ms or 0 for reported in self.reported), default=0),
             "acts": dict(sorted(self.kinds.items())),
             "failpoints_passed": len(self.passed),
             "killed_at_failpoints": len(+self.died_at),

@@ -1,14 +1,14 @@
-"""The settings for the hunt of one planted bug."""
+"""The settings of the seed search for one planted bug."""
 
 import msgspec
 
 from .story import Config
 
 
-class Hunt(msgspec.Struct, frozen=True):
+class SeedSearch(msgspec.Struct, frozen=True):
     """``seed`` is the first of 0 to 199 that catches the bug, or None, and ``found_by`` names the finding.
 
-    ``median`` is the usual number of seeds of a hunt.
+    ``median`` is the usual number of seeds of a seed search.
     """
 
     nemeses: str

@@ -122,10 +122,10 @@ def _changed(ground: Ground, mutation: Mutation, rng: Random) -> list[Op] | None
 def run(operations: int, injections: int, valid: int, only: list[str]) -> bool:
     """Print the table, and return whether all results are right."""
     table = planted()
-    wrong = [(entry.name, said) for entry in table if (said := entry.missed()) is not None]
+    wrong = [(entry.name, output) for entry in table if (output := entry.missed()) is not None]
     print(f"{'planted histories':<44} {len(table) - len(wrong):>6} of {len(table)}")
-    for name, said in wrong:
-        print(f"  {name}: {said}")
+    for name, output in wrong:
+        print(f"  {name}: {output}")
     scores = [score for family in families(operations) for score in _family(family, injections, only)]
     total = Score("all", sum(score.planted for score in scores), sum(score.caught for score in scores))
     print(f"{total.kind:<44} {total.caught:>6} of {total.planted:<6} {total.recall:8.2%}")

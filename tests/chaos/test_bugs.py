@@ -9,7 +9,7 @@ from tests.simulation.planted import BUGS
 from .bug_table import list_of
 from .bugs import again
 from .queue_searches import QUEUE_TESTS
-from .seed_searches import HUNTS, WHY_NOT
+from .seed_searches import SEARCHES, WHY_NOT
 
 CHEAPEST = (
     "dedup_lost_at_failover",
@@ -26,8 +26,8 @@ def test_a_planted_bug_is_caught_and_the_clean_build_passes_the_same_seed(bug: s
 
 
 def test_every_bug_has_a_seed_search_and_a_seed_or_a_reason() -> None:
-    assert set(HUNTS) == set(BUGS)
-    assert {name for name, hunt in HUNTS.items() if hunt.seed is None} == set(WHY_NOT)
+    assert set(SEARCHES) == set(BUGS)
+    assert {name for name, seed_search in SEARCHES.items() if seed_search.seed is None} == set(WHY_NOT)
 
 
 def test_the_tests_that_catch_other_bugs_in_queues_exist() -> None:

@@ -35,7 +35,7 @@ def test_a_seed_is_the_same_run_whatever_the_order_of_sets(tmp_path: Path) -> No
 
     def traces(hash_seed: str) -> list[str]:
         environment = os.environ | {"PYTHONHASHSEED": hash_seed}
-        told = subprocess.run(
+        reported = subprocess.run(
             [*command, "--out", str(tmp_path)],
             cwd=Path(__file__).parents[2],
             env=environment,
@@ -43,7 +43,7 @@ def test_a_seed_is_the_same_run_whatever_the_order_of_sets(tmp_path: Path) -> No
             text=True,
             check=True,
         )
-        return re.findall(r"trace (\w+)", told.stdout)
+        return re.findall(r"trace (\w+)", reported.stdout)
 
     found = traces("1")
     assert found

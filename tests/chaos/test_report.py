@@ -48,15 +48,15 @@ def test_the_timeline_has_a_lane_for_each_process_and_shows_each_operation(run: 
 
 def test_faults_are_behind_every_chart(run: Path) -> None:
     for path in write_report(run)[1:4]:
-        said = path.read_text()
-        assert "fault: kill" in said
-        assert "at &lt;append&gt;" in said
+        output = path.read_text()
+        assert "fault: kill" in output
+        assert "at &lt;append&gt;" in output
 
 
 def test_the_order_of_a_bad_key_marks_who_skipped(run: Path) -> None:
-    said = (write_report(run)[-1]).read_text()
-    assert 'style="fill:#c62828">poll ok, process 3' in said
-    assert 'style="fill:#333">poll ok, process 1' in said
+    output = (write_report(run)[-1]).read_text()
+    assert 'style="fill:#c62828">poll ok, process 3' in output
+    assert 'style="fill:#333">poll ok, process 1' in output
 
 
 def test_without_a_verdict_the_bad_keys_are_found(run: Path) -> None:
@@ -78,8 +78,8 @@ def test_ticks_are_few_and_inside(low: float, span: float) -> None:
 
 
 @given(st.text(max_size=30))
-def test_any_text_is_escaped(said: str) -> None:
-    printable = "".join(sign for sign in said if sign.isprintable())
+def test_any_text_is_escaped(content: str) -> None:
+    printable = "".join(sign for sign in content if sign.isprintable())
     element = ElementTree.fromstring(tag("rect", title=printable, id=printable))
     assert element[0].text == printable if printable else len(element) == 0
     assert element.get("id") == printable

@@ -1,84 +1,98 @@
-"""The hunts for the planted bugs in transactions, and the seeds that found them. See seed_searches.py."""
+"""The seed searches for the planted bugs in transactions, and the seeds that found them. See seed_searches.py."""
 
-from .seed_search import Hunt
+from .seed_search import SeedSearch
 
 SHORT_SESSIONS = {"group_consumer_session_timeout_ms": 3000}
 """With this setting, a member that is cut off is removed before its transaction times out."""
 
-TXN_HUNTS: dict[str, Hunt] = {
-    "txn_answered_early": Hunt("coordinator", workload="txn", seed=3, found_by="int-poll-skip, lost-write, poll-skip"),
-    "deposed_txn_coordinator_acks": Hunt("coordinator", workload="txn", seed=0, found_by="G1a"),
-    "prepare_forgotten": Hunt(
+TXN_SEARCHES: dict[str, SeedSearch] = {
+    "txn_answered_early": SeedSearch(
+        "coordinator", workload="txn", seed=3, found_by="int-poll-skip, lost-write, poll-skip"
+    ),
+    "deposed_txn_coordinator_acks": SeedSearch("coordinator", workload="txn", seed=0, found_by="G1a"),
+    "prepare_forgotten": SeedSearch(
         "failpoint@transaction.decided.before", workload="txn", seed=0, found_by="every transaction ends"
     ),
-    "prepare_aborted_at_load": Hunt(
+    "prepare_aborted_at_load": SeedSearch(
         "failpoint@leader.marker.before", workload="txn", seed=0, found_by="int-poll-skip, lost-write, poll-skip"
     ),
-    "complete_before_markers": Hunt("coordinator", workload="txn", seed=0, found_by="every transaction ends"),
-    "living_transaction_hangs": Hunt(
+    "complete_before_markers": SeedSearch("coordinator", workload="txn", seed=0, found_by="every transaction ends"),
+    "living_transaction_hangs": SeedSearch(
         "kill,rolling", workload="txn", seed=0, found_by="lost-write, poll-skip", median=1.0
     ),
-    "fence_without_epoch": Hunt(
+    "fence_without_epoch": SeedSearch(
         "coordinator,delay", workload="txn", seed=0, found_by="inconsistent-offsets, lost-write"
     ),
-    "lso_off_by_one": Hunt(
+    "lso_off_by_one": SeedSearch(
         "kill,delay", workload="txn", seed=0, found_by="G1a, G1c, G1c-process, int-poll-skip, precommitted-read"
     ),
-    "lso_ignores_high_watermark": Hunt("kill,partition,frozen-view", workload="txn"),
-    "aborted_list_from_offset": Hunt("coordinator", workload="txn", seed=1, found_by="G1a"),
-    "aborted_list_too_long": Hunt("kill,delay", workload="txn"),
-    "filter_hides_a_producer": Hunt(
+    "lso_ignores_high_watermark": SeedSearch("kill,partition,frozen-view", workload="txn"),
+    "aborted_list_from_offset": SeedSearch("coordinator", workload="txn", seed=1, found_by="G1a"),
+    "aborted_list_too_long": SeedSearch("kill,delay", workload="txn"),
+    "filter_hides_a_producer": SeedSearch(
         "kill,delay", workload="txn", seed=0, found_by="int-poll-skip, lost-write, poll-skip"
     ),
-    "aborted_offsets_count": Hunt("kill,coordinator", workload="copy", seed=2, found_by="lost-copy", median=3.0),
-    "committed_offsets_dropped": Hunt("kill,coordinator", workload="copy", seed=0, found_by="second-copy"),
-    "unstable_offsets_returned": Hunt("kill,coordinator", workload="copy"),
-    "sdk_commits_after_failed_send": Hunt("fall,partition", workload="txn", seed=47, found_by="G1a"),
-    "sdk_leaves_it_open": Hunt("kill,delay", workload="txn", seed=0, found_by="G1a, inconsistent-offsets, lost-write"),
-    "sdk_goes_on_after_unknown": Hunt("fall,coordinator,held-request@end_transaction", workload="txn"),
-    "fence_drops_prepare": Hunt("partition", workload="txn", rate=60.0, seed=0, found_by="every transaction ends"),
-    "txn_epoch_not_raised": Hunt("held-request@end_transaction", workload="txn", rate=60.0, seed=1, found_by="G1a"),
-    "late_end_accepted": Hunt("held-request@end_transaction", workload="txn", rate=60.0, seed=2, found_by="G1a"),
-    "next_id_not_written": Hunt("coordinator,last-epochs", workload="txn"),
-    "no_verification": Hunt("delay", workload="txn", seed=0, found_by="every transaction ends"),
-    "deposed_coordinator_verifies": Hunt("coordinator", workload="txn"),
-    "marker_tears_all_tickets": Hunt("delay", workload="txn"),
-    "unknown_topic_is_gone": Hunt("delay", workload="txn", rate=60.0),
-    "marker_repeat_refused": Hunt("held-request,kill", workload="txn", seed=17, found_by="every transaction ends"),
-    "marker_repeat_answered_early": Hunt("lagging-leader,held-request@markers", workload="txn", nodes=5),
-    "marker_epoch_equal_ok": Hunt(
+    "aborted_offsets_count": SeedSearch("kill,coordinator", workload="copy", seed=2, found_by="lost-copy", median=3.0),
+    "committed_offsets_dropped": SeedSearch("kill,coordinator", workload="copy", seed=0, found_by="second-copy"),
+    "unstable_offsets_returned": SeedSearch("kill,coordinator", workload="copy"),
+    "sdk_commits_after_failed_send": SeedSearch("fall,partition", workload="txn", seed=47, found_by="G1a"),
+    "sdk_leaves_it_open": SeedSearch(
+        "kill,delay", workload="txn", seed=0, found_by="G1a, inconsistent-offsets, lost-write"
+    ),
+    "sdk_goes_on_after_unknown": SeedSearch("fall,coordinator,held-request@end_transaction", workload="txn"),
+    "fence_drops_prepare": SeedSearch(
+        "partition", workload="txn", rate=60.0, seed=0, found_by="every transaction ends"
+    ),
+    "txn_epoch_not_raised": SeedSearch(
+        "held-request@end_transaction", workload="txn", rate=60.0, seed=1, found_by="G1a"
+    ),
+    "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=2, found_by="G1a"),
+    "next_id_not_written": SeedSearch("coordinator,last-epochs", workload="txn"),
+    "no_verification": SeedSearch("delay", workload="txn", seed=0, found_by="every transaction ends"),
+    "deposed_coordinator_verifies": SeedSearch("coordinator", workload="txn"),
+    "marker_tears_all_tickets": SeedSearch("delay", workload="txn"),
+    "unknown_topic_is_gone": SeedSearch("delay", workload="txn", rate=60.0),
+    "marker_repeat_refused": SeedSearch(
+        "held-request,kill", workload="txn", seed=17, found_by="every transaction ends"
+    ),
+    "marker_repeat_answered_early": SeedSearch("lagging-leader,held-request@markers", workload="txn", nodes=5),
+    "marker_epoch_equal_ok": SeedSearch(
         "held-request@markers", workload="txn", rate=150.0, seed=4, found_by="G1a, precommitted-read"
     ),
-    "marker_skipped_if_empty": Hunt("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
-    "ticket_survives_marker": Hunt("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
-    "aborted_list_one_segment": Hunt("kill,delay", workload="txn", seed=0, found_by="G1a"),
-    "truncation_forgets_markers": Hunt("kill,delay", workload="txn", rate=40.0),
-    "open_producer_expires": Hunt(
+    "marker_skipped_if_empty": SeedSearch("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
+    "ticket_survives_marker": SeedSearch("held-request@joined", workload="txn", rate=60.0, seed=1, found_by="G1a"),
+    "aborted_list_one_segment": SeedSearch("kill,delay", workload="txn", seed=0, found_by="G1a"),
+    "truncation_forgets_markers": SeedSearch("kill,delay", workload="txn", rate=40.0),
+    "open_producer_expires": SeedSearch(
         "delay",
         workload="txn",
         settings={"producer_id_expiration_ms": 300},
         seed=0,
         found_by="aborted transactions as the log has them, G1a, dirty-read, precommitted-read",
     ),
-    "snapshot_without_open": Hunt(
+    "snapshot_without_open": SeedSearch(
         "kill,rolling",
         workload="txn",
         seed=1,
         found_by="aborted transactions as the log has them, G1a, int-poll-skip, poll-skip",
     ),
-    "cleaner_drops_abort_marker": Hunt(
+    "cleaner_drops_abort_marker": SeedSearch(
         "kill,partition", workload="compact-txn", seed=1, found_by="producers as the log has them"
     ),
-    "aborted_keys_shadow": Hunt("kill", workload="compact-txn", seed=0, found_by="lost-key, views-differ"),
-    "cleans_open_transactions": Hunt("kill", workload="compact-txn", seed=0, found_by="lost-key"),
-    "pending_offsets_visible": Hunt("kill,coordinator", workload="copy", seed=2, found_by="lost-copy"),
-    "marker_order_wins": Hunt("kill,coordinator", workload="copy"),
-    "sweep_takes_pending": Hunt("kill,coordinator", workload="copy"),
-    "txn_commit_no_generation": Hunt(
+    "aborted_keys_shadow": SeedSearch("kill", workload="compact-txn", seed=0, found_by="lost-key, views-differ"),
+    "cleans_open_transactions": SeedSearch("kill", workload="compact-txn", seed=0, found_by="lost-key"),
+    "pending_offsets_visible": SeedSearch("kill,coordinator", workload="copy", seed=2, found_by="lost-copy"),
+    "marker_order_wins": SeedSearch("kill,coordinator", workload="copy"),
+    "sweep_takes_pending": SeedSearch("kill,coordinator", workload="copy"),
+    "txn_commit_no_generation": SeedSearch(
         "member-cut", workload="copy", settings=SHORT_SESSIONS, seed=7, found_by="second-copy"
     ),
-    "filter_ends_at_any_marker": Hunt("kill,delay", workload="txn", seed=0, found_by="G1a, int-poll-skip, poll-skip"),
-    "sdk_skips_empty_end": Hunt("kill,delay", workload="txn", seed=8, found_by="G1a, inconsistent-offsets, lost-write"),
+    "filter_ends_at_any_marker": SeedSearch(
+        "kill,delay", workload="txn", seed=0, found_by="G1a, int-poll-skip, poll-skip"
+    ),
+    "sdk_skips_empty_end": SeedSearch(
+        "kill,delay", workload="txn", seed=8, found_by="G1a, inconsistent-offsets, lost-write"
+    ),
 }
 
 TXN_WHY_NOT: dict[str, str] = {

@@ -363,10 +363,10 @@ class Node:
                 budget -= len(data)
                 results.append(result)
                 parts.append(data)
-            said = any(parts) or any(
+            output = any(parts) or any(
                 result.error or result.diverging or result.preferred_read_replica for result in results
             )
-            if said or loop.time() >= deadline:
+            if output or loop.time() >= deadline:
                 return FetchResponse(tuple(results)), parts
             try:
                 async with asyncio.timeout_at(deadline):

@@ -27,8 +27,8 @@ Target = set[tuple[str, int]]
 class Member:
     """A member in the coordinator's eyes.
 
-    ``told`` are the partitions that it was last allowed to own, and ``owned`` those that it reports. ``may_hold`` are
-    these and all that it was allowed to own since that report, because it may still have them until the next one.
+    ``reported`` are the partitions that it was last allowed to own, and ``owned`` those that it reports. ``may_hold``
+    are these and all that it was allowed to own since that report, because it may still have them until the next one.
     """
 
     instance_id: str | None
@@ -36,7 +36,7 @@ class Member:
     epoch: int = 0
     owned: Target = field(default_factory=set)
     may_hold: Target = field(default_factory=set)
-    told: Target | None = None
+    reported: Target | None = None
     target: Target = field(default_factory=set)
 
 
@@ -138,8 +138,8 @@ class FakeGroups:
             others = [other for other in self.members.values() if other is not member]
             may_own = member.target - {p for other in others for p in other.may_hold}
         response = ConsumerGroupHeartbeatResponse(ErrorCode.NONE, name, member.epoch, self.interval_ms)
-        if in_full or may_own != member.told:
-            member.told = may_own
+        if in_full or may_own != member.reported:
+            member.reported = may_own
             member.may_hold |= may_own
             topics: dict[str, list[int]] = {}
             for topic_id, number in sorted(may_own):

@@ -120,16 +120,16 @@ async def test_a_second_member_gets_its_part_once_the_first_has_let_go_and_commi
         topic = cluster.create("t", 4)
         for number in range(4):
             fill(topic, number, 5)
-        told: list[tuple[str, int]] = []
-        first = in_group(client, on_revoked=lambda keys: told.append(("revoked", len(keys))))
+        reported: list[tuple[str, int]] = []
+        first = in_group(client, on_revoked=lambda keys: reported.append(("revoked", len(keys))))
         async with first:
             assert len(await take(first, 20)) == 20
             handling = asyncio.create_task(soon(first.__anext__()))  # all is finished, waits for more
-            second = in_group(client, on_assigned=lambda keys: told.append(("assigned", len(keys))))
+            second = in_group(client, on_assigned=lambda keys: reported.append(("assigned", len(keys))))
             async with second:
                 await second.start()
                 await until(lambda: len(second.assignment) == 2)
-                assert told == [("revoked", 2), ("assigned", 2)]
+                assert reported == [("revoked", 2), ("assigned", 2)]
                 assert not first.assignment & second.assignment
                 assert cluster.groups.offsets == {("t", number): 5 for number in range(4)}
                 moved = min(second.assignment).partition

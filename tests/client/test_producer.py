@@ -372,7 +372,7 @@ def quickly() -> Callable[[Awaitable[object]], Awaitable[object]]:
 
 
 @pytest.mark.parametrize(
-    ("fields", "said"),
+    ("fields", "message"),
     [
         ({"value": "text"}, r"value is str, not bytes\. Encode it: value\.encode\(\)"),
         ({"value": 7}, "value is int, not bytes"),
@@ -382,14 +382,14 @@ def quickly() -> Callable[[Awaitable[object]], Awaitable[object]]:
         ({"value": b"v", "headers": [(b"h", b"x")]}, "a header's name is bytes, not str"),
     ],
 )
-async def test_what_is_not_bytes_is_refused_at_once_and_harms_nothing(fields: dict[str, Any], said: str) -> None:
+async def test_what_is_not_bytes_is_refused_at_once_and_harms_nothing(fields: dict[str, Any], message: str) -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(linger_ms=60_000) as producer:
             kept = producer.send_nowait("t", b"kept")
-            with pytest.raises(TypeError, match=said):
+            with pytest.raises(TypeError, match=message):
                 producer.send_nowait("t", **fields)
-            with pytest.raises(TypeError, match=said):
+            with pytest.raises(TypeError, match=message):
                 await producer.send("t", **fields)
         assert kept.result().offset == 0
         assert await values(cluster) == [b"kept"]

@@ -181,7 +181,7 @@ async def test_records_are_typed_both_ways() -> None:
 
 
 async def test_a_record_that_does_not_decode_is_named_and_can_be_passed_over() -> None:
-    told: list[int] = []
+    reported: list[int] = []
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer() as producer:
@@ -198,9 +198,9 @@ async def test_a_record_that_does_not_decode_is_named_and_can_be_passed_over() -
         async with client.consumer("t", value=Order, on_error="skip") as consumer:
             assert [record.offset async for record in consumer.read_to_end()] == [0, 3]
             assert consumer.position(0) == 5
-        async with client.consumer("t", value=Order, on_error=lambda e: told.append(e.offset)) as consumer:
+        async with client.consumer("t", value=Order, on_error=lambda e: reported.append(e.offset)) as consumer:
             assert [record.offset async for record in consumer.read_to_end()] == [0, 3]
-    assert told == [1, 2, 4]
+    assert reported == [1, 2, 4]
 
 
 async def test_an_automatic_commit_passes_what_was_skipped() -> None:

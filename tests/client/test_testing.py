@@ -139,7 +139,7 @@ def test_wrong_faults_are_refused_and_cut_nothing() -> None:
             for number in (3, 0, "1", True, None, [1]):
                 with pytest.raises(ConfigError, match="there is no node"):
                     call(number)  # type: ignore[arg-type]
-        for sides, said in (
+        for sides, output in (
             ((), "needs two sides"),
             ((set(),), "needs two sides"),
             (({1, 2},), "needs two sides"),
@@ -149,7 +149,7 @@ def test_wrong_faults_are_refused_and_cut_nothing() -> None:
             (("12",), "'12' is not a set of nodes"),
             (({1}, {3}), "there is no node 3"),
         ):
-            with pytest.raises(ConfigError, match=said):
+            with pytest.raises(ConfigError, match=output):
                 servers.partition(*sides)  # type: ignore[arg-type]
         assert servers.running() == [1, 2]
         assert not [port for node in servers._nodes.values() for port in node._loop._severed]  # type: ignore[union-attr]

@@ -269,5 +269,5 @@ def _apps(rows: list[Row]) -> str:
     lines = [
         f"- {row['client']} {row['version']}{'' if row['outcome'] == 'passed' else ': **fails**'}\n" for row in rows
     ]
-    said = "These copy one topic to another, keep a sum for each key, and continue after a restart:\n"
-    return f"## Stream processors\n\n{said}\n{''.join(lines)}"
+    output = "These copy one topic to another, keep a sum for each key, and continue after a restart:\n"
+    return f"## Stream processors\n\n{output}\n{''.join(lines)}"

@@ -97,8 +97,8 @@ class Curl(_Ours):
         url = f"http://{self._servers[0]}/v3/clusters/-/topics/{topic}/records"
         request = urllib.request.Request(url, json.dumps(body).encode(), {"content-type": "application/json"})
         with urllib.request.urlopen(request, timeout=30) as response:
-            said = json.load(response)
-        return said["partition_id"], said["offset"]
+            output = json.load(response)
+        return output["partition_id"], output["offset"]
 
     def consume(self, topic: str, count: int) -> list[Got]:
         url = f"http://{self._servers[1]}/v1/topics/{topic}/records?from=start&limit={count}"
@@ -117,12 +117,12 @@ class Curl(_Ours):
             ]
 
 
-def _data(told: dict[str, Any] | None) -> bytes | None:
-    if told is None:
+def _data(reported: dict[str, Any] | None) -> bytes | None:
+    if reported is None:
         return None
-    if told["type"] == "BINARY":
-        return base64.b64decode(told["data"])
-    return told["data"].encode() if told["type"] == "STRING" else json.dumps(told["data"]).encode()
+    if reported["type"] == "BINARY":
+        return base64.b64decode(reported["data"])
+    return reported["data"].encode() if reported["type"] == "STRING" else json.dumps(reported["data"]).encode()
 
 
 @pytest.fixture(scope="module")

@@ -31,7 +31,7 @@ def coordinator_of(group: str, target: Target) -> int:
 
 
 def topic_led_by(number: int, target: Target) -> str:
-    """Create topics until one has this leader. New topics have their leaders in turn, or by chance."""
+    """Create topics until one has this leader. New topics have their leaders in turn, or at random."""
     for _ in range(TRIES):
         topic = target.topic(partitions=1)
         if target.leader(topic) == number:

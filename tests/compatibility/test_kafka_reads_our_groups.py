@@ -109,12 +109,12 @@ def understood() -> list[tuple[str, str, str]]:
 
 @pytest.mark.parametrize("number", range(len(RECORDS)))
 def test_kafka_would_have_written_the_same_bytes(number: int, understood: list[tuple[str, str, str]]) -> None:
-    record, (key, value, said) = RECORDS[number], understood[number]
-    assert key == encode_key(record.key).hex(), said
-    assert value == ("-" if record.value is None else encode_value(record.value).hex()), said
+    record, (key, value, output) = RECORDS[number], understood[number]
+    assert key == encode_key(record.key).hex(), output
+    assert value == ("-" if record.value is None else encode_value(record.value).hex()), output
 
 
 def test_kafka_reads_a_classic_members_subscription_unchanged(understood: list[tuple[str, str, str]]) -> None:
-    [said] = [said for _, _, said in understood if "cooperative-sticky" in said]
-    assert "sessionTimeoutMs=45000" in said
-    assert "subscribedTopicNames=[orders]" in said
+    [output] = [output for _, _, output in understood if "cooperative-sticky" in output]
+    assert "sessionTimeoutMs=45000" in output
+    assert "subscribedTopicNames=[orders]" in output

@@ -47,8 +47,8 @@ def test_kafkas_admin_manages_a_share_group() -> None:
         with Raw(running.kafka_servers[0]) as raw:
             ask_coordinator(raw, heartbeat(0))
             raw.ask(heartbeat(-1))
-        said = java("KafkaShareAdmin", *running.kafka_servers)
-    assert said == [
+        output = java("KafkaShareAdmin", *running.kafka_servers)
+    assert output == [
         "listed workers Share Empty",
         "described Empty 0",
         "offset 5",

@@ -66,13 +66,13 @@ class Program:
     def until(self, active: int, standby: int | None = None) -> None:
         """Wait until it runs so many tasks."""
         assert self._process.stdout is not None
-        told = []
+        reported = []
         for line in self._process.stdout:
-            told.append(line.strip())
+            reported.append(line.strip())
             state, *counts = line.split()
             if state == "RUNNING" and int(counts[0]) == active and standby in (None, int(counts[1])):
                 return
-        raise AssertionError(f"it ended after {told}:\n{self._log.read_text()[-3000:]}")
+        raise AssertionError(f"it ended after {reported}:\n{self._log.read_text()[-3000:]}")
 
     def kill(self) -> None:
         with self._process:  # closes its pipes, and waits

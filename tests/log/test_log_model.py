@@ -63,7 +63,7 @@ class LogMachine(RuleBasedStateMachine):
         self.manager.read_clean_shutdown()
         self.manager.power_was_lost = power
         self.log = self.manager.get_or_create(PARTITION, TOPIC_ID, self.config)
-        self.keeper = housekeeper_of(
+        self.housekeeper = housekeeper_of(
             self.manager,
             self.storage,
             lambda log: Offset(self.high_watermark),
@@ -119,7 +119,7 @@ class LogMachine(RuleBasedStateMachine):
     @rule()
     def retain(self) -> None:
         before = self.log.log_start_offset
-        drive(self.keeper.retain())
+        drive(self.housekeeper.retain())
         after = self.log.log_start_offset
         if after > before:
             assert self.config.deletes
@@ -136,12 +136,12 @@ class LogMachine(RuleBasedStateMachine):
     def delete_records(self, percent: int) -> None:
         start = self.log.log_start_offset
         self.log.advance_log_start(Offset(start + (self.high_watermark - start) * percent // 100))
-        drive(self.keeper.checkpoint())
+        drive(self.housekeeper.checkpoint())
         self.deleted_to = self.log.log_start_offset
 
     @rule()
     def clean(self) -> None:
-        drive(self.keeper.clean())
+        drive(self.housekeeper.clean())
         self.clean_below = self.high_watermark
 
     @precondition(lambda self: self.config.compacts)
@@ -150,7 +150,7 @@ class LogMachine(RuleBasedStateMachine):
         self.clean_below = self.high_watermark
         self.storage.cut_power_at(change)
         try:
-            drive(self.keeper.clean())
+            drive(self.housekeeper.clean())
         except PowerCut:
             self.crash(power, seed)
         else:

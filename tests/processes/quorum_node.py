@@ -49,7 +49,7 @@ PAYLOAD = bytes(92)
 """Together with the request id, these make a command of 100 bytes."""
 
 
-class Ledger:
+class RequestLog:
     """Applies each named request once, even if it was committed several times.
 
     ``digest`` covers all commands in order.
@@ -109,7 +109,7 @@ class QuorumNode:
     def __init__(self, node_id: int, directory: Path, addresses: list[str], topics: int) -> None:
         self._id = node_id
         self._addresses = addresses
-        self._ledger = Ledger(topics)
+        self._request_log = RequestLog(topics)
         self._worker = ThreadPoolExecutor(1, "raft-wal")
         self._led = 0
         self._clock = SystemClock()
@@ -126,8 +126,8 @@ class QuorumNode:
             clock=self._clock,
             rng=SystemRandomSource(),
             secret=b"a secret of the tests",
-            apply=self._ledger.apply,
-            state=StateHooks(self._ledger.capture, self._ledger.restore),
+            apply=self._request_log.apply,
+            state=StateHooks(self._request_log.capture, self._request_log.restore),
             run_blocking=lambda call: asyncio.get_running_loop().run_in_executor(self._worker, call),
             on_fatal=self._die,
         )
@@ -168,7 +168,7 @@ class QuorumNode:
             case [b"status"]:
                 say(f"status {json.dumps(self._status())}")
             case [b"requests"]:
-                say(f"requests {json.dumps(self._ledger.requests)}")
+                say(f"requests {json.dumps(self._request_log.requests)}")
             case _:
                 raise ValueError(words)
 
@@ -182,15 +182,15 @@ class QuorumNode:
         say(f"{proposal.outcome.value} {request} {proposal.reason}")
 
     def _status(self) -> dict[str, Any]:
-        quorum, ledger = self._quorum, self._ledger
+        quorum, request_log = self._quorum, self._request_log
         return {
             "term": quorum.term,
             "leads": quorum.is_active,
             "applied": quorum.applied_index,
             "last": quorum.last_index,
-            "count": ledger.count,
-            "digest": ledger.digest,
-            "repeated": ledger.repeated,
+            "count": request_log.count,
+            "digest": request_log.digest,
+            "repeated": request_log.repeated,
         }
 
     async def _bench(self, in_flight: int, count: int) -> None:

@@ -34,7 +34,7 @@ async def until(happened: Callable[[], bool], what: str, node: NodeProcess) -> N
 
 async def ending(node: NodeProcess) -> str:
     """Start a node that ends by itself with exit code 1, and return its output."""
-    said_before = len(node.log)
+    logged_before = len(node.log)
     await node.start()
     try:
         await until(lambda: not node.running, "the node ends", node)
@@ -42,15 +42,15 @@ async def ending(node: NodeProcess) -> str:
         if node.running:
             await node.kill()
     assert await node.stop() == 1
-    return node.log[said_before:]
+    return node.log[logged_before:]
 
 
 async def refusal(node: NodeProcess) -> str:
     """Return the one line with a code with which the node ends."""
-    said = await ending(node)
-    assert "Traceback" not in said, said
-    line = said.splitlines()[-1]
-    assert line.startswith("OTTLA-"), said
+    output = await ending(node)
+    assert "Traceback" not in output, output
+    line = output.splitlines()[-1]
+    assert line.startswith("OTTLA-"), output
     return line
 
 
@@ -139,8 +139,8 @@ async def test_a_bootstrapping_node_with_another_list_is_waited_for_by_name(tmp_
         await cluster.node(1).start()
         await cluster.node(3).start()
         async with started(node_with(cluster, 2, "--join", others)):
-            said = f"{cluster.node(2).address} (it was started with another list: {others})"
-            await until(lambda: said in cluster.node(1).log, "node 1 names the other list", cluster.node(1))
+            output = f"{cluster.node(2).address} (it was started with another list: {others})"
+            await until(lambda: output in cluster.node(1).log, "node 1 names the other list", cluster.node(1))
             assert cluster.node(1).running
         await cluster.node(2).start()
         for node in cluster:
@@ -152,8 +152,8 @@ async def test_a_bootstrapping_node_with_another_list_is_waited_for_by_name(tmp_
 
 async def test_a_voter_with_another_list_is_refused(cluster):
     await cluster.node(3).stop()
-    said = await refusal(node_with(cluster, 3, "--join", ",".join(cluster.servers[1:])))
-    assert said.startswith("OTTLA-JOIN-MISMATCH")
+    output = await refusal(node_with(cluster, 3, "--join", ",".join(cluster.servers[1:])))
+    assert output.startswith("OTTLA-JOIN-MISMATCH")
     await cluster.node(3).start()
     await cluster.node(3).until_ready()
     await writes_and_reads(cluster.servers, "after")
@@ -183,9 +183,9 @@ async def test_nodes_that_do_not_belong_are_refused_and_harm_nobody(cluster, tmp
     (port,) = free_ports(1)
     taken = cluster.node(1).directory
     second = NodeProcess(1, port, taken, ["--join", ",".join(cluster.servers)])
-    said = await refusal(second)
-    assert said.startswith("OTTLA-DIRECTORY-LOCKED")
-    assert str(taken) in said
+    output = await refusal(second)
+    assert output.startswith("OTTLA-DIRECTORY-LOCKED")
+    assert str(taken) in output
 
     assert all(node.running for node in cluster)
     await assert_one_cluster(cluster)

@@ -40,21 +40,21 @@ async def test_a_group_is_set_shown_kept_and_removed(tmp_path: Path) -> None:
             async with client.producer() as producer:
                 for number in range(5):
                     await producer.send("orders", b"%d" % number, partition=0)
-        code, said = await ottla(node, "group", "show", "billing")
-        assert (code, said.partition(":")[0]) == (3, "OTTLA-NOT-FOUND")
-        code, said = await ottla(node, "group", "seek", "billing", "--to", "start", "-y")
+        code, output = await ottla(node, "group", "show", "billing")
+        assert (code, output.partition(":")[0]) == (3, "OTTLA-NOT-FOUND")
+        code, output = await ottla(node, "group", "seek", "billing", "--to", "start", "-y")
         assert code == 3, "it has committed nothing, so nobody knows where to"
-        code, said = await ottla(node, "group", "seek", "billing", "--to", "3", "-y")
+        code, output = await ottla(node, "group", "seek", "billing", "--to", "3", "-y")
         assert code == 2
         seek = ("group", "seek", "billing", "--to", "orders:0:2", "--to", "orders:1:0", "-o", "json")
-        code, said = await ottla(node, *seek, "--dry-run")
-        assert [row["lag"] for row in json.loads(said)] == [3, 0]
+        code, output = await ottla(node, *seek, "--dry-run")
+        assert [row["lag"] for row in json.loads(output)] == [3, 0]
         assert (await ottla(node, *seek, "-y"))[0] == 0
         await node.kill()
         await node.start()
         await node.until_ready()
-        code, said = await ottla(node, "group", "show", "billing", "-o", "json")
-        shown = json.loads(said)
+        code, output = await ottla(node, "group", "show", "billing", "-o", "json")
+        shown = json.loads(output)
         assert (code, shown["lag"], shown["state"], shown["members"]) == (0, 3, "Empty", [])
         assert [(p["partition"], p["committed"], p["end"]) for p in shown["partitions"]] == [(0, 2, 5), (1, 0, 0)]
         assert (await ottla(node, "group", "ls"))[1].split("\n")[1].split() == ["billing", "classic", "Empty", "0"]
@@ -81,14 +81,14 @@ async def test_topics_are_consumed_by_pattern(tmp_path: Path) -> None:
                 await client.admin.create_topic(topic, partitions=2)
                 await producer.send(topic, topic.encode())
         for more in ((), ("-g", "readers"), ("-f", "-n", "2")):
-            code, said = await ottla(node, "consume", "--pattern", "orders-.", *more)
-            assert (code, sorted(said.split())) == (0, ["orders-a", "orders-b"])
+            code, output = await ottla(node, "consume", "--pattern", "orders-.", *more)
+            assert (code, sorted(output.split())) == (0, ["orders-a", "orders-b"])
         assert (await ottla(node, "consume", "--pattern", "orders-.", "-g", "readers", "--from", "end"))[1] == ""
-        code, said = await ottla(node, "consume", "--pattern", "nothing")
-        assert (code, said.partition(":")[0]) == (3, "OTTLA-UNKNOWN-TOPIC-OR-PARTITION")
+        code, output = await ottla(node, "consume", "--pattern", "nothing")
+        assert (code, output.partition(":")[0]) == (3, "OTTLA-UNKNOWN-TOPIC-OR-PARTITION")
         for group in ((), ("-g", "others")):
-            code, said = await ottla(node, "consume", "--pattern", "(", *group)
-            assert (code, said.partition(":")[0]) == (1, "OTTLA-CONFIG"), said
+            code, output = await ottla(node, "consume", "--pattern", "(", *group)
+            assert (code, output.partition(":")[0]) == (1, "OTTLA-CONFIG"), output
 
 
 async def test_the_clusters_own_topic_is_its_own(tmp_path: Path) -> None:

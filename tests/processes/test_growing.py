@@ -17,8 +17,8 @@ async def until_voters(client: Client, *wanted: int) -> None:
     async with asyncio.timeout(60):
         while True:
             nodes = (await client.admin.describe_cluster()).nodes
-            told = {node.details.node_id: node.details.voters for node in nodes if node.details is not None}
-            if all(tuple(number for number, _, _ in voters) == wanted for voters in told.values()):
+            reported = {node.details.node_id: node.details.voters for node in nodes if node.details is not None}
+            if all(tuple(number for number, _, _ in voters) == wanted for voters in reported.values()):
                 return
             await asyncio.sleep(0.1)
 
@@ -78,7 +78,7 @@ async def until_one_voter(client: Client) -> int:
     async with asyncio.timeout(60):
         while True:
             nodes = (await client.admin.describe_cluster()).nodes
-            told = {node.details.voters for node in nodes if node.details is not None}
-            if len(told) == 1 and len(voters := told.pop()) == 1:
+            reported = {node.details.voters for node in nodes if node.details is not None}
+            if len(reported) == 1 and len(voters := reported.pop()) == 1:
                 return int(voters[0][0])
             await asyncio.sleep(0.1)

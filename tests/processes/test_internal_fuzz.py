@@ -47,8 +47,8 @@ def of_disk(node: NodeProcess) -> tuple[dict[str, str], dict]:
             found[name] = hashlib.sha256(path.read_bytes()).hexdigest()
     assert any("wal" in name for name in found)
     assert any("identity" in name for name in found)
-    said = node.describe()
-    return found, {name: said[name] for name in ("quorum_leader", "quorum_term", "commit_index", "applied_index")}
+    output = node.describe()
+    return found, {name: output[name] for name in ("quorum_leader", "quorum_term", "commit_index", "applied_index")}
 
 
 async def assert_serving(nodes: list[NodeProcess]) -> None:
@@ -69,11 +69,11 @@ def identity_of(node: NodeProcess) -> PeerIdentity:
 
 async def until_closed(ws: aiohttp.ClientWebSocketResponse) -> list[bytes]:
     """Return the messages until the connection is closed, which must be soon."""
-    said = []
+    output = []
     async with asyncio.timeout(120):
         async for message in ws:
-            said.append(message.data)
-    return said
+            output.append(message.data)
+    return output
 
 
 async def test_without_a_proof_nothing_changes(cluster, tmp_path):

@@ -124,8 +124,8 @@ async def test_an_observer_of_one_cluster_is_not_taken_by_another(cluster, tmp_p
     (tmp_path / "other").mkdir()
     async with Cluster(tmp_path / "other", 1) as other:
         moved = NodeProcess(4, fourth.port, fourth.directory, ["--join", other.servers[0]])
-        said = await refusal(moved)
-        assert said.startswith("OTTLA-JOIN-MISMATCH")
+        output = await refusal(moved)
+        assert output.startswith("OTTLA-JOIN-MISMATCH")
 
 
 async def test_what_is_current_is_asked_of_the_quorum_by_any_node(cluster, tmp_path):

@@ -58,8 +58,8 @@ async def recover(node: NodeProcess, *arguments: str) -> str:
 
 async def begin_new_quorum(node: NodeProcess, number: int, *arguments: str) -> None:
     cluster_id = json.loads((node.directory / "identity.json").read_text())["cluster_id"]
-    told = await recover(node, "--from", str(number), "--cluster-id", cluster_id, *arguments)
-    assert f"n{number} leads a new quorum" in told
+    reported = await recover(node, "--from", str(number), "--cluster-id", cluster_id, *arguments)
+    assert f"n{number} leads a new quorum" in reported
 
 
 async def lose(nodes: Iterable[NodeProcess]) -> None:
@@ -85,9 +85,9 @@ async def test_the_node_that_is_left_begins_a_new_quorum_and_keeps_every_record(
             shutil.rmtree(node.directory)
         await until_without_leader(left)
 
-        told = await recover(left)
-        assert "Missing of 3 voters: n1 (" in told
-        assert "ottla quorum recover --from 2" in told
+        reported = await recover(left)
+        assert "Missing of 3 voters: n1 (" in reported
+        assert "ottla quorum recover --from 2" in reported
         wrong = await asyncio.to_thread(
             ottla, "quorum", "recover", "--servers", left.address, "--from", "2", "--cluster-id", "another"
         )

@@ -24,11 +24,11 @@ NODES = 6
 PEACE_STEPS = 6
 FOUNDERS = (1, 2, 3, 4, 2, 4, 5, 3)
 """The number of voters at the beginning, by seed. Most mistakes in changes do harm only if there are two to four."""
-AIMED_CUT_CHANCE = 0.5
+AIMED_CUT_PROBABILITY = 0.5
 """The probability of a cut at the moment of a change."""
-DOOM_CHANCE = 0.5
+DOOM_PROBABILITY = 0.5
 """The probability that the leader loses its power instead, before it has synced the change."""
-MEND_CHANCE = 0.005
+MEND_PROBABILITY = 0.005
 """The probability at each step that an aimed cut ends."""
 
 
@@ -64,7 +64,7 @@ class ChangingWorld(WatchedWorld):
                 raise Boom(f"nodes {self.leaders[voter.core.term]} and {voter.id} lead in term {voter.core.term}")
             if is_new and not self.is_calm:  # it has not committed anything yet, so it must refuse
                 known = voter.core.voters
-                self._ask(voter, known.without(self.random.choice(list(known))), cut_chance=1.0)
+                self._ask(voter, known.without(self.random.choice(list(known))), cut_probability=1.0)
 
     def change_something(self) -> None:
         """Ask a leader for a random change, also one that was deposed and does not know it."""
@@ -87,16 +87,16 @@ class ChangingWorld(WatchedWorld):
                 wanted = wanted.without(i) if i in wanted else wanted.with_voter(i, self.endpoint(i))
             self._ask(leader, wanted)
 
-    def _ask(self, leader: WatchedVoter, wanted: VoterSet, cut_chance: float = AIMED_CUT_CHANCE) -> None:
+    def _ask(self, leader: WatchedVoter, wanted: VoterSet, cut_probability: float = AIMED_CUT_PROBABILITY) -> None:
         def done(outcome: object) -> None:
             self.records += getattr(outcome, "error", None) == 0
 
         _surviving(self, leader.id, lambda: self.change(leader, wanted, done))
         if leader.id not in self.voters or leader.core.voters != wanted:
             return
-        if self.random.random() < cut_chance:
+        if self.random.random() < cut_probability:
             self._cut_in_two(leader)
-        elif self.random.random() < DOOM_CHANCE:
+        elif self.random.random() < DOOM_PROBABILITY:
             self.doomed = leader.id
 
     def _cut_in_two(self, leader: Voter) -> None:
@@ -175,7 +175,7 @@ def live_through_changes(
                 world.end_doomed()
             if world.random.random() < 0.15:
                 world.change_something()
-            if world.random.random() < MEND_CHANCE:
+            if world.random.random() < MEND_PROBABILITY:
                 world.mend()
         _make_peace(world)
         _take_back_a_candidate(world)

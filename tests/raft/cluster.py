@@ -234,7 +234,7 @@ class Voter:
             raise SystemExit(f"the snapshot at {snapshot.id.index} is of another history")
         return state
 
-    # The steps of the driver's keeper of snapshots. Time passes between them.
+    # The steps of the driver's snapshot manager. Time passes between them.
 
     def look_for_snapshots(self) -> None:
         """Begin the due snapshots, after a tick."""

@@ -1,8 +1,8 @@
 """Random histories of controllers that keep the voters, while nodes die, restart, leave and are upgraded.
 
-Each node has a real engine, metadata, controller and seal. The rest of a node is a few lines here: it registers and
-sends heartbeats by direct calls, and follows the leader's level as an observer would. Every record of the voters and
-every rise of the level must have a reason in the real events of the history.
+Each node has a real engine, metadata, controller and downgrade guard. The rest of a node is a few lines here: it
+registers and sends heartbeats by direct calls, and follows the leader's level as an observer would. Every record of the
+voters and every rise of the level must have a reason in the real events of the history.
 """
 
 import asyncio
@@ -134,7 +134,7 @@ class Node(WatchedVoter):
             beat = Heartbeat(me, epoch, leader.applied_index, None, levels, self.seal.level)
             self.kept.loop.context_of(leader.process).run(leader.controller.heartbeat, beat)
 
-    # --- the quorum, as MetadataQuorum offers it ---------------------------------------------------------------------
+    # --- the quorum, as MetadataQuorum offers it ----------------------------------------------------------------------
 
     is_active = property(lambda self: self.core.is_active)
     leader_id = property(lambda self: self.core.leader_id)
@@ -195,7 +195,7 @@ class KeptWorld(WatchedWorld):
             directory.save(replace(directory.identity, format_version=level))
         self.broken: BaseException | None = None  # controllers log errors and go on, so the first is kept here
         self.policy: int | None = None  # the number of voters that the operator has set
-        self.former_wishes: list[int | None] = []  # those that may still be in force
+        self.former_policies: list[int | None] = []  # those that may still be in force
         self.is_finalizing = False
         self.leader_dies_in_change = False
         super().__init__(seed, size, voters=voters)
@@ -207,7 +207,7 @@ class KeptWorld(WatchedWorld):
     def _breaks(self, error: BaseException | None) -> None:
         self.broken = self.broken or error
 
-    # --- the lives of nodes ------------------------------------------------------------------------------------------
+    # --- the lives of nodes -------------------------------------------------------------------------------------------
 
     def start(self, node_id: int) -> Node:
         self.voters[node_id] = node = Node(self, node_id)
@@ -257,7 +257,7 @@ class KeptWorld(WatchedWorld):
             self.run(STEP_S / 2, STEP_S)
         raise self.broken
 
-    # --- promises ----------------------------------------------------------------------------------------------------
+    # --- promises -----------------------------------------------------------------------------------------------------
 
     def members(self) -> list[int]:
         return [node for node, host in self.hosts.items() if host.is_member]
@@ -286,7 +286,7 @@ class KeptWorld(WatchedWorld):
                 return f"node {node} is no member"
         for node in old - new:
             host = self.hosts[node]
-            if not host.is_member or len(old) > min(map(self._enough, [self.policy, *self.former_wishes])):
+            if not host.is_member or len(old) > min(map(self._enough, [self.policy, *self.former_policies])):
                 return None
             if host.absence_s(self.now) < REPLACE_S - NOTICED_S / 2:
                 return f"node {node} was away for {host.absence_s(self.now):.1f} s only"
@@ -372,7 +372,7 @@ class Operator:
 
         bring_all_back()
         await self._until(self.world.why_unsettled, bring_all_back)
-        self.world.former_wishes, self.world.leader_dies_in_change = [], False
+        self.world.former_policies, self.world.leader_dies_in_change = [], False
 
     async def _submit(self, body: Body) -> bool:
         leader = self.world.active()
@@ -425,7 +425,7 @@ class Operator:
     async def _other_number(self) -> None:
         """The operator sets the number of voters. Sometimes the leader dies right afterwards."""
         world = self.world
-        world.former_wishes.append(world.policy)
+        world.former_policies.append(world.policy)
         world.policy = self.rng.choice([number for number in (1, 3, 5) if number <= len(world.members())])
         await self._retry_forever(
             AlterConfigs2(None, "", (LongConfigChange("quorum.voters", "set", str(world.policy)),))
@@ -471,14 +471,17 @@ class Operator:
             await self._pause(1, 4)
 
 
-def live_with_keepers(seed: int) -> int:
+def live_with_voter_managers(seed: int) -> int:
     """Run a history of a cluster at level 2. Returns the number of committed records of the voters. Raises Boom."""
     size, voters = ((4, 3), (5, 5), (6, 3), (3, 1), (6, 5), (5, 3))[seed % 6]
     return _live(seed, size, voters, level=2, scenes=6)
 
 
 def live_through_upgrade(seed: int) -> int:
-    """Run a history of a cluster at level 1, which needs more voters. The result is that of ``live_with_keepers``."""
+    """Run a history of a cluster at level 1, which needs more voters.
+
+    The result is that of ``live_with_voter_managers``.
+    """
     size, voters = ((4, 1), (6, 3), (3, 2), (5, 3))[seed % 4]
     return _live(seed, size, voters, level=1, scenes=0)
 

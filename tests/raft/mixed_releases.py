@@ -118,8 +118,8 @@ def _record() -> None:
     with tempfile.TemporaryDirectory() as temporary:
         commands = Path(temporary) / "commands"
         commands.write_text("".join(" ".join(c.hex() for c, _ in _history(seed)) + "\n" for seed in range(SEEDS)))
-        told = Release(FIRST_RELEASE, Path(temporary)).run("-c", REPLAY, str(commands), str(DIGEST_EVERY))
-    RECORDED.write_text("".join(f"{_summary(line.split())}\n" for line in told.splitlines()))
+        reported = Release(FIRST_RELEASE, Path(temporary)).run("-c", REPLAY, str(commands), str(DIGEST_EVERY))
+    RECORDED.write_text("".join(f"{_summary(line.split())}\n" for line in reported.splitlines()))
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ from tests.simulation.world import CLIENT, SimulatedCluster, seeded
 from .cluster import World
 from .consensus.test_voter_changes import change, grown, set_of
 from .controller.test_voter_planner import members, then
-from .whole_nodes import FORGOTTEN_S, Seats, live
+from .whole_nodes import FORGOTTEN_S, QuorumRoles, live
 
 DEAD = {"silent_s": 400.0, "behind": None}
 
@@ -42,7 +42,7 @@ def test_a_new_leader_does_not_count_on_a_voter_that_it_has_never_heard() -> Non
 
 def test_a_removed_voter_that_loses_its_power_is_dialled_no_more() -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        voter_manager = Seats(cluster)
+        voter_manager = QuorumRoles(cluster)
         await voter_manager.begin()
         follower = voter_manager.follower()
         assert follower is not None

@@ -4,15 +4,15 @@ from collections.abc import Callable
 
 import pytest
 
-from .kept_voters import live_through_upgrade, live_with_keepers
+from .kept_voters import live_through_upgrade, live_with_voter_managers
 from .mixed_releases import live_beside_first_release
 from .planted import BUGS
 from .recovered_metadata import live_through_recovery
 from .voter_bugs import QUICK_MEDIAN, SEEDS, failure_with, failure_without_bug, recorded
-from .whole_nodes import live_through_restore, live_with_damage, live_with_old_generation, live_with_seats
+from .whole_nodes import live_through_restore, live_with_damage, live_with_old_generation, live_with_quorum_roles
 
 COSTLY = [name for name, bug in BUGS.items() if bug.history is live_with_old_generation]
-"""These take seconds. By day, tests/simulation/test_recovery.py runs the same story."""
+"""These take seconds. In ``make test``, tests/simulation/test_recovery.py runs the same story."""
 
 
 def test_all_bugs_are_caught_and_two_thirds_soon() -> None:
@@ -33,7 +33,7 @@ def test_a_recorded_seed_fails_with_its_bug_and_holds_without(name: str) -> None
 @pytest.mark.quick_cases(first=1)
 @pytest.mark.parametrize("first", range(20, 100, 4))
 @pytest.mark.parametrize(
-    "history", [live_with_keepers, live_through_upgrade, live_through_recovery, live_beside_first_release]
+    "history", [live_with_voter_managers, live_through_upgrade, live_through_recovery, live_beside_first_release]
 )
 def test_histories_hold(history: Callable[[int], object], first: int) -> None:
     for seed in range(first, first + 4):
@@ -42,6 +42,6 @@ def test_histories_hold(history: Callable[[int], object], first: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
-@pytest.mark.parametrize("history", [live_through_restore, live_with_damage, live_with_seats])
+@pytest.mark.parametrize("history", [live_through_restore, live_with_damage, live_with_quorum_roles])
 def test_histories_of_whole_nodes_hold(history: Callable[[int], object], seed: int) -> None:
     history(seed)

@@ -1,10 +1,12 @@
-"""Hunts the bugs of tests/raft/planted/: in changes of the voters, upgrades, recoveries, backups and damaged logs.
+"""Searches seeds for the bugs of tests/raft/planted/: in changes of the voters, upgrades, recoveries, backups and
+damaged logs.
 
     python -m tests.raft.voter_bugs [--record] [NAME ...]
 
-A catch is a seed that fails with the bug and holds without it. A hunt ends after five catches or 200 seeds. Its median
-is that of the numbers of seeds from one catch to the next. ``--record`` writes the results into caught.json, whose
-seeds the tests try first. That saves time when a change of the product or of a history moves a catch to another seed.
+A catch is a seed that fails with the bug and holds without it. A seed search ends after five catches or 200 seeds. Its
+median is that of the numbers of seeds from one catch to the next. ``--record`` writes the results into caught.json,
+whose seeds the tests try first. That saves time when a change of the product or of a history moves a catch to another
+seed.
 """
 
 import argparse
@@ -50,11 +52,11 @@ def failure_with(name: str, seed: int) -> str | None:
 
 
 def recorded() -> dict[str, Caught]:
-    """Return the results of the last recorded hunts. A bug that was not caught is missing."""
+    """Return the results of the last recorded seed searches. A bug that was not caught is missing."""
     return {name: Caught(*found) for name, found in json.loads(RECORDED.read_text()).items()}
 
 
-def hunt(name: str) -> tuple[Caught, str] | None:
+def seed_search(name: str) -> tuple[Caught, str] | None:
     """Return the catches of a bug and the failure of the first one, or None if there is none."""
     catches: dict[int, str] = {}
     for seed in range(SEEDS):
@@ -89,10 +91,10 @@ def main() -> int:
     ignore_logs()
     results: dict[str, Caught | None] = {}
     for name in arguments.names or BUGS:
-        found, failure = hunt(name) or (None, "")
+        found, failure = seed_search(name) or (None, "")
         results[name] = found
-        told = "NOT CAUGHT" if found is None else f"seed {found.seed:3}, median {found.median:4g}"
-        print(f"{name:31} {told:21}  {BUGS[name].rule}\n{'':54} {failure[:150]}".rstrip(), flush=True)
+        reported = "NOT CAUGHT" if found is None else f"seed {found.seed:3}, median {found.median:4g}"
+        print(f"{name:31} {reported:21}  {BUGS[name].rule}\n{'':54} {failure[:150]}".rstrip(), flush=True)
     caught = [found for found in results.values() if found is not None]
     quick = sum(found.median <= QUICK_MEDIAN for found in caught)
     print(f"{len(caught)} of {len(results)} bugs are caught, {quick} with a median of at most {QUICK_MEDIAN} seeds")

@@ -57,10 +57,10 @@ async def _as(host: str, cluster: SimulatedCluster, work: Coroutine[Any, Any, T]
     return await asyncio.wait_for(cluster.loop.spawn(host, work), 120)
 
 
-# --- seats and streams -----------------------------------------------------------------------------------------------
+# --- quorum roles and streams -----------------------------------------------------------------------------------------
 
 
-class Seats:
+class QuorumRoles:
     """Of four nodes, one or three vote in turn. Nodes restart, get other addresses, and die once they are removed."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
@@ -130,7 +130,9 @@ class Seats:
     def follower(self) -> Member | None:
         """Return one of the voters that do not lead."""
         voter_manager = ((member, parts.quorum) for member, parts in _running(self.cluster))
-        found = [member for member, seat in voter_manager if seat.takes_part and not seat.is_leader]
+        found = [
+            member for member, quorum_role in voter_manager if quorum_role.takes_part and not quorum_role.is_leader
+        ]
         return self.rng.choice(found) if found else None
 
     async def set_number(self, voters: int) -> None:
@@ -166,9 +168,9 @@ class Seats:
         cluster.start(member.host)
 
 
-def live_with_seats(seed: int) -> None:
+def live_with_quorum_roles(seed: int) -> None:
     """Run a history in which nodes get and lose votes."""
-    live(seed, lambda cluster: Seats(cluster).run(), observers=1)
+    live(seed, lambda cluster: QuorumRoles(cluster).run(), observers=1)
 
 
 def live_with_old_generation(seed: int) -> None:
@@ -176,7 +178,7 @@ def live_with_old_generation(seed: int) -> None:
     live(seed, lambda cluster: Recovery(cluster).run(), settings=SETTINGS)
 
 
-# --- backups ---------------------------------------------------------------------------------------------------------
+# --- backups ----------------------------------------------------------------------------------------------------------
 
 
 class Memory:
@@ -287,7 +289,7 @@ def live_through_restore(seed: int) -> None:
     live(seed, lambda cluster: Restoring(cluster).run())
 
 
-# --- damaged logs ----------------------------------------------------------------------------------------------------
+# --- damaged logs -----------------------------------------------------------------------------------------------------
 
 
 async def _damage(cluster: SimulatedCluster) -> None:

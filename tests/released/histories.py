@@ -87,8 +87,8 @@ def _record() -> None:
     with tempfile.TemporaryDirectory() as temporary:
         commands = Path(temporary) / "commands"
         commands.write_text("".join(" ".join(c.hex() for c, *_ in _history(seed)) + "\n" for seed in range(SEEDS)))
-        told = Release(RELEASE, Path(temporary)).run("-c", REPLAY, str(commands), str(LEVEL))
-    RECORDED.write_text("".join(f"{digest_of(line)}\n" for line in told.splitlines()))
+        reported = Release(RELEASE, Path(temporary)).run("-c", REPLAY, str(commands), str(LEVEL))
+    RECORDED.write_text("".join(f"{digest_of(line)}\n" for line in reported.splitlines()))
 
 
 if __name__ == "__main__":

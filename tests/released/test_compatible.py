@@ -7,7 +7,7 @@ from .compatible import Entry, broken
 CALL = {"is": "call", "arguments": ["a", "b=1", "*", "c=2"]}
 
 
-def told(released: Entry, now: Entry | None) -> str:
+def reported(released: Entry, now: Entry | None) -> str:
     problems = broken({"thing": released}, {} if now is None else {"thing": now}, "6aea680")
     return "\n".join(problems)
 
@@ -24,7 +24,7 @@ def told(released: Entry, now: Entry | None) -> str:
     ],
 )
 def test_a_call_may_take_more(arguments: list[str]) -> None:
-    assert told(CALL, CALL | {"arguments": arguments}) == ""
+    assert reported(CALL, CALL | {"arguments": arguments}) == ""
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,9 @@ def test_a_call_may_take_more(arguments: list[str]) -> None:
     ],
 )
 def test_a_call_may_not_take_less_or_something_else(arguments: list[str], reason: str) -> None:
-    assert f"thing: {reason}. A program written for 6aea680 would break." in told(CALL, CALL | {"arguments": arguments})
+    assert f"thing: {reason}. A program written for 6aea680 would break." in reported(
+        CALL, CALL | {"arguments": arguments}
+    )
 
 
 @pytest.mark.parametrize(
@@ -71,11 +73,11 @@ def test_a_call_may_not_take_less_or_something_else(arguments: list[str], reason
     ],
 )
 def test_what_breaks_is_named(released: Entry, now: Entry | None, reason: str) -> None:
-    assert told(released, now).startswith(f"thing: {reason}")
+    assert reported(released, now).startswith(f"thing: {reason}")
 
 
 def test_an_argument_may_accept_more_than_numbers() -> None:
-    assert told({"is": "command", "positions": ["int"]}, {"is": "command", "positions": ["str"]}) == ""
+    assert reported({"is": "command", "positions": ["int"]}, {"is": "command", "positions": ["str"]}) == ""
 
 
 @pytest.mark.parametrize(
@@ -90,7 +92,7 @@ def test_an_argument_may_accept_more_than_numbers() -> None:
     ],
 )
 def test_additions_pass(released: Entry, now: Entry) -> None:
-    assert told(released, now) == ""
+    assert reported(released, now) == ""
 
 
 def test_a_protocol_takes_no_more_methods() -> None:

@@ -109,8 +109,8 @@ def test_protobuf_as_java_writes_it() -> None:
         return SchemaText(f'syntax = "proto3"; message M {{ {content} }}')
 
     entry = "message ItemsEntry { option map_entry = true; string key = 1; int64 value = 2; }"
-    java, usual = file(f"repeated .M.ItemsEntry items = 1; {entry}"), file("map<string, int64> items = 1;")
-    assert protobuf.stored(java).identity == protobuf.stored(usual).identity
+    java, ordinary = file(f"repeated .M.ItemsEntry items = 1; {entry}"), file("map<string, int64> items = 1;")
+    assert protobuf.stored(java).identity == protobuf.stored(ordinary).identity
     with pytest.raises(InvalidSchema, match="level 3"):
         protobuf.stored(java, level_2=True)
     meta = file('int32 a = 1 [(confluent.field_meta) = { params: [ { key: "k", value: "int16" } ] }];')

@@ -39,24 +39,24 @@ def test_lines_of_json_become_records_with_a_schema(
         with standard_input(given):
             return run([*words, "--servers", ",".join(servers)]), *capfd.readouterr()
 
-    code, _, said = ottla("produce", "sold", "--schema", given=b"{}\n")
-    assert (code, "sold-value has no schema. Register one: ottla schema add sold-value FILE" in said) == (1, True)
+    code, _, output = ottla("produce", "sold", "--schema", given=b"{}\n")
+    assert (code, "sold-value has no schema. Register one: ottla schema add sold-value FILE" in output) == (1, True)
     registry.register_schema("sold-value", Schema(json.dumps(ORDER), "AVRO"))
 
-    code, _, said = ottla(
+    code, _, output = ottla(
         "produce", "sold", "--schema", "-p", "0", given=b'{"number": 1}\n\n{"number": 2, "price": 1.5}'
     )
-    assert (code, said.startswith("2 records")) == (0, True), said
+    assert (code, output.startswith("2 records")) == (0, True), output
     code, lines, _ = ottla("consume", "sold")
     assert lines == '{"number":1,"price":null}\n{"number":2,"price":"1.50"}\n'
 
     wrong = tmp_path / "wrong"
     wrong.write_text(lines + '{"number": "3"}\n')
     expected = 'line 3: the value does not fit the newest schema of sold-value: number is "3" and must be an integer'
-    code, _, said = ottla("produce", "sold", "--schema", given=wrong.read_bytes())
-    assert (code, expected in said) == (1, True), said
-    code, _, said = ottla("produce", "sold", "--schema", "--file", str(wrong))
-    assert (code, "wrong: the value does not fit" in said) == (1, True), said
+    code, _, output = ottla("produce", "sold", "--schema", given=wrong.read_bytes())
+    assert (code, expected in output) == (1, True), output
+    code, _, output = ottla("produce", "sold", "--schema", "--file", str(wrong))
+    assert (code, "wrong: the value does not fit" in output) == (1, True), output
 
     code, documents, _ = ottla("consume", "sold", "-o", "json")
     assert ottla("produce", "sold", "--schema", "--json", given=documents.encode())[0] == 0

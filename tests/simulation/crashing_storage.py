@@ -37,7 +37,7 @@ class PowerCut(BaseException):
 
 
 class SeededRandomSource:
-    """A Chance whose results depend only on its seed."""
+    """A RandomSource whose results depend only on its seed."""
 
     def __init__(self, seed: int = 0) -> None:
         self._random = random.Random(seed)
@@ -446,12 +446,12 @@ class CrashingStorage:
     # Inside
 
     def _reborn(self) -> "CrashingStorage":
-        heir = CrashingStorage(self._seed, self.capacity, self.holes)
-        heir._root = self._root
-        heir._boot = self._boot
-        heir.now_ms = self.now_ms
-        heir._broken = self._broken
-        return heir
+        successor = CrashingStorage(self._seed, self.capacity, self.holes)
+        successor._root = self._root
+        successor._boot = self._boot
+        successor.now_ms = self.now_ms
+        successor._broken = self._broken
+        return successor
 
     def _check_alive(self) -> None:
         if self.dead:

@@ -185,7 +185,7 @@ class ClassicMember:
             response = await self.client.ask(HeartbeatRequest(self.client.group, self.generation, self.member_id))
             self._check(response.error)
             return
-        told = encode_subscription(MemberSubscription(tuple(self.topics), self._owned, max(0, self.generation)))
+        reported = encode_subscription(MemberSubscription(tuple(self.topics), self._owned, max(0, self.generation)))
         joined = await self.client.ask(
             JoinGroupRequest(
                 self.client.group,
@@ -194,7 +194,7 @@ class ClassicMember:
                 self.member_id,
                 None,
                 "consumer",
-                (JoinProtocol(ASSIGNOR.name, told),),
+                (JoinProtocol(ASSIGNOR.name, reported),),
                 client_id=self.name,
             )
         )

@@ -206,9 +206,9 @@ def check_equal_logs(cluster: SimulatedCluster) -> None:
         starts = {host: replica.log.log_start_offset for host, replica in replicas.items()}
         if compacted and len(set(starts.values())) != 1:
             raise Violation(f"{key}: replicas differ below {end}: they start at {starts}")
-        told = {host: _last_values(content) if compacted else content for host, content in contents.items()}
-        if any(each != next(iter(told.values())) for each in told.values()):
-            sizes = {host: len(content) for host, content in told.items()}
+        reported = {host: _last_values(content) if compacted else content for host, content in contents.items()}
+        if any(each != next(iter(reported.values())) for each in reported.values()):
+            sizes = {host: len(content) for host, content in reported.items()}
             raise Violation(f"{key}: replicas differ below {end}: {sizes}")
 
 

@@ -28,7 +28,7 @@ PROCESS: contextvars.ContextVar[str] = contextvars.ContextVar("process", default
 """The simulated process that is running; "" is the world outside."""
 
 EXECUTOR_DELAY_S = (0.000_05, 0.003)
-SLOW_DISK_CHANCE = 0.01
+SLOW_DISK_PROBABILITY = 0.01
 SLOW_DISK_S = 0.2
 CLOSE_ATTEMPTS_MAX = 20
 
@@ -53,7 +53,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self._contexts: dict[str, contextvars.Context] = {}
         self._dead: set[str] = set()
         self._stopped: dict[str, list[asyncio.Handle]] = {}
-        self._graveyard: list[object] = []  # objects of killed processes, freed after the run, see ``bury``
+        self._graveyard: list[object] = []  # objects of killed processes, freed after the run, see ``dispose``
         self._executor_free_at: dict[tuple[str, int], float] = defaultdict(float)
         self._executors: dict[int, int] = {}
         self._numbers = itertools.count()
@@ -64,7 +64,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self._next_check = float("inf")
         self.over = False
 
-    # --- processes ---------------------------------------------------------------------------------------------------
+    # --- processes ----------------------------------------------------------------------------------------------------
 
     def context_of(self, process: str) -> contextvars.Context:
         """Return a fresh context in which everything belongs to ``process``."""
@@ -102,7 +102,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         """Call ``check`` between callbacks, about each ``seconds``. An error in it ends the run."""
         self._check, self._check_every_s, self._next_check = check, seconds, self.now + seconds
 
-    # --- the loop itself ---------------------------------------------------------------------------------------------
+    # --- the loop itself ----------------------------------------------------------------------------------------------
 
     def time(self) -> float:
         return self.now
@@ -167,7 +167,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self.problems.append(f"{self.now:.3f} {PROCESS.get()}: {context.get('message')}: {error!r}")
         self.trace.note(PROCESS.get(), "UNHANDLED", context.get("message"), repr(error))
 
-    # --- the parts of a loop that product code uses ------------------------------------------------------------------
+    # --- the parts of a loop that product code uses -------------------------------------------------------------------
 
     def run_in_executor(self, executor: Any, call: Callable[..., T], *arguments: Any) -> "asyncio.Future[T]":
         """Run ``call`` in place of a thread, a while after its predecessors in the same executor.
@@ -176,7 +176,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         """
         future: asyncio.Future[T] = self.create_future()
         begin_s, end_s = self._rng.uniform(*EXECUTOR_DELAY_S), self._rng.uniform(*EXECUTOR_DELAY_S)
-        if self._rng.random() < SLOW_DISK_CHANCE:
+        if self._rng.random() < SLOW_DISK_PROBABILITY:
             begin_s += self._rng.uniform(0, SLOW_DISK_S)
         slow_s = self.slow_disks.get(host_of(PROCESS.get()))
         if slow_s is not None:
@@ -218,9 +218,9 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         address = sock.address if sock is not None else (host, port)
         return await self.network.connect(PROCESS.get(), protocol_factory, address)
 
-    # --- the end -----------------------------------------------------------------------------------------------------
+    # --- the end ------------------------------------------------------------------------------------------------------
 
-    def bury(self) -> None:
+    def dispose(self) -> None:
         """End all coroutines after the run, free everything that refers to this loop, and close it.
 
         A suspended coroutine would run its ``finally`` blocks whenever it is collected, and fail there without a loop.
@@ -238,7 +238,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self._timers.clear()
         self._graveyard.clear()
         self._stopped.clear()
-        self.network.bury()
+        self.network.dispose()
         self.close()
 
     def _check_closed(self) -> None:

@@ -277,7 +277,9 @@ class Network:
         self.dark: set[str] = set()  # hosts without power
         self.cuts: set[Pair] = set()
         self.slow: dict[Pair, float] = {}  # extra seconds at most, per direction
-        self.duplicated: dict[Pair, float] = {}  # chance that a WebSocket's binary frame comes twice, per direction
+        self.duplicated: dict[
+            Pair, float
+        ] = {}  # probability that a WebSocket's binary frame comes twice, per direction
         self.stuck: tuple[bytes, float] | None = None  # the next message with these bytes is delayed by so many seconds
         self.effects: Counter[str] = Counter()  # the effects of faults on segments: stopped, slowed, resent, ...
         self._rng = rng
@@ -287,7 +289,7 @@ class Network:
         self._numbers = itertools.count(1)
         self._newest: dict[Pair, int] = {}  # the latest connection that frames came over, per direction
 
-    # --- connections and data ----------------------------------------------------------------------------------------
+    # --- connections and data -----------------------------------------------------------------------------------------
 
     def listen(self, process: str, factory: Any, host: str, port: int) -> Listener:
         address = (host, port or next(self._ports))
@@ -405,7 +407,7 @@ class Network:
     def _blocked(self, source: str, target: str) -> bool:
         return (source, target) in self.cuts or source in self.dark or target in self.dark
 
-    # --- faults ------------------------------------------------------------------------------------------------------
+    # --- faults -------------------------------------------------------------------------------------------------------
 
     def cut(self, pairs: set[Pair]) -> None:
         """Stop all data from the first host of a pair to the second."""
@@ -462,7 +464,7 @@ class Network:
                 transport.held.clear()
             transport.vanish()
 
-    def bury(self) -> None:
+    def dispose(self) -> None:
         """Drop all references after the run."""
         self.listeners.clear()
         self._transports.clear()

@@ -44,7 +44,7 @@ CHECK_EVERY_S = 0.05
 T = TypeVar("T")
 LED_S = 3.0
 TIMEOUT_S = 10.0
-CHANCE = SeededRandomSource(1)
+RNG = SeededRandomSource(1)
 SETTINGS = {"raft_snapshot_entries": 40, "raft_log_entries_kept": 5}
 
 
@@ -127,7 +127,7 @@ class Operator:
                 if self._cluster.members[self._host].process is None:
                     self._cluster.start(self._host)
                 with contextlib.suppress(SurvivorUnreachable, RecoveryRefused, TimeoutError):
-                    found = await query_survivor(session, url, None, CHANCE)
+                    found = await query_survivor(session, url, None, RNG)
                     if found.leader_id is not None:
                         led_since_s = led_since_s or self._cluster.loop.now
                         if self._cluster.loop.now - led_since_s > LED_S:  # it is not one that was lost just now
@@ -138,9 +138,7 @@ class Operator:
                     if self._interruption:
                         self._interrupt()
                     async with asyncio.timeout(TIMEOUT_S):
-                        await query_survivor(
-                            session, url, None, CHANCE, BeginRecovery(found.challenge, found.cluster_id)
-                        )
+                        await query_survivor(session, url, None, RNG, BeginRecovery(found.challenge, found.cluster_id))
                 self._cluster.members[self._host].storage.capacity = None
 
     def _interrupt(self) -> None:

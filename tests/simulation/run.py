@@ -1,4 +1,4 @@
-"""Hunt by hand: ``python -m tests.simulation.run --seeds 0:50 --time 30``.
+"""Search seeds by hand: ``python -m tests.simulation.run --seeds 0:50 --time 30``.
 
 A failure prints its seed, the cause, and the command that repeats it. ``--trace FILE`` writes the log lines of all
 nodes, on virtual time, and every fault. A seed's run is the same with any PYTHONHASHSEED.

@@ -1,4 +1,4 @@
-"""Programs register, read and delete schemas while nodes die and are cut off. ``Ledger`` has the promises.
+"""Programs register, read and delete schemas while nodes die and are cut off. ``RegistryChecker`` has the promises.
 
 python -m tests.simulation.schemas --seeds 0:20 [--plant NAME] [--trace FILE]
 """
@@ -38,7 +38,7 @@ def name_in(schema: str) -> str:
 
 
 @dataclass
-class Ledger:
+class RegistryChecker:
     """The registry's answers, which are promises.
 
     An id never means another schema. A version that was acknowledged stays, and one that was deleted is gone. The
@@ -65,9 +65,9 @@ class Ledger:
 class Program:
     """Uses one node until that fails, and then others."""
 
-    def __init__(self, client: Client, ledger: Ledger, rng: Random, number: int) -> None:
+    def __init__(self, client: Client, checker: RegistryChecker, rng: Random, number: int) -> None:
         self._client = client
-        self._ledger = ledger
+        self._checker = checker
         self._rng = rng
         self._number = number
 
@@ -90,7 +90,7 @@ class Program:
     async def register(self, subject: str, name: str) -> int:
         """Register a schema, however often that needs to be repeated. Returns its version."""
         found = await self.surely("POST", "subjects", subject, "versions", body={"schema": text_of(name)})
-        self._ledger.means(found["id"], name)
+        self._checker.means(found["id"], name)
         return int(found["version"])
 
     async def run(self, stopping: asyncio.Event) -> None:
@@ -112,73 +112,73 @@ class Program:
         version = await self.register(STEPS, f"Step{number}")
         if version != number:
             raise Violation(f"step {number} has version {version}")
-        self._ledger.newest(version, 0)
+        self._checker.newest(version, 0)
 
     async def _read_newest(self) -> None:
-        before = self._ledger.step
+        before = self._checker.step
         if before:
             found = await self.try_once("GET", "subjects", STEPS, "versions", "latest")
             if found is not None:
-                self._ledger.read += 1
-                self._ledger.newest(found["version"], before)
-                self._ledger.means(found["id"], name_in(found["schema"]))
+                self._checker.read += 1
+                self._checker.newest(found["version"], before)
+                self._checker.means(found["id"], name_in(found["schema"]))
 
     async def _share(self) -> None:
         subject, name = f"shared-{self._rng.randrange(SUBJECTS)}", f"Shared{self._rng.randrange(SHARED)}"
-        self._ledger.stored[subject, await self.register(subject, name)] = name
+        self._checker.stored[subject, await self.register(subject, name)] = name
 
     async def _look_up(self) -> None:
-        if self._ledger.meanings:
-            number = self._rng.choice(list(self._ledger.meanings))
+        if self._checker.meanings:
+            number = self._rng.choice(list(self._checker.meanings))
             try:
                 found = await self.try_once("GET", "schemas", "ids", str(number))
             except SchemaRefused:  # it was deleted for good
                 return
             if found is not None:
-                self._ledger.means(number, name_in(found["schema"]))
+                self._checker.means(number, name_in(found["schema"]))
 
     async def _delete(self) -> None:
         """Register something new and delete it for good, which takes the highest id away."""
-        subject = f"short-{self._number}-{self._ledger.deleted}"
-        version = str(await self.register(subject, f"Short{self._number}At{self._ledger.deleted}"))
+        subject = f"short-{self._number}-{self._checker.deleted}"
+        version = str(await self.register(subject, f"Short{self._number}At{self._checker.deleted}"))
         for query in ({}, {"permanent": "true"}):
             with contextlib.suppress(SchemaRefused):  # an attempt without an answer has done it
                 await self.surely("DELETE", "subjects", subject, "versions", version, query=query)
-        self._ledger.deleted += 1
+        self._checker.deleted += 1
         if subject in await self.surely("GET", "subjects", query={"deleted": "true"}):
             raise Violation(f"{subject} was deleted for good and is there")
 
     async def check(self) -> None:
-        """Compare the registry with the ledger, when all nodes are well."""
-        for (subject, version), name in self._ledger.stored.items():
+        """Compare the registry with the checker, when all nodes are well."""
+        for (subject, version), name in self._checker.stored.items():
             found = await self.surely("GET", "subjects", subject, "versions", str(version))
             if name_in(found["schema"]) != name:
                 raise Violation(f"version {version} of {subject} was {name} and is {found['schema']}")
         versions = await self.surely("GET", "subjects", STEPS, "versions")
-        if versions != list(range(1, len(versions) + 1)) or len(versions) < self._ledger.step:
-            raise Violation(f"{self._ledger.step} steps were acknowledged, and there are {versions}")
+        if versions != list(range(1, len(versions) + 1)) or len(versions) < self._checker.step:
+            raise Violation(f"{self._checker.step} steps were acknowledged, and there are {versions}")
 
 
 async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[str]) -> str:
     cluster.start_all()
     await cluster.until_ready()
-    ledger, stopping = Ledger(), asyncio.Event()
+    checker, stopping = RegistryChecker(), asyncio.Event()
 
     async def live(number: int, *, watches: bool) -> None:
         async with connect([cluster.servers[number]]) as client:
-            program = Program(client, ledger, seeded(cluster.seed, f"program {number} {watches}"), number)
+            program = Program(client, checker, seeded(cluster.seed, f"program {number} {watches}"), number)
             if watches:
                 return await program.watch(stopping)
             await program.run(stopping)
 
     async def allow_any_change() -> None:
         async with connect(cluster.servers) as client:
-            program = Program(client, ledger, seeded(cluster.seed, "settings"), 0)
+            program = Program(client, checker, seeded(cluster.seed, "settings"), 0)
             await program.surely("PUT", "config", body={"compatibility": "NONE"})
 
     async def check() -> None:
         async with connect(cluster.servers) as client:
-            await Program(client, ledger, seeded(cluster.seed, "check"), 0).check()
+            await Program(client, checker, seeded(cluster.seed, "check"), 0).check()
 
     await cluster.loop.spawn(CLIENT, allow_any_change())
     parts = [(number, watches) for number in range(3) for watches in (False, True)]
@@ -190,8 +190,8 @@ async def _story(cluster: SimulatedCluster, virtual_s: float, only: Collection[s
     stopping.set()
     await asyncio.wait_for(asyncio.gather(*programs), FINISH_S)
     await asyncio.wait_for(cluster.loop.spawn(CLIENT, check()), FINISH_S)
-    summary = f"{ledger.step} steps, {len(ledger.meanings)} ids, {ledger.deleted} deleted, {ledger.read} read"
-    if ledger.step < 5 or not ledger.deleted or not ledger.read or not cluster.faults:
+    summary = f"{checker.step} steps, {len(checker.meanings)} ids, {checker.deleted} deleted, {checker.read} read"
+    if checker.step < 5 or not checker.deleted or not checker.read or not cluster.faults:
         raise InvalidRun(summary)
     return summary
 

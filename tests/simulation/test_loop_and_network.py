@@ -25,7 +25,7 @@ def play(story: Callable[[SimulatedLoop], Awaitable[Any]]) -> Any:
         with simulated_world(loop, 5, lambda process: 0.0):
             return loop.run_until_complete(loop.spawn("", story(loop)))  # type: ignore[arg-type]
     finally:
-        loop.bury()
+        loop.dispose()
 
 
 class Recorder(asyncio.Protocol):

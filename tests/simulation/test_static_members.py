@@ -24,7 +24,7 @@ class StaticMember:
 
     def __init__(self, cluster: SimulatedCluster, number: int, protocol: str) -> None:
         self.cluster, self.number, self.protocol = cluster, number, protocol
-        self.told: list[tuple[str, frozenset[TopicPartition]]] = []
+        self.reported: list[tuple[str, frozenset[TopicPartition]]] = []
         self.owned: frozenset[TopicPartition] = frozenset()
         self._stopping = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -57,11 +57,11 @@ class StaticMember:
                     await asyncio.wait_for(anext(consumer), 0.1)
 
     def _assigned(self, keys: frozenset[TopicPartition]) -> None:
-        self.told.append(("assigned", keys))
+        self.reported.append(("assigned", keys))
         self.owned |= keys
 
     def _lets_go(self, how: str, keys: frozenset[TopicPartition]) -> None:
-        self.told.append((how, keys))
+        self.reported.append((how, keys))
         self.owned -= keys
 
 
@@ -85,13 +85,13 @@ def test_a_rolling_restart_of_static_members_moves_no_partition(protocol: str, c
         for member in members:
             others = [other for other in members if other is not member]
             for other in others:
-                other.told.clear()
+                other.reported.clear()
             await member.stop()
             await asyncio.sleep(AWAY_S)
             member.start()
             await cluster.until(lambda member=member: bool(member.owned), "back", 10)
             await asyncio.sleep(HEARD_S)
-            assert [other.told for other in others] == [[]] * len(others), f"place {member.number} was noticed"
+            assert [other.reported for other in others] == [[]] * len(others), f"place {member.number} was noticed"
         assert [member.owned for member in members] == before
         for member in members:
             await member.stop()

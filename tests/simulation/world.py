@@ -443,7 +443,7 @@ def simulate(
             if error is None and loop.problems:
                 error = Violation(f"unheard: {loop.problems[:5]}")
             digest, now = loop.trace.digest, loop.now
-            _bury(loop)
+            _dispose(loop)
     finally:
         if collecting:
             gc.enable()
@@ -462,10 +462,10 @@ def ignore_logs() -> None:
     structlog.configure(processors=[_drop])
 
 
-def _bury(loop: SimulatedLoop) -> None:
+def _dispose(loop: SimulatedLoop) -> None:
     """Free the objects of killed processes now."""
     with _deaf():
-        loop.bury()
+        loop.dispose()
         free_silently()
 
 

@@ -36,7 +36,7 @@ from ottla.streams.state.task_file import StoreCache, TaskFile
 from tests.client.time_limit import limited
 
 from .test_assignor import PARTITIONS, PROGRAM, tasks_of
-from .test_queries import until_roster
+from .test_queries import until_registered
 from .test_store_files import open_store, spec_of
 from .test_workers import stopped
 
@@ -250,7 +250,7 @@ async def test_a_new_worker_copies_stores_before_it_gets_their_tasks(
         await count(1)
         reads.clear()
         running.append(asyncio.create_task(second.run()))
-        moved = asyncio.create_task(until_roster(client, app, 2, 2))
+        moved = asyncio.create_task(until_registered(client, app, 2, 2))
         async with aiohttp.ClientSession() as session:
             while not moved.done():
                 async with session.get(f"http://{first.address}/v1/stores/counts/5") as response:
@@ -278,7 +278,7 @@ async def test_a_worker_that_starts_again_gets_its_large_tasks_back(
             await client.admin.create_topic(topic)
         workers = [ApplicationWorker(app, ",".join(servers), None, str(tmp_path)) for _ in range(3)]
         running = [asyncio.create_task(worker.run()) for worker in workers[:2]]
-        before = await until_roster(client, app, 2, 2)
+        before = await until_registered(client, app, 2, 2)
         async with client.consumer("back-out") as consumer:
             for key in range(COUNT):
                 producer.send_nowait("back-in", 1, key=key)
@@ -288,7 +288,7 @@ async def test_a_worker_that_starts_again_gets_its_large_tasks_back(
         files = copies(workers[1]._stores).keys()
         await stopped(running[0])
         running[0] = asyncio.create_task(workers[2].run())
-        after = await until_roster(client, app, 2, 2)
+        after = await until_registered(client, app, 2, 2)
         assert partitions(after) == partitions(before)
         assert copies(workers[1]._stores).keys() == files
         await stopped(*running)

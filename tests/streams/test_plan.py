@@ -227,9 +227,9 @@ async def test_a_changed_class_and_a_trimmed_position_are_foreseen(servers: Loca
             await op.send("items", key, partition=0)
         async with op.running(old):
             await op.until("shop-out", 3)
-        said = await op.refused(release(("size", int, 0)), "store", "baskets", CHANGED)
-        assert "cannot decode: 3 of 3 checked" in said
-        assert "its value fails" in said
+        output = await op.refused(release(("size", int, 0)), "store", "baskets", CHANGED)
+        assert "cannot decode: 3 of 3 checked" in output
+        assert "its value fails" in output
         assert "keys of type str" in await op.refused(release(("size", str, ""), key=int), "store", "baskets", CHANGED)
         added = await plan(op.client, release(("size", str, "small"), ("count", int, 0)))
         assert added[-1] == ("store", "baskets", STAYS, "Stored values checked: 3.")

@@ -65,7 +65,7 @@ def test_keys_are_read_from_text(kind: type, text: bytes, key: object) -> None:
     assert spec.codecs[0].decode(read_key(spec.name, spec.key, text)) == key
 
 
-# --- over HTTP -------------------------------------------------------------------------------------------------------
+# --- over HTTP --------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
@@ -119,7 +119,7 @@ async def test_stores_are_shown_over_http(servers: LocalCluster, tmp_path: Path)
             assert await get("/v1/stores/counts") == (200, everything)
             assert await get("/v1/stores/counts?from=c&to=to&limit=5") == (200, everything[1:3])
             assert await get("/v1/stores/counts?limit=1") == (200, everything[:1])
-            for path, status, said in (
+            for path, status, output in (
                 ("/v1/stores/counts/nobody", 404, "the store counts has no key nobody"),
                 ("/v1/stores/count/be", 404, "words has no store count that can be queried"),
                 ("/v1/stores/counts?limit=0", 400, "limit is '0', not a number from 1 to 10000"),
@@ -129,7 +129,7 @@ async def test_stores_are_shown_over_http(servers: LocalCluster, tmp_path: Path)
             ):
                 found = await get(path)
                 assert found[0] == found[1]["status"] == status
-                assert found[1]["detail"] == f"{said}."
+                assert found[1]["detail"] == f"{output}."
 
 
 @limited
@@ -170,11 +170,11 @@ async def test_changes_of_stores_are_events(
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
-# --- several workers -------------------------------------------------------------------------------------------------
+# --- several workers --------------------------------------------------------------------------------------------------
 
 
-async def until_roster(client: ottla.Client, app: App, workers: int, tasks: int) -> list[WorkerEntry]:
-    """Return the roster, once it has so many workers, which together run so many tasks."""
+async def until_registered(client: ottla.Client, app: App, workers: int, tasks: int) -> list[WorkerEntry]:
+    """Return the worker registry, once it has so many workers, which together run so many tasks."""
     while True:
         entries = await read_registry(client, app.name)
         running = [task for entry in entries for task in entry.tasks if task.state == RUNNING]
@@ -192,8 +192,8 @@ async def test_any_worker_serves_queries_for_all(servers: LocalCluster, tmp_path
     async with ottla.connect(servers) as client, client.producer(key=str, value=int) as producer:
         for key in keys:
             await producer.send("shared-in", 1, key=key)
-        usual = ottla.partition_for_key(b"elsewhere", 3)
-        await producer.send("shared-in", 1, key="elsewhere", partition=(usual + 1) % 3)
+        ordinary = ottla.partition_for_key(b"elsewhere", 3)
+        await producer.send("shared-in", 1, key="elsewhere", partition=(ordinary + 1) % 3)
 
         async def get(address: str, path: str) -> Any:
             async with aiohttp.request("GET", f"{address}/v1/stores/counts{path}") as response:
@@ -201,7 +201,7 @@ async def test_any_worker_serves_queries_for_all(servers: LocalCluster, tmp_path
 
         async with working(app, servers, tmp_path) as second:
             async with working(app, servers, tmp_path) as first:
-                entries = await until_roster(client, app, 2, 3)
+                entries = await until_registered(client, app, 2, 3)
                 assert sorted(len(entry.tasks) for entry in entries) == [1, 2]
                 assert {f"http://{entry.address}" for entry in entries} == {first, second}
                 group = await client.admin.describe_group(app.name)
@@ -213,7 +213,7 @@ async def test_any_worker_serves_queries_for_all(servers: LocalCluster, tmp_path
                     assert (await get(address, "/elsewhere"))["value"] == 1, "another partitioner chose the partition"
                     assert await get(address, "?from=k03&limit=2") == everything[3:5]
             assert await get(second, "?from=k") == everything, "the query waits for the partitions of the other worker"
-            await until_roster(client, app, 1, 3)
+            await until_registered(client, app, 1, 3)
         assert await read_registry(client, app.name) == []
 
 

@@ -15,7 +15,7 @@ from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.tools.checks import CHANGED, NEW, STAYS, UNUSED, plan
 from tests.client.time_limit import limited
 
-from .test_queries import until_roster
+from .test_queries import until_registered
 from .test_workers import stopped
 
 
@@ -38,15 +38,15 @@ async def test_two_releases_share_the_work(
         for topic in ("orders", "returns"):
             await producer.send(topic, 1, key="a")
         first = asyncio.create_task(ApplicationWorker(old, ",".join(servers), None, str(tmp_path)).run())
-        await until_roster(client, old, 1, 2)
+        await until_registered(client, old, 1, 2)
         with caplog.at_level(logging.WARNING):
             second = asyncio.create_task(ApplicationWorker(new, ",".join(servers), None, str(tmp_path)).run())
-            entries = await until_roster(client, old, 2, 4)
+            entries = await until_registered(client, old, 2, 4)
         for entry in entries:
             known = {unit.topics[0] for unit in entry.program}
             assert {task.topic for task in entry.tasks} <= known, "a worker has a task that it does not know"
-        [told] = [record.getMessage() for record in caplog.records if "another release" in record.getMessage()]
-        assert told.endswith(
+        [reported] = [record.getMessage() for record in caplog.records if "another release" in record.getMessage()]
+        assert reported.endswith(
             "Only this release has the store returned (count), reads returns and writes return-counts."
         )
         async with client.consumer("return-counts", value=int) as consumer:
@@ -66,9 +66,9 @@ async def test_another_application_of_the_same_name_is_refused(servers: LocalClu
         for topic in ("letters", "parcels"):
             await producer.send(topic, b"1")
         worker = asyncio.create_task(one.serve(",".join(servers), data=str(tmp_path)))
-        await until_roster(client, one, 1, 2)
-        said = "It reads letters and writes copies; this one reads parcels and writes weights."
-        with pytest.raises(ottla.OttlaError, match=said) as refused:
+        await until_registered(client, one, 1, 2)
+        output = "It reads letters and writes copies; this one reads parcels and writes weights."
+        with pytest.raises(ottla.OttlaError, match=output) as refused:
             await other.serve(",".join(servers), data=str(tmp_path))
         assert refused.value.code == "OTTLA-NAME-IN-USE"
         assert "another name" in refused.value.hint
@@ -89,7 +89,7 @@ async def test_a_worker_with_repartition_topics_waits_for_those_of_an_older_form
             older.setattr(announcer, "FORMAT", 2)
             older.setattr(topologies, "FORMAT", 2)
             first = asyncio.create_task(ApplicationWorker(app, ",".join(servers), None, str(tmp_path)).run())
-            await until_roster(client, app, 1, 4)
+            await until_registered(client, app, 1, 4)
             older.setattr(topologies, "FORMAT", 3)
             second = asyncio.create_task(ApplicationWorker(app, ",".join(servers), None, str(tmp_path)).run())
             while "this worker waits" not in caplog.text:

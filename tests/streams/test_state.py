@@ -71,7 +71,7 @@ def transactional_io() -> App:
     return app
 
 
-def play_ledger(world: World, rng: random.Random) -> None:
+def play_accounts(world: World, rng: random.Random) -> None:
     """Crash at random moments. The outputs equal those of a simple model that handles each entry once."""
     expected: defaultdict[str, list[Any]] = defaultdict(list)
     balances: Counter[str] = Counter()
@@ -106,7 +106,7 @@ def test_a_result_does_not_wait_for_more_records() -> None:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_crashes_change_neither_state_nor_outputs(seed: int) -> None:
-    play_ledger(transactional_io().test(partitions=3, seed=seed), random.Random(seed))
+    play_accounts(transactional_io().test(partitions=3, seed=seed), random.Random(seed))
 
 
 def test_a_failed_step_leaves_nothing_of_its_transaction() -> None:

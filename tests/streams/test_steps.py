@@ -288,7 +288,7 @@ async def later(value: Any) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("function", "options", "said"),
+    ("function", "options", "message"),
     [
         (len, {"concurrency": 5}, "concurrency is for functions that wait"),
         (len, {"retry": Retry()}, "retry is for functions that wait"),
@@ -301,8 +301,8 @@ async def later(value: Any) -> Any:
         ("len", {}, "which is not a function"),
     ],
 )
-def test_wrong_options_are_refused_where_they_are_written(function: Any, options: dict[str, Any], said: str) -> None:
-    with pytest.raises(ConfigError, match=said):
+def test_wrong_options_are_refused_where_they_are_written(function: Any, options: dict[str, Any], message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         App("wrong").stream("in").map(function, **options)
 
 

@@ -19,7 +19,7 @@ from ottla.streams.state.store import EntryChange, StoreSpec
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import World
 
-from .test_state import play_ledger, transactional_io
+from .test_state import play_accounts, transactional_io
 
 SMALL = 5_000
 """The bytes of memory for a few entries."""
@@ -45,7 +45,7 @@ class Killed(TaskFile):
 def test_crashes_change_neither_state_nor_outputs(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(directory, "TaskFile", Killed if seed % 2 else TaskFile)
     with opened(tmp_path) as storages:
-        play_ledger(World(transactional_io(), partitions=3, seed=seed, storages=storages), random.Random(seed))
+        play_accounts(World(transactional_io(), partitions=3, seed=seed, storages=storages), random.Random(seed))
 
 
 # --- one store -------------------------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, Record, Store, hopping, session, sliding, tumbling
 from tests.client.time_limit import limited
 
-from .test_queries import until_roster, working
+from .test_queries import until_registered, working
 
 T = 28_333_333 * 60_000
 MINUTE = 60_000
@@ -57,7 +57,7 @@ async def test_windows_and_timers_are_shown_by_any_worker(servers: LocalCluster,
             await producer.send("clicks", 1, key="home", timestamp_ms=T + minute * MINUTE)
         await producer.send("clicks", 1, key="home2", timestamp_ms=T)
         async with working(app, servers, tmp_path) as first, working(app, servers, tmp_path) as second:
-            await until_roster(client, app, 2, 2)
+            await until_registered(client, app, 2, 2)
             for address in (first, second):
                 async with aiohttp.ClientSession(address) as session:
 

@@ -63,8 +63,8 @@ class Release:
                 assert await process.stdout.readline() == b"started\n", (await process.communicate())[0].decode()
             yield
             async with asyncio.timeout(90):
-                said, _ = await process.communicate(b"")
-            assert process.returncode == 0, f"clients of {self.commit}:\n{said.decode()}"
+                output, _ = await process.communicate(b"")
+            assert process.returncode == 0, f"clients of {self.commit}:\n{output.decode()}"
         finally:
             if process.returncode is None:
                 process.kill()

@@ -104,9 +104,9 @@ async def endpoints(client: Client) -> list[BrokerEndpoint]:
 
 def in_order(cluster: Cluster) -> list[NodeProcess]:
     """Return the nodes as `ottla upgrade check` orders them."""
-    told = ottla("upgrade", "check", "-o", "json", "--servers", cluster.servers[0])
+    reported = ottla("upgrade", "check", "-o", "json", "--servers", cluster.servers[0])
     nodes = {node.describe()["node_id"]: node for node in cluster}
-    return [nodes[number] for number in json.loads(told.stdout)["order"] if number in nodes]
+    return [nodes[number] for number in json.loads(reported.stdout)["order"] if number in nodes]
 
 
 async def change_metadata(servers: list[str]) -> None:
@@ -127,8 +127,8 @@ async def finalize(cluster: Cluster, level: int, gone: list[int]) -> None:
     assert (done.returncode, f"The cluster is at level {level}." in done.stderr) == (0, True), done.stderr
     for node in cluster:
         assert (node.directory / f"metadata-at-level-{level - 1}.snapshot").exists()
-        told = await asyncio.to_thread(node.describe)
-        assert (told["cluster_level"], told["sealed"]) == (level, True)
+        reported = await asyncio.to_thread(node.describe)
+        assert (reported["cluster_level"], reported["sealed"]) == (level, True)
     async with connect(cluster.servers) as client:
         assert {node.broker_id for node in await endpoints(client)}.isdisjoint(gone)
 

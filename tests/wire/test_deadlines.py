@@ -30,21 +30,21 @@ def on_virtual_time(coroutine) -> None:
 def test_a_deadline_that_is_not_discarded_fires_on_time(steps: list[tuple[str, int]]) -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
-        deadlines, told, due, numbers = Deadlines(), {}, {}, []
+        deadlines, reported, due, numbers = Deadlines(), {}, {}, []
         for what, value in steps:
             if what == "add":
                 place = len(numbers)
                 due[place] = loop.time() + value + 0.5
-                numbers.append(deadlines.add(value + 0.5, lambda place=place: told.setdefault(place, loop.time())))
+                numbers.append(deadlines.add(value + 0.5, lambda place=place: reported.setdefault(place, loop.time())))
             elif what == "discard" and value < len(numbers):
                 deadlines.discard(numbers[value])
-                if value not in told:
+                if value not in reported:
                     due.pop(value, None)
             elif what == "wait":
                 await asyncio.sleep(value)
         await asyncio.sleep(100)
-        assert told.keys() == due.keys()
-        assert all(abs(told[place] - due[place]) < 0.001 for place in due), (told, due)
+        assert reported.keys() == due.keys()
+        assert all(abs(reported[place] - due[place]) < 0.001 for place in due), (reported, due)
         assert not len(deadlines)
 
     on_virtual_time(run())
@@ -52,28 +52,28 @@ def test_a_deadline_that_is_not_discarded_fires_on_time(steps: list[tuple[str, i
 
 def test_one_may_be_added_or_discarded_while_others_fire() -> None:
     async def run() -> None:
-        deadlines, told = Deadlines(), []
-        deadlines.add(1, lambda: (told.append("first"), deadlines.discard(second), deadlines.add(1, end)))
-        second = deadlines.add(1, lambda: told.append("second"))
+        deadlines, reported = Deadlines(), []
+        deadlines.add(1, lambda: (reported.append("first"), deadlines.discard(second), deadlines.add(1, end)))
+        second = deadlines.add(1, lambda: reported.append("second"))
 
         def end() -> None:
-            told.append("third")
+            reported.append("third")
 
         await asyncio.sleep(1.5)
-        assert told == ["first"]
+        assert reported == ["first"]
         await asyncio.sleep(1)
-        assert told == ["first", "third"]
+        assert reported == ["first", "third"]
 
     on_virtual_time(run())
 
 
 def test_a_deadline_fires_on_time_though_a_later_one_is_added_meanwhile() -> None:
     async def run() -> None:
-        deadlines, told = Deadlines(), []
-        deadlines.add(1, lambda: deadlines.add(9, lambda: told.append("late")))
-        deadlines.add(2, lambda: told.append("soon"))
+        deadlines, reported = Deadlines(), []
+        deadlines.add(1, lambda: deadlines.add(9, lambda: reported.append("late")))
+        deadlines.add(2, lambda: reported.append("soon"))
         await asyncio.sleep(3)
-        assert told == ["soon"]
+        assert reported == ["soon"]
 
     on_virtual_time(run())
 

@@ -47,7 +47,7 @@ class End:
     def hear(self, *frames: tuple[int, bytes]) -> None:
         give(self.stream, b"".join(encode(o, p, None if self.client else b"\1\2\3\4") for o, p in frames))
 
-    def said(self) -> list[tuple[int, bytes]]:
+    def sent_frames(self) -> list[tuple[int, bytes]]:
         found: list[tuple[int, bytes]] = []
         reader = FrameReader(
             lambda o, p: found.append((o, bytes(p))), bytearray(1 << 18), masked=self.client, message_bytes_max=1 << 30
@@ -74,7 +74,7 @@ async def test_a_message_of_parts_is_one_message(client: bool) -> None:
     end = End(client=client)
     end.stream.send(b"a", memoryview(b"bc"), bytearray(b"d"))
     end.stream.send(b"head", b"x" * 100_000)
-    assert end.said() == [(BINARY, b"abcd"), (BINARY, b"head" + b"x" * 100_000)]
+    assert end.sent_frames() == [(BINARY, b"abcd"), (BINARY, b"head" + b"x" * 100_000)]
 
 
 async def test_what_waited_for_receive_comes_before_what_is_delivered() -> None:
@@ -178,9 +178,9 @@ async def test_pings_get_pongs_and_text_is_refused_with_a_reason() -> None:
     end = End()
     end.deliver()
     end.hear((Opcode.PING, b"are you there"), (Opcode.PONG, b"unasked"))
-    assert end.said() == [(Opcode.PONG, b"are you there")]
+    assert end.sent_frames() == [(Opcode.PONG, b"are you there")]
     end.hear((Opcode.TEXT, b"hello"), (BINARY, b"never seen"))
-    code, reason = end.said()[-1][1][:2], end.said()[-1][1][2:]
+    code, reason = end.sent_frames()[-1][1][:2], end.sent_frames()[-1][1][2:]
     assert int.from_bytes(code, "big") == CloseCode.UNSUPPORTED_DATA
     assert b"binary" in reason
     assert end.ends == 1
@@ -195,10 +195,10 @@ async def test_a_flood_of_pings_from_who_reads_nothing_piles_up_nothing() -> Non
     end.deliver()
     end.stream.pause_writing()
     end.hear(*[(Opcode.PING, b"x" * 125)] * 1000)
-    assert end.said() == []
+    assert end.sent_frames() == []
     end.stream.resume_writing()
     end.hear((Opcode.PING, b"now"))
-    assert end.said() == [(Opcode.PONG, b"now")]
+    assert end.sent_frames() == [(Opcode.PONG, b"now")]
 
 
 async def test_a_lost_stream_that_was_held_back_ends_when_it_is_closed() -> None:
@@ -229,7 +229,7 @@ async def test_a_close_frame_is_echoed_and_gives_the_reason() -> None:
     end.deliver()
     end.hear((BINARY, b"last"), (Opcode.CLOSE, (1001).to_bytes(2, "big") + b"going"), (BINARY, b"after"))
     assert end.messages == [b"last"]
-    assert [opcode for opcode, _ in end.said()] == [Opcode.CLOSE]
+    assert [opcode for opcode, _ in end.sent_frames()] == [Opcode.CLOSE]
     assert end.ends == 1
     assert end.transport.closing
     assert end.stream.close_code == 1001
@@ -244,7 +244,7 @@ async def test_close_sends_a_close_frame_drops_what_comes_and_waits_for_the_resp
     end.hear((BINARY, b"held"))
     closing = asyncio.create_task(end.stream.close(CloseCode.GOING_AWAY, b"stopping"))
     await asyncio.sleep(0)
-    assert end.said() == [(Opcode.CLOSE, (1001).to_bytes(2, "big") + b"stopping")]
+    assert end.sent_frames() == [(Opcode.CLOSE, (1001).to_bytes(2, "big") + b"stopping")]
     with pytest.raises(StreamEnded):
         end.stream.send(b"late")
     end.hear((BINARY, b"in between"))
@@ -252,7 +252,7 @@ async def test_close_sends_a_close_frame_drops_what_comes_and_waits_for_the_resp
     end.hear((Opcode.CLOSE, (1001).to_bytes(2, "big")))
     await asyncio.wait_for(closing, 10)
     assert end.messages == []
-    assert len(end.said()) == 1
+    assert len(end.sent_frames()) == 1
     assert not end.transport.aborted
 
 
@@ -266,9 +266,9 @@ async def test_a_peer_that_does_not_echo_a_close_frame_is_left(monkeypatch: pyte
 async def test_a_silent_peer_is_pinged_and_then_left() -> None:
     end = End(ping_interval_s=0.02)
     end.deliver()
-    while not end.said():
+    while not end.sent_frames():
         await asyncio.sleep(0.001)
-    assert end.said() == [(Opcode.PING, b"")]
+    assert end.sent_frames() == [(Opcode.PING, b"")]
     while not end.transport.aborted:
         await asyncio.sleep(0.001)
     await asyncio.wait_for(end.stream.ended(), 10)
@@ -282,7 +282,7 @@ async def test_a_peer_that_we_do_not_read_is_not_left_for_its_silence() -> None:
     end.stream.pause()
     end.hear((BINARY, b"x" * BACKLOG_BYTES))
     assert not end.transport.reading
-    while len(end.said()) < 3:  # a ping each time it would have been left
+    while len(end.sent_frames()) < 3:  # a ping each time it would have been left
         await asyncio.sleep(0.001)
     assert not end.transport.aborted
 
@@ -291,12 +291,12 @@ async def test_a_peer_that_responds_to_pings_is_kept() -> None:
     end = End(ping_interval_s=0.02)
     end.deliver()
     for answered in range(1, 4):
-        while len(end.said()) < answered:
+        while len(end.sent_frames()) < answered:
             await asyncio.sleep(0.001)
         end.hear((Opcode.PONG, b""))
     assert not end.transport.aborted
     await asyncio.wait_for(end.stream.ended(), 10)
-    assert len(end.said()) == 4, "a peer that has answered is pinged again, and left if it is silent then"
+    assert len(end.sent_frames()) == 4, "a peer that has answered is pinged again, and left if it is silent then"
 
 
 @pytest.mark.parametrize(
@@ -312,4 +312,4 @@ async def test_the_header_of_a_long_message_is_checked(client: bool, start: byte
     end = End(client=client)
     end.deliver()
     give(end.stream, start + bytes(100))
-    assert [(opcode, int.from_bytes(said[:2])) for opcode, said in end.said()] == [(Opcode.CLOSE, code)]
+    assert [(opcode, int.from_bytes(output[:2])) for opcode, output in end.sent_frames()] == [(Opcode.CLOSE, code)]

@@ -100,8 +100,8 @@ async def test_a_running_log_takes_a_change_of_its_topic_and_of_the_cluster() ->
 
 
 def test_the_log_level_follows_the_quorum() -> None:
-    quorum, said = SmallQuorum(A), list[str]()
-    level = LogLevel(A, "info", said.append)
+    quorum, output = SmallQuorum(A), list[str]()
+    level = LogLevel(A, "info", output.append)
     for where, value in (("", "debug"), ("1", "error")):
         alter(quorum, where, log_level=value)
         level.follow(quorum.image)
@@ -110,7 +110,7 @@ def test_the_log_level_follows_the_quorum() -> None:
     level.follow(quorum.image)
     quorum.decide(AlterConfigs(None, "", (), replace=True))
     level.follow(quorum.image)
-    assert said == ["debug", "error", "debug", "info"]
+    assert output == ["debug", "error", "debug", "info"]
 
 
 @pytest.fixture
@@ -139,26 +139,26 @@ def api() -> ConfigsApi:
 
 async def test_changed_settings_are_described(api: ConfigsApi) -> None:
     await api.alter(AlterConfigsRequest("t", "", (ConfigOp("retention.ms", "set", "5"),)))
-    told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
-    assert set(told) == set(tables_at(1).topic)
-    assert (told["retention.ms"].value, told["retention.ms"].source) == ("5", "topic")
+    reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
+    assert set(reported) == set(tables_at(1).topic)
+    assert (reported["retention.ms"].value, reported["retention.ms"].source) == ("5", "topic")
 
 
 async def test_a_topic_that_another_broker_has_just_created_is_described(api: ConfigsApi) -> None:
     quorum = api._controller._channel.quorum  # type: ignore[attr-defined]
     quorum.decide(CreateTopicWithConfigs("new", OTHER, assignments=((A,),), configs={"retention.ms": "5"}))
     assert "new" not in api._manager.image.topics
-    told = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest("new"))).configs}
-    assert told["retention.ms"] == "5"
+    reported = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest("new"))).configs}
+    assert reported["retention.ms"] == "5"
     with pytest.raises(ApiError, match="there is no topic missing"):
         await api.describe(DescribeConfigsRequest("missing"))
 
 
 async def test_a_broker_describes_its_own_settings_beside_the_clusters(api: ConfigsApi) -> None:
     await api.alter(AlterConfigsRequest(None, "", (ConfigOp("log.level", "set", "debug"),)))
-    told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest(None, "1"))).configs}
-    assert (told["log.level"].value, told["log.level"].source) == ("debug", "cluster")
-    assert (told["rack"].value, told["rack"].source, told["rack"].read_only) == ("r1", "node", True)
+    reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest(None, "1"))).configs}
+    assert (reported["log.level"].value, reported["log.level"].source) == ("debug", "cluster")
+    assert (reported["rack"].value, reported["rack"].source, reported["rack"].read_only) == ("r1", "node", True)
     assert set((await api.describe(DescribeConfigsRequest(None, ""))).configs[0].__struct_fields__)
     cluster = {entry.name for entry in (await api.describe(DescribeConfigsRequest(None, ""))).configs}
     assert cluster == set(tables_at(1).broker)
@@ -202,9 +202,9 @@ async def test_a_broker_reports_the_default_replication_factor(api: ConfigsApi, 
     image = api._manager.image
     known = {n: msgspec.structs.replace(image.brokers[A], broker_id=n) for n in range(1, brokers + 1)}
     api._manager.image = msgspec.structs.replace(image, brokers=known)
-    told = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest(None, "1"))).configs}
+    reported = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest(None, "1"))).configs}
     for name in ("default.replication.factor", "offsets.topic.replication.factor"):
-        assert told[name] == str(min(3, brokers))
+        assert reported[name] == str(min(3, brokers))
 
 
 # --- levels ----------------------------------------------------------------------------------------------------------
@@ -235,9 +235,9 @@ async def test_a_setting_of_level_2_names_the_upgrade_and_is_accepted_after_it(
     finalize(api)
     for dry in (True, False):
         await api.alter(msgspec.structs.replace(request, validate_only=dry))
-    told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest(topic))).configs}
-    assert (told[key].value, told[key].source) == (value, "cluster" if topic is None else "topic")
-    assert set(told) == set(tables_at(2).broker if topic is None else tables_at(2).topic)
+    reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest(topic))).configs}
+    assert (reported[key].value, reported[key].source) == (value, "cluster" if topic is None else "topic")
+    assert set(reported) == set(tables_at(2).broker if topic is None else tables_at(2).topic)
 
 
 @pytest.mark.parametrize(
@@ -260,8 +260,8 @@ async def test_a_value_of_level_3_names_the_upgrade_and_is_accepted_after_it(
     finalize(api, 3)
     for dry in (True, False):
         await api.alter(msgspec.structs.replace(request, validate_only=dry))
-    told = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest(**whose))).configs}
-    assert told[key] == shown
+    reported = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest(**whose))).configs}
+    assert reported[key] == shown
 
 
 def test_the_log_understands_the_values_of_level_3() -> None:
@@ -292,13 +292,13 @@ async def test_every_topic_config_of_kafka_is_listed_with_kafkas_default_and_acc
     finalize(api, 3)
     expected = kafka_topic_configs()
     assert len(expected) == 37
-    told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
-    assert {name: told[name].value for name in expected} == expected
+    reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
+    assert {name: reported[name].value for name in expected} == expected
     for name, default in expected.items():
         await api.alter(AlterConfigsRequest("t", "", (ConfigOp(name, "set", default),)))
-    told = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
-    assert {name for name, entry in told.items() if entry.source == "topic"} == set(expected)
-    assert {name: told[name].value for name in expected} == expected
+    reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
+    assert {name for name, entry in reported.items() if entry.source == "topic"} == set(expected)
+    assert {name: reported[name].value for name in expected} == expected
 
 
 def test_a_topic_can_be_made_with_all_defaults_of_kafka() -> None:

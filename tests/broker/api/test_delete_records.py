@@ -73,8 +73,8 @@ async def test_a_deletion_completes_once_all_live_replicas_start_there(broker):
     await asyncio.sleep(0.01)
     assert not task.done()
     assert broker.replica().log.log_start_offset == 3
-    (told,) = fetch(followers[0], 5, 0)
-    assert told.log_start_offset == 3
+    (reported,) = fetch(followers[0], 5, 0)
+    assert reported.log_start_offset == 3
     fetch(followers[0], 5, 3)
     await asyncio.sleep(0.01)
     assert not task.done(), "C has not followed yet"
@@ -90,11 +90,11 @@ async def test_waiters_at_the_leader_are_notified_at_once(broker):
         fetch(one, 5, 0)
     follower.collect(1 << 20)
     follower.receive(ReplicaFetchRequest(60_000, 1 << 20))
-    told = asyncio.Event()
-    follower.when_ready(told.set)
+    reported = asyncio.Event()
+    follower.when_ready(reported.set)
     assert not follower.ready
     deletion = asyncio.create_task(delete(broker, (TOPIC, None), timeout_ms=1))
-    await asyncio.wait_for(told.wait(), 10)
+    await asyncio.wait_for(reported.wait(), 10)
     assert follower.ready
     response, _ = follower.collect(1 << 20)
     assert [result.log_start_offset for result in response.partitions] == [5]

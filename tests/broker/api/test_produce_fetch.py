@@ -138,27 +138,27 @@ async def test_a_failed_write_is_tried_once_and_each_request_names_its_cause_onc
 
 
 async def test_the_callback_runs_once_and_leaves_nothing_behind(broker):
-    followers, deadlines, told = Followers(broker), Deadlines(), []
+    followers, deadlines, reported = Followers(broker), Deadlines(), []
     pending = produce(broker, a_batch())
-    pending.when_done(told.append, deadlines)
-    assert (told, len(deadlines)) == ([], 1)
+    pending.when_done(reported.append, deadlines)
+    assert (reported, len(deadlines)) == ([], 1)
     followers.acknowledge(1)
-    assert [result.error for response in told for result in response.partitions] == [ErrorCode.NONE]
+    assert [result.error for response in reported for result in response.partitions] == [ErrorCode.NONE]
     assert not len(deadlines)
     known = produce(broker, a_batch(), acks=1)
-    known.when_done(told.append, deadlines)
-    assert (len(told), len(deadlines)) == (2, 0), "in the call, where all is known"
+    known.when_done(reported.append, deadlines)
+    assert (len(reported), len(deadlines)) == (2, 0), "in the call, where all is known"
 
 
 async def test_a_cancelled_waiter_is_not_notified_and_is_removed_everywhere(broker):
-    followers, deadlines, told = Followers(broker), Deadlines(), []
+    followers, deadlines, reported = Followers(broker), Deadlines(), []
     pending = produce(broker, a_batch())
-    pending.when_done(told.append, deadlines)
+    pending.when_done(reported.append, deadlines)
     pending.forget()
     assert not len(deadlines)
     assert not len(broker.replica()._acks)
     followers.acknowledge(1)
-    assert told == []
+    assert reported == []
     assert broker.replica().high_watermark == 1
 
 

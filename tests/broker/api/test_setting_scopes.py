@@ -8,7 +8,7 @@ from ottla.protocol.errors import ConfigError
 
 
 @pytest.mark.parametrize(
-    ("name", "told"),
+    ("name", "expected"),
     [
         ("num.partitions", "ottla start --set num.partitions=VALUE"),
         ("retention.ms", "set log.retention.ms"),
@@ -18,13 +18,13 @@ from ottla.protocol.errors import ConfigError
         ("no.such.thing", None),
     ],
 )
-def test_what_is_no_config_of_the_cluster(name, told):
+def test_what_is_no_config_of_the_cluster(name, expected):
     found = misplaced_broker_config(["log.retention.bytes", name])
-    assert found is None if told is None else told in found
+    assert found is None if expected is None else expected in found
 
 
 @pytest.mark.parametrize(
-    ("name", "told"),
+    ("name", "expected"),
     [
         ("log.retention.ms", "for one topic, set retention.ms"),
         ("leader.replication.throttled.rate", "ottla config set leader.replication.throttled.rate=VALUE"),
@@ -33,13 +33,13 @@ def test_what_is_no_config_of_the_cluster(name, told):
         ("no.such.thing", None),
     ],
 )
-def test_what_is_no_config_of_a_topic(name, told):
+def test_what_is_no_config_of_a_topic(name, expected):
     found = misplaced_topic_config([name])
-    assert found is None if told is None else told in found
+    assert found is None if expected is None else expected in found
 
 
 @pytest.mark.parametrize(
-    ("name", "told"),
+    ("name", "expected"),
     [
         ("log.retention.ms", "ottla config set log.retention.ms=VALUE"),
         ("cleanup.policy", "ottla topic set TOPIC cleanup.policy=VALUE"),
@@ -47,7 +47,7 @@ def test_what_is_no_config_of_a_topic(name, told):
         ("num.partition", "Did you mean num.partitions?"),
     ],
 )
-def test_what_is_no_setting_of_a_node(name, told):
+def test_what_is_no_setting_of_a_node(name, expected):
     with pytest.raises(ConfigError) as refused:
         load_settings({}, file=f'{name} = "1"'.encode())
-    assert told in str(refused.value)
+    assert expected in str(refused.value)

@@ -1,4 +1,6 @@
-"""A member of a share group that behaves like a client, and the upkeep of the group's progress, step by step."""
+"""A member of a share group that behaves like a client, and the initialization of the group's share state, step by
+step.
+"""
 
 from dataclasses import dataclass, field
 

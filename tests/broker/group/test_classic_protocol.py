@@ -261,9 +261,9 @@ def test_a_group_is_no_larger_than_its_limit_and_ids_not_used_are_forgotten() ->
 
 def test_the_assignor_that_all_know_and_most_want_is_chosen() -> None:
     here = world(initial_delay_s=0.5)
-    wishes = [("sticky", "range"), ("range", "sticky"), ("range", "sticky", "own")]
-    for n, wish in enumerate(wishes):
-        protocols = tuple(JoinProtocol(name, b"") for name in wish)
+    preferences = [("sticky", "range"), ("range", "sticky"), ("range", "sticky", "own")]
+    for n, preference in enumerate(preferences):
+        protocols = tuple(JoinProtocol(name, b"") for name in preference)
         join(here, join(here, protocols=protocols).member_id, protocols=protocols, waiter=n)
     here.wait(1)
     assert {here.responses[n].protocol_name for n in range(3)} == {"range"}
@@ -317,11 +317,11 @@ class Members(RuleBasedStateMachine):
         if isinstance(response, JoinGroupResponse):
             self.ids.append(response.member_id)
 
-    @rule(pick=st.integers(0, 7), wish=st.sampled_from([b"t", b"u"]))
-    def join(self, pick: int, wish: bytes) -> None:
+    @rule(pick=st.integers(0, 7), preference=st.sampled_from([b"t", b"u"]))
+    def join(self, pick: int, preference: bytes) -> None:
         if self.ids:
             member = self.ids[pick % len(self.ids)]
-            self._ask("join", member, join_request(member, protocols=(JoinProtocol("range", wish),)))
+            self._ask("join", member, join_request(member, protocols=(JoinProtocol("range", preference),)))
 
     @rule(pick=st.integers(0, 7))
     def sync(self, pick: int) -> None:

@@ -333,7 +333,7 @@ async def test_offsets_are_served_only_by_a_confirmed_coordinator(
 
 
 @pytest.mark.parametrize(
-    ("append", "told"),
+    ("append", "expected"),
     [
         (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.NOT_COORDINATOR),
         (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.NOT_COORDINATOR),
@@ -342,8 +342,8 @@ async def test_offsets_are_served_only_by_a_confirmed_coordinator(
         (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.COORDINATOR_NOT_AVAILABLE),
     ],
 )
-def test_an_append_that_is_refused_means_to_a_groups_client(append: ErrorCode, told: ErrorCode) -> None:
-    assert coordinator_error(append) is told
+def test_an_append_that_is_refused_means_to_a_groups_client(append: ErrorCode, expected: ErrorCode) -> None:
+    assert coordinator_error(append) is expected
 
 
 async def test_a_deadline_that_fails_holds_up_no_other(here: Coordinating, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -74,7 +74,7 @@ def test_a_number_that_the_application_gives_is_kept() -> None:
 
 
 @pytest.mark.parametrize(
-    ("topology", "topics", "said"),
+    ("topology", "topics", "message"),
     [
         (WORD_COUNT, {"lines": 2, WORDS.name: 3}, f"{WORDS.name} has 3 partitions, but it needs 2"),
         (JOIN, {"a": 2, "b": 2, "store": 1}, "store has 1 partitions, but it needs 2"),
@@ -96,11 +96,11 @@ def test_a_number_that_the_application_gives_is_kept() -> None:
         ),
     ],
 )
-def test_wrong_numbers_of_partitions_are_named(topology: Topology, topics: dict[str, int], said: str) -> None:
+def test_wrong_numbers_of_partitions_are_named(topology: Topology, topics: dict[str, int], message: str) -> None:
     problem = plan(topology, **topics).problem
     assert problem is not None
     assert problem.code == INCORRECTLY_PARTITIONED_TOPICS
-    assert said in problem.detail
+    assert message in problem.detail
 
 
 def test_a_loop_without_a_source_is_refused() -> None:

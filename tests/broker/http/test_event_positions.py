@@ -63,9 +63,9 @@ async def test_an_id_is_stale_although_the_new_log_has_grown_past_it(tmp_path, m
     async with served(tmp_path) as (node, _), FakeCluster() as cluster:
         topic = cluster.create("t")
         fill(topic, 0, 10)
-        door = RecordHandlers(lambda: connect(cluster.servers), "c", SystemClock(), lambda: 3)
+        handlers = RecordHandlers(lambda: connect(cluster.servers), "c", SystemClock(), lambda: 3)
         app = web.Application(middlewares=[within_budget(node.budgets.memory, 60)])
-        app.router.add_get("/v1/topics/{topic}/records", door.consume)
+        app.router.add_get("/v1/topics/{topic}/records", handlers.consume)
         async with TestServer(app) as server, aiohttp.ClientSession() as session:
 
             async def read(limit, seen=""):
@@ -82,7 +82,7 @@ async def test_an_id_is_stale_although_the_new_log_has_grown_past_it(tmp_path, m
                 assert (error.name, error.data.get("code")) == ("error", "OTTLA-LOG-TRUNCATED")
                 assert [event.data["offset"] for event in await read(1, error.identity)] == [5]
             finally:
-                await door.close()
+                await handlers.close()
 
 
 async def test_every_change_supports_dry_run_or_refuses_it(tmp_path) -> None:

@@ -44,7 +44,7 @@ def scrape(address: str) -> str:
         return str(response.read().decode())
 
 
-def told_by_all(servers: LocalCluster, name: str, until: Callable[[list[Samples]], bool]) -> list[Samples]:
+def reported_by_all(servers: LocalCluster, name: str, until: Callable[[list[Samples]], bool]) -> list[Samples]:
     """Return the samples of each running node, once they are as expected. A scrape itself waits for new figures."""
     deadline_s = time.monotonic() + TIMEOUT_S
     while True:
@@ -69,11 +69,11 @@ def three(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:
 
 
 def test_each_group_is_reported_by_one_node_with_its_lag(three: LocalCluster) -> None:
-    found = told_by_all(three, LAG, lambda nodes: sum(map(len, nodes)) == len(GROUPS))
+    found = reported_by_all(three, LAG, lambda nodes: sum(map(len, nodes)) == len(GROUPS))
     assert sorted(labels for node in found for labels in node) == sorted((group, "t") for group in GROUPS)
     assert {lag for node in found for lag in node.values()} == {21}
     assert sum(map(bool, found)) > 1, "several nodes coordinate groups"
-    members = told_by_all(three, MEMBERS, lambda nodes: sum(map(len, nodes)) == len(GROUPS))
+    members = reported_by_all(three, MEMBERS, lambda nodes: sum(map(len, nodes)) == len(GROUPS))
     assert sorted(labels for node in members for labels in node) == sorted((group,) for group in GROUPS)
 
 
@@ -197,7 +197,7 @@ class Measured:
         await self.may_end.wait()
         return self.response
 
-    async def told(self) -> Samples:
+    async def reported(self) -> Samples:
         await self.metrics.renew()
         return read(self._all.exposition().decode(), LAG)
 
@@ -205,10 +205,10 @@ class Measured:
 async def test_metrics_are_computed_on_demand_and_shared_by_readers() -> None:
     measured = Measured()
     assert measured.times == 0
-    assert [await measured.told() for _ in range(3)] == [{("g", "t"): 7}] * 3
+    assert [await measured.reported() for _ in range(3)] == [{("g", "t"): 7}] * 3
     assert measured.times == 1
     measured.clock.now_s += group_metrics.FRESH_S
-    await measured.told()
+    await measured.reported()
     assert measured.times == 2
 
 
@@ -217,7 +217,7 @@ async def test_a_reader_does_not_wait_for_slow_leaders(monkeypatch: pytest.Monke
     measured = Measured()
     measured.may_end.clear()
     for _ in range(3):
-        assert await measured.told() == {}
+        assert await measured.reported() == {}
         measured.clock.now_s += group_metrics.FRESH_S
     assert measured.times == 1, "one computation at a time"
     await measured.metrics.stop()
@@ -225,16 +225,16 @@ async def test_a_reader_does_not_wait_for_slow_leaders(monkeypatch: pytest.Monke
 
 async def test_unknown_and_old_metrics_are_missing() -> None:
     measured = Measured()
-    assert await measured.told()
+    assert await measured.reported()
     measured.response = None
     measured.clock.now_s += group_metrics.KEPT_S - 1
-    assert await measured.told() == {("g", "t"): 7}
+    assert await measured.reported() == {("g", "t"): 7}
     measured.clock.now_s += 1
-    assert await measured.told() == {}
+    assert await measured.reported() == {}
 
 
 async def test_a_group_that_has_moved_to_another_node_is_missing_at_once() -> None:
     measured = Measured()
-    assert await measured.told()
+    assert await measured.reported()
     measured.coordinated.clear()
-    assert await measured.told() == {}
+    assert await measured.reported() == {}

@@ -61,11 +61,11 @@ async def ends(reader: asyncio.StreamReader) -> None:
         await asyncio.wait_for(reader.read(), 10)
 
 
-@pytest.mark.parametrize("said", [b"", b"GET / HTTP/1.1\r\nHost: h\r\n"])
-async def test_a_connection_that_never_finishes_a_request_is_closed(said):
+@pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\nHost: h\r\n"])
+async def test_a_connection_that_never_finishes_a_request_is_closed(sent):
     async with Gate(handshake_s=0.02) as gate:
         reader, writer = await gate.connect()
-        writer.write(said)
+        writer.write(sent)
         await ends(reader)
 
 

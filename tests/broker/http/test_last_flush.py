@@ -15,12 +15,12 @@ SECONDS_MAX = 15  # half the delivery timeout
 
 async def test_records_that_cannot_be_delivered_do_not_delay_the_end() -> None:
     with cluster(1) as servers:
-        door = RecordHandlers(lambda: connect(servers), "", SystemClock(), lambda: 3)
-        dead_letters = DeadLetterWriter(door.client)
-        client = await door.client()
+        handlers = RecordHandlers(lambda: connect(servers), "", SystemClock(), lambda: 3)
+        dead_letters = DeadLetterWriter(handlers.client)
+        client = await handlers.client()
         await client.admin.create_topic("a", partitions=1)
         dead_letters._producer = client.producer()
-        producers = dead_letters._producer, await door.producer()
+        producers = dead_letters._producer, await handlers.producer()
         for producer in producers:
             await producer.send("a", b"stored")
         servers.pause(1)
@@ -28,7 +28,7 @@ async def test_records_that_cannot_be_delivered_do_not_delay_the_end() -> None:
         await asyncio.sleep(0)
         async with asyncio.timeout(SECONDS_MAX):
             await dead_letters.close()
-            await door.close()
+            await handlers.close()
         for sent in late:
             with pytest.raises(OttlaError, match="closed before"):
                 await sent

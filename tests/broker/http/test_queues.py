@@ -39,13 +39,13 @@ def test_jobs_are_leased_and_settled(servers):
     assert {job["attempt"] for job in jobs} == {1}
     assert all(28 < job["lock_s"] <= 30 for job in jobs)
     leases = {value: job["lease"] for value, job in by_value.items()}
-    said = {
+    output = {
         "ack": [leases[0]],
         "renew": [leases[1]],
         "retry": [{"lease": leases[2], "delay_s": 0}],
         "reject": [{"lease": leases[3], "reason": "bad"}],
     }
-    assert post(servers, f"{LEASES}/settle", said) == {"lost": []}
+    assert post(servers, f"{LEASES}/settle", output) == {"lost": []}
     (again,) = lease(servers)
     assert (again["value"]["data"], again["attempt"]) == (2, 2)
     assert post(servers, f"{LEASES}/settle", {"ack": [leases[2]]}) == {"lost": [leases[2]]}, "an older lease"
@@ -64,7 +64,7 @@ def test_a_delayed_job_comes_later(servers):
 
 
 @pytest.mark.parametrize(
-    ("path", "body", "said"),
+    ("path", "body", "message"),
     [
         (LEASES, b'{"limit": 0}', "limit"),
         (LEASES, b'{"wait": 1}', "wait"),
@@ -75,11 +75,11 @@ def test_a_delayed_job_comes_later(servers):
         ("/v1/queues/jobs", b'{"value": {"data": 1}, "delay_s": -1}', "delay_s"),
     ],
 )
-def test_wrong_bodies_are_refused_with_the_reason(servers, path, body, said):
+def test_wrong_bodies_are_refused_with_the_reason(servers, path, body, message):
     with pytest.raises(urllib.error.HTTPError) as refused:
         ask(servers, path, body, JSON)
     assert refused.value.code == 400
-    assert said in json.loads(refused.value.read())["detail"]
+    assert message in json.loads(refused.value.read())["detail"]
 
 
 def test_a_queue_without_topic_or_group_is_not_found(servers):

@@ -20,7 +20,7 @@ def test_what_is_asked_for(query, options):
 
 
 @pytest.mark.parametrize(
-    ("query", "said"),
+    ("query", "message"),
     [
         ("limit=0", "limit is '0', not a whole number from 1 to 10000"),
         ("limit=10001", "not a whole number from 1 to 10000"),
@@ -36,6 +36,6 @@ def test_what_is_asked_for(query, options):
         ("form=1", "unknown parameter 'form'"),
     ],
 )
-def test_what_cannot_be_meant_is_refused(query, said):
-    with pytest.raises(ValueError, match=said):
+def test_what_cannot_be_meant_is_refused(query, message):
+    with pytest.raises(ValueError, match=message):
         read_options(make_mocked_request("GET", f"/?{query}"), 0)

@@ -94,7 +94,7 @@ class FakeDisk:
         await self.room.wait()
 
 
-class Door:
+class StreamServer:
     def __init__(self, settings: Settings = SETTINGS, total: int = 1 << 30) -> None:
         self.api = FakeApi()
         self.settings = settings
@@ -146,46 +146,46 @@ def produce(size: int = 3, acks: int = -1) -> ProduceRequest:
 
 
 async def test_requests_begin_in_order_and_responses_leave_as_they_complete():
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         for number in (7, 8, 9):
             await ws.send_bytes(encode_frame(number, produce(number), [b"x" * number]))
-        assert [(await door.api.next()).partitions[0].size for _ in range(3)] == [7, 8, 9]
+        assert [(await server.api.next()).partitions[0].size for _ in range(3)] == [7, 8, 9]
         for place in (2, 0, 1):
-            door.api.gates[place].set_result((ProduceResponse(()), []))
+            server.api.gates[place].set_result((ProduceResponse(()), []))
             assert (await answer(ws))[0] == (7, 8, 9)[place]
 
 
 async def test_batches_follow_their_response():
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         await ws.send_bytes(encode_frame(1, FetchRequest(0, 0, 100, (FetchPartition(TOPIC, 0, 0),))))
-        await door.api.next()
-        door.api.gates[0].set_result((FetchResponse(()), [b"ab", b"c"]))
+        await server.api.next()
+        server.api.gates[0].set_result((FetchResponse(()), [b"ab", b"c"]))
         assert await answer(ws) == (1, FetchResponse(()), b"abc")
 
 
 async def test_no_response_to_acks_none():
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         await ws.send_bytes(encode_frame(1, produce(acks=0), [b"xyz"]))
         await ws.send_bytes(encode_frame(2, DescribeNodeRequest()))
-        await door.api.next()
-        await door.api.next()
-        door.api.gates[0].set_result((ProduceResponse(()), []))
+        await server.api.next()
+        await server.api.next()
+        server.api.gates[0].set_result((ProduceResponse(()), []))
         assert (await answer(ws))[0] == 2
 
 
 async def test_a_bug_in_a_handler_fails_the_request_and_the_stream_continues():
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         for number in (1, 2):
             await ws.send_bytes(encode_frame(number, DescribeNodeRequest()))
-            await door.api.next()
-        door.api.gates[0].set_exception(RuntimeError("oh"))
+            await server.api.next()
+        server.api.gates[0].set_exception(RuntimeError("oh"))
         number, message, _ = await answer(ws)
         assert (number, message.error) == (1, ErrorCode.UNKNOWN_SERVER_ERROR)
-        door.api.gates[1].set_result((ProduceResponse(()), []))
+        server.api.gates[1].set_result((ProduceResponse(()), []))
         assert (await answer(ws))[0] == 2
 
 
@@ -219,12 +219,12 @@ def bad_frames() -> list[bytes]:
 
 @pytest.mark.parametrize("frame", bad_frames(), ids=range(len(bad_frames())))
 async def test_an_invalid_request_is_reported_and_ends_the_stream(frame):
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         await ws.send_bytes(frame)
         await ends_with_a_reason(ws)
-        await asyncio.wait_for(door.over.wait(), 10)
-        assert door.api.gates == []
+        await asyncio.wait_for(server.over.wait(), 10)
+        assert server.api.gates == []
 
 
 def bad_messages() -> list[bytes]:
@@ -244,137 +244,137 @@ def bad_messages() -> list[bytes]:
 
 @pytest.mark.parametrize("frame", bad_messages(), ids=range(len(bad_messages())))
 async def test_a_message_that_is_no_request_gets_an_error_and_the_stream_continues(frame):
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         for _ in range(10):  # more than may be under way at once
             await ws.send_bytes(frame)
             number, message, _ = await answer(ws)
             assert (number, message.error) == (7, ErrorCode.INVALID_REQUEST)
             assert message.message
-        assert door.api.gates == []
+        assert server.api.gates == []
         await ws.send_bytes(encode_frame(8, DescribeNodeRequest()))
-        await door.api.next()
-        door.api.gates[0].set_result((ProduceResponse(()), []))
+        await server.api.next()
+        server.api.gates[0].set_result((ProduceResponse(()), []))
         assert (await answer(ws))[0] == 8
-    await asyncio.wait_for(door.total.idle(), 10)
+    await asyncio.wait_for(server.total.idle(), 10)
 
 
 async def test_a_text_frame_is_reported_and_ends_the_stream():
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         await ws.send_str("hello")
         message = await asyncio.wait_for(ws.receive(), 10)
         assert (message.data, message.extra) == (1003, "a stream carries binary frames only")
 
 
 async def test_a_frame_over_the_limit_closes_with_the_code_for_it():
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         await ws.send_bytes(b"x" * (SETTINGS.frame_bytes_max + 1))
         await asyncio.wait_for(ws.receive(), 10)
         assert ws.close_code == aiohttp.WSCloseCode.MESSAGE_TOO_BIG
-        await asyncio.wait_for(door.over.wait(), 10)
+        await asyncio.wait_for(server.over.wait(), 10)
 
 
 @pytest.mark.parametrize("request_", [encode_frame(1, DescribeNodeRequest()), encode_frame(1, produce(), [b"xyz"])])
 async def test_what_was_begun_ends_with_the_stream(request_: bytes):
-    door = Door()
-    async with door.open() as ws:
+    server = StreamServer()
+    async with server.open() as ws:
         await ws.send_bytes(request_)
-        await door.api.next()
+        await server.api.next()
         await ws.send_bytes(b"hello")
         await ends_with_a_reason(ws)
-        await asyncio.wait_for(door.over.wait(), 10)
-        assert door.api.gates[0].cancelled()
-        await asyncio.wait_for(door.total.idle(), 10)
+        await asyncio.wait_for(server.over.wait(), 10)
+        assert server.api.gates[0].cancelled()
+        await asyncio.wait_for(server.total.idle(), 10)
 
 
-async def read_again_once(door: Door, ws, free) -> None:
+async def read_again_once(server: StreamServer, ws, free) -> None:
     """Check that the stream is not read until ``free`` has been called."""
     await ws.send_bytes(encode_frame(99, DescribeNodeRequest()))
     for _ in range(20):
         await asyncio.sleep(0)
-    assert door.api.begun.empty(), "a full stream is not read"
+    assert server.api.begun.empty(), "a full stream is not read"
     free()
-    assert isinstance(await door.api.next(), DescribeNodeRequest)
+    assert isinstance(await server.api.next(), DescribeNodeRequest)
 
 
 @pytest.mark.parametrize("produces", [False, True])
 async def test_too_many_requests_stop_the_reading(produces: bool):
-    door = Door()
+    server = StreamServer()
     request, batches = (produce(), [b"xyz"]) if produces else (DescribeNodeRequest(), [])
-    async with door.open() as ws:
+    async with server.open() as ws:
         for number in range(SETTINGS.stream_requests_max):
             await ws.send_bytes(encode_frame(number, request, batches))
-            await door.api.next()
-        await read_again_once(door, ws, lambda: door.api.gates[2].set_result((ProduceResponse(()), [])))
+            await server.api.next()
+        await read_again_once(server, ws, lambda: server.api.gates[2].set_result((ProduceResponse(()), [])))
 
 
 async def test_too_many_bytes_of_one_stream_stop_its_reading():
-    door = Door(replace(SETTINGS, stream_inflight_bytes_max=100))
-    async with door.open() as ws:
+    server = StreamServer(replace(SETTINGS, stream_inflight_bytes_max=100))
+    async with server.open() as ws:
         await ws.send_bytes(encode_frame(1, produce(200), [b"x" * 200]))
-        await door.api.next()
-        await read_again_once(door, ws, lambda: door.api.gates[0].set_result((ProduceResponse(()), [])))
+        await server.api.next()
+        await read_again_once(server, ws, lambda: server.api.gates[0].set_result((ProduceResponse(()), [])))
 
 
 async def test_too_many_bytes_of_all_streams_stop_the_reading():
-    door = Door(total=100)
-    door.total.take(90)
-    async with door.open() as ws:
+    server = StreamServer(total=100)
+    server.total.take(90)
+    async with server.open() as ws:
         await ws.send_bytes(encode_frame(1, produce(200), [b"x" * 200]))
-        await door.api.next()
-        await read_again_once(door, ws, lambda: door.api.gates[0].set_result((ProduceResponse(()), [])))
+        await server.api.next()
+        await read_again_once(server, ws, lambda: server.api.gates[0].set_result((ProduceResponse(()), [])))
 
 
 async def test_a_full_disk_queue_stops_the_reading():
-    door = Door()
-    door.disk.room.clear()
-    async with door.open() as ws:
+    server = StreamServer()
+    server.disk.room.clear()
+    async with server.open() as ws:
         await ws.send_bytes(encode_frame(1, produce(acks=0), [b"xyz"]))
-        await door.api.next()
-        await read_again_once(door, ws, door.disk.room.set)
+        await server.api.next()
+        await read_again_once(server, ws, server.disk.room.set)
 
 
 async def test_idle_consumers_keep_no_producer_from_being_read():
-    door = Door(total=1 << 20)
-    async with door.open() as ws:
+    server = StreamServer(total=1 << 20)
+    async with server.open() as ws:
         poll = FetchRequest(60_000, 1, 1 << 22, (FetchPartition(TOPIC, 0, 0),))
         for number in range(3):
             await ws.send_bytes(encode_frame(number, poll))
-            await door.api.next()
+            await server.api.next()
         await ws.send_bytes(encode_frame(9, produce(), [b"xyz"]))
-        assert isinstance(await door.api.next(), ProduceRequest)
+        assert isinstance(await server.api.next(), ProduceRequest)
 
 
 async def test_a_client_that_never_reads_is_dropped_and_its_memory_given_back():
-    door = Door(replace(SETTINGS, stream_send_timeout_ms=50))
-    async with door.open() as ws:
+    server = StreamServer(replace(SETTINGS, stream_send_timeout_ms=50))
+    async with server.open() as ws:
         for number in range(3):
             await ws.send_bytes(encode_frame(number, FetchRequest(0, 0, 1 << 22, (FetchPartition(TOPIC, 0, 0),))))
-            await door.api.next()
+            await server.api.next()
         ws._response.connection.transport.pause_reading()
-        for gate in door.api.gates:
+        for gate in server.api.gates:
             gate.set_result((FetchResponse(()), [b"x" * (8 << 20)]))
-        await asyncio.wait_for(door.over.wait(), 10)
-        await asyncio.wait_for(door.total.idle(), 10)
+        await asyncio.wait_for(server.over.wait(), 10)
+        await asyncio.wait_for(server.total.idle(), 10)
 
 
 async def test_a_produce_response_counts_until_the_client_reads_it():
-    door = Door(replace(SETTINGS, stream_send_timeout_ms=50))
+    server = StreamServer(replace(SETTINGS, stream_send_timeout_ms=50))
     long = ProduceResponse((ProduceResult(TOPIC, 0, ErrorCode.NONE, message="x" * (8 << 20)),))
-    async with door.open() as ws:
+    async with server.open() as ws:
         for number in range(3):
             await ws.send_bytes(encode_frame(number, produce(), [b"xyz"]))
-            await door.api.next()
+            await server.api.next()
         ws._response.connection.transport.pause_reading()
-        for gate in door.api.gates:
+        for gate in server.api.gates:
             gate.set_result((long, []))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        assert door.total.used
-        await asyncio.wait_for(door.over.wait(), 10)
-        await asyncio.wait_for(door.total.idle(), 10)
+        assert server.total.used
+        await asyncio.wait_for(server.over.wait(), 10)
+        await asyncio.wait_for(server.total.idle(), 10)
 
 
 async def test_budgets():
@@ -395,9 +395,9 @@ async def test_budgets():
 
 
 async def test_a_stream_that_cannot_be_read_again_ends():
-    door = Door()
-    door.disk.room.clear()
-    door.disk.wait_for_capacity = lambda: 1 / 0
-    async with door.open() as ws:
+    server = StreamServer()
+    server.disk.room.clear()
+    server.disk.wait_for_capacity = lambda: 1 / 0
+    async with server.open() as ws:
         await ws.send_bytes(encode_frame(1, produce(acks=0), [b"xyz"]))
-        await asyncio.wait_for(door.over.wait(), 10)
+        await asyncio.wait_for(server.over.wait(), 10)

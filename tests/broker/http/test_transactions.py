@@ -53,7 +53,7 @@ def test_a_request_is_one_transaction_over_any_topics(ottla_cluster: LocalCluste
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "message"),
     [
         (b"", "it must be one object"),
         (b'{"records": [{"topic": "t", "value": {"data": 1}}]} {}', "it must be one object"),
@@ -75,12 +75,12 @@ def test_a_request_is_one_transaction_over_any_topics(ottla_cluster: LocalCluste
         (b'{"records": [{"topic": "t", "value": {"data": NaN}}]}', "line 1: not JSON"),
     ],
 )
-def test_a_mistake_is_named_before_anything_is_sent(ottla_cluster: LocalCluster, body: bytes, said: str) -> None:
+def test_a_mistake_is_named_before_anything_is_sent(ottla_cluster: LocalCluster, body: bytes, message: str) -> None:
     with sync.connect(ottla_cluster) as client:
         client.admin.create_topic("t", partitions=1)
         status, problem = refusal(ottla_cluster, PATH, body)
-        assert status == (404 if "partitions" in said else 400)
-        assert said in problem["detail"]
+        assert status == (404 if "partitions" in message else 400)
+        assert message in problem["detail"]
         with client.consumer("t", isolation="read_uncommitted") as consumer:
             assert consumer.end_offsets() == {0: 0}
 

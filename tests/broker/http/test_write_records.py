@@ -34,7 +34,7 @@ def test_confluents_client_may_send_several_records_and_times_as_text(topic: Loc
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "message"),
     [
         (b'{"value": {"schema_id": 1, "data": 1}}', "unknown field `schema_id` - at `$.value`"),
         (b'{"value": {"data": 1}, "header": []}', "unknown field `header`"),
@@ -57,11 +57,11 @@ def test_confluents_client_may_send_several_records_and_times_as_text(topic: Loc
         (b'{"value": {"data": 1},}', "at column 23: '}'"),
     ],
 )
-def test_a_body_with_a_mistake_is_refused_as_a_whole(topic: LocalCluster, body: bytes, said: str) -> None:
+def test_a_body_with_a_mistake_is_refused_as_a_whole(topic: LocalCluster, body: bytes, message: str) -> None:
     for path in (V3, V1):
         status, problem = refusal(topic, path, body)
         assert (status, problem["code"]) == (400, "OTTLA-INVALID-REQUEST")
-        assert said in str(problem["detail"])
+        assert message in str(problem["detail"])
     assert values(topic) == []
 
 

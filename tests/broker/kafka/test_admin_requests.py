@@ -110,12 +110,12 @@ async def test_fenced_brokers_are_listed_on_request() -> None:
     view.registered_address = lambda caller, broker_id: AdvertisedAddress("h", 9092)  # type: ignore[method-assign]
     schema = request_class(ApiKey.DESCRIBE_CLUSTER, 2)
 
-    async def told(include: bool) -> Any:
+    async def reported(include: bool) -> Any:
         asked = schema(include_cluster_authorized_operations=False, include_fenced_brokers=include)
         return [(broker["broker_id"], broker["is_fenced"]) for broker in (await handled(view, asked))["brokers"]]
 
-    assert await told(False) == [(1, False)]
-    assert await told(True) == [(1, False), (2, True)]
+    assert await reported(False) == [(1, False)]
+    assert await reported(True) == [(1, False), (2, True)]
 
 
 async def test_a_cluster_has_no_controllers_apart_from_its_brokers() -> None:
@@ -171,19 +171,19 @@ async def test_configs_are_explained_to_who_asks_for_that(wanted: bool) -> None:
     )
 
 
-@pytest.mark.parametrize(("topics", "told"), [(None, ["t"]), ((), []), (("t",), ["t"]), (("u",), [])])
-async def test_moves_are_listed_of_all_topics_none_or_some(topics: tuple[str, ...] | None, told: list[str]) -> None:
+@pytest.mark.parametrize(("topics", "expected"), [(None, ["t"]), ((), []), (("t",), ["t"]), (("u",), [])])
+async def test_moves_are_listed_of_all_topics_none_or_some(topics: tuple[str, ...] | None, expected: list[str]) -> None:
     schema = request_class(ApiKey.LIST_PARTITION_REASSIGNMENTS, 0)
     view = FakeView()
     moving = SimpleNamespace(reassigning=True, replicas=(1, 2), adding=(2,), removing=())
     view.image.topics["t"].partitions = (moving,)
     named = None if topics is None else tuple(inner(schema, "topics")(name=n, partition_indexes=(0,)) for n in topics)
     response = await handled(view, schema(topics=named))
-    assert [topic["name"] for topic in response["topics"]] == told
+    assert [topic["name"] for topic in response["topics"]] == expected
 
 
-@pytest.mark.parametrize(("named", "told"), [(True, [(0, 84)]), (False, [])])
-async def test_unneeded_elections_are_reported_if_the_request_named_them(named: bool, told: list[Any]) -> None:
+@pytest.mark.parametrize(("named", "expected"), [(True, [(0, 84)]), (False, [])])
+async def test_unneeded_elections_are_reported_if_the_request_named_them(named: bool, expected: list[Any]) -> None:
     schema = request_class(ApiKey.ELECT_LEADERS, 2)
     view = FakeView(
         PartitionsChangedResponse(1, 0, (PartitionFailure("t", 0, ErrorCode.ELECTION_NOT_NEEDED, "it leads"),))
@@ -191,7 +191,7 @@ async def test_unneeded_elections_are_reported_if_the_request_named_them(named: 
     view.image.topics["t"].partitions = (SimpleNamespace(),)
     topics = (inner(schema, "topic_partitions")(topic="t", partitions=(0,)),) if named else None
     results = (await handled(view, schema(election_type=0, topic_partitions=topics)))["replica_election_results"]
-    assert [(p["partition_id"], p["error_code"]) for topic in results for p in topic["partition_result"]] == told
+    assert [(p["partition_id"], p["error_code"]) for topic in results for p in topic["partition_result"]] == expected
 
 
 @pytest.mark.parametrize(

@@ -213,8 +213,8 @@ def test_fetch_responses_are_written_as_kio_reads_them(version: int, data: st.Da
             assert partition.log_start_offset == (result.log_start_offset if is_known else -1)
         if version >= 12:
             about_leaders = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
-            told = result.leader if result.error in about_leaders and result.leader is not None else -1
-            assert partition.current_leader.leader_id == told
+            reported = result.leader if result.error in about_leaders and result.leader is not None else -1
+            assert partition.current_leader.leader_id == reported
         if version >= 12:
             end = result.diverging
             assert partition.diverging_epoch.end_offset == (-1 if end is None else end.end_offset)

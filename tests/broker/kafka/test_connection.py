@@ -74,7 +74,7 @@ class FakeTransport(asyncio.Transport):
         self.aborted = True
 
 
-class FakeDoor:
+class FakeServer:
     """Answers each request when the test says so."""
 
     def __init__(self) -> None:
@@ -100,7 +100,7 @@ class FakeDoor:
         return future
 
     def begin_fast_produce(self, caller: KafkaClient, header: RequestHeader, frame: memoryview, on_done: Any) -> Any:
-        """A request that ends with "u" is usual. With "U", its response is known at once."""
+        """A request that ends with "u" takes the fast path. With "U", its response is known at once."""
         if frame[-1:] not in (b"u", b"U"):
             return None
         self.on_append()
@@ -157,9 +157,9 @@ class FakeDoor:
 
 class Story:
     def __init__(self, limits: ConnectionLimits = LIMITS) -> None:
-        self.door = FakeDoor()
+        self.server = FakeServer()
         self.transport = FakeTransport()
-        self.connection = KafkaConnection(self.door, limits, bytearray(1 << 16))
+        self.connection = KafkaConnection(self.server, limits, bytearray(1 << 16))
         self.connection.connection_made(self.transport)
 
     def send(self, key: ApiKey, number: int, tail: bytes = b"") -> None:
@@ -176,7 +176,7 @@ class Story:
             data = data[size:]
 
     async def handle(self, number: int, body: bytes = b"") -> None:
-        self.door.responses[number].set_result((response_header(ApiKey.HEARTBEAT, 3, number), body))
+        self.server.responses[number].set_result((response_header(ApiKey.HEARTBEAT, 3, number), body))
         await settle()
 
     @property
@@ -193,14 +193,14 @@ async def test_produces_start_on_arrival_and_responses_keep_their_order() -> Non
     story = Story()
     for number in (1, 2, 3):
         story.send(ApiKey.PRODUCE, number)
-    assert story.door.begun == [1, 2, 3], "before anything was waited for"
+    assert story.server.begun == [1, 2, 3], "before anything was waited for"
     await settle()
     await story.handle(3)
     await story.handle(2)
     assert story.answered == []
     await story.handle(1)
     assert story.answered == [1, 2, 3]
-    assert story.door.inflight == 0
+    assert story.server.inflight == 0
 
 
 async def test_anything_else_waits_for_what_came_before_and_is_waited_for() -> None:
@@ -209,11 +209,11 @@ async def test_anything_else_waits_for_what_came_before_and_is_waited_for() -> N
     story.send(ApiKey.HEARTBEAT, 2)
     story.send(ApiKey.PRODUCE, 3)
     await settle()
-    assert story.door.begun == [1]
+    assert story.server.begun == [1]
     await story.handle(1)
-    assert story.door.begun == [1, 2], "a produce behind another request is not begun before it is over"
+    assert story.server.begun == [1, 2], "a produce behind another request is not begun before it is over"
     await story.handle(2)
-    assert story.door.begun == [1, 2, 3]
+    assert story.server.begun == [1, 2, 3]
     await story.handle(3)
     assert story.answered == [1, 2, 3]
 
@@ -226,7 +226,7 @@ async def test_a_request_that_expects_no_response_gets_none() -> None:
     await story.handle(2)
     assert story.answered == [2]
     assert len(story.transport.written) == 1
-    assert story.door.inflight == 0
+    assert story.server.inflight == 0
 
 
 async def test_a_large_response_is_written_in_its_pieces_and_none_is_missing() -> None:
@@ -234,7 +234,7 @@ async def test_a_large_response_is_written_in_its_pieces_and_none_is_missing() -
     story.send(ApiKey.HEARTBEAT, 1)
     await settle()
     pieces = [b"%d" % number * JOINED_BYTES_MAX for number in range(3)]
-    story.door.responses[1].set_result(pieces)
+    story.server.responses[1].set_result(pieces)
     await settle()
     whole = b"".join(pieces)
     assert b"".join(story.transport.written) == struct.pack(">i", len(whole)) + whole
@@ -246,7 +246,7 @@ async def test_a_failed_produce_without_response_ends_the_connection() -> None:
     story.send(ApiKey.PRODUCE, 1, b"x")
     assert story.transport.aborted
     story.connection.connection_lost(None)
-    assert story.door.inflight == 0
+    assert story.server.inflight == 0
 
 
 async def test_too_many_requests_pause_reading_until_some_complete() -> None:
@@ -270,13 +270,13 @@ async def test_too_many_bytes_stop_it_too() -> None:
 
 async def test_nothing_is_read_while_the_node_has_no_capacity() -> None:
     story = Story()
-    story.door.has_room = asyncio.Event()
+    story.server.has_room = asyncio.Event()
     story.send(ApiKey.PRODUCE, 1)
     assert not story.transport.reading
     await settle()
     await story.handle(1)
     assert not story.transport.reading
-    story.door.has_room.set()
+    story.server.has_room.set()
     await settle()
     assert story.transport.reading
 
@@ -288,12 +288,12 @@ async def test_no_next_response_is_built_for_a_client_that_does_not_read() -> No
     await settle()
     story.connection.pause_writing()
     await story.handle(1)
-    assert story.door.begun == [1]
-    assert story.door.unsent_bytes > 0
+    assert story.server.begun == [1]
+    assert story.server.unsent_bytes > 0
     story.connection.resume_writing()
     await settle()
-    assert story.door.begun == [1, 2]
-    assert story.door.unsent_bytes == 0
+    assert story.server.begun == [1, 2]
+    assert story.server.unsent_bytes == 0
 
 
 async def test_a_client_may_read_a_large_response_slowly_but_must_read(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -320,10 +320,10 @@ async def test_what_a_lost_client_did_not_take_counts_no_longer() -> None:
     await settle()
     story.connection.pause_writing()
     await story.handle(1)
-    assert story.door.unsent_bytes > 0
+    assert story.server.unsent_bytes > 0
     story.connection.connection_lost(None)
     await settle()
-    assert story.door.unsent_bytes == 0
+    assert story.server.unsent_bytes == 0
 
 
 async def test_no_produce_overtakes_one_that_waits_for_its_partition() -> None:
@@ -331,14 +331,14 @@ async def test_no_produce_overtakes_one_that_waits_for_its_partition() -> None:
     for number, tail in ((1, b""), (2, b"?"), (3, b"")):
         story.send(ApiKey.PRODUCE, number, tail)
     await settle()
-    assert story.door.begun == [1]
+    assert story.server.begun == [1]
     await story.handle(1)
-    assert story.door.begun == [1, 2]
+    assert story.server.begun == [1, 2]
     story.send(ApiKey.PRODUCE, 4)
     await settle()
-    assert story.door.begun == [1, 2]
+    assert story.server.begun == [1, 2]
     await story.handle(2)
-    assert story.door.begun == [1, 2, 3, 4]
+    assert story.server.begun == [1, 2, 3, 4]
     await story.handle(3)
     await story.handle(4)
     assert story.answered == [1, 2, 3, 4]
@@ -359,14 +359,14 @@ async def test_a_request_that_is_none_ends_its_connection(frame: bytes) -> None:
     story.receive(on_the_wire(frame))
     assert story.transport.aborted
     story.connection.connection_lost(None)
-    assert story.door.inflight == 0
+    assert story.server.inflight == 0
 
 
 async def test_unknown_versions_of_api_versions_still_get_a_response() -> None:
     story = Story()
     story.receive(on_the_wire(struct.pack(">hhi", ApiKey.API_VERSIONS, 99, 5) + b"whatever"))
     await settle()
-    assert story.door.begun == [5]
+    assert story.server.begun == [5]
 
 
 async def test_a_lost_connection_gives_back_all_that_it_took() -> None:
@@ -374,12 +374,12 @@ async def test_a_lost_connection_gives_back_all_that_it_took() -> None:
     story.send(ApiKey.PRODUCE, 1)
     story.send(ApiKey.HEARTBEAT, 2)
     story.receive(struct.pack(">i", 500_000) + b"part")
-    assert 0 < story.door.partial < 500_000
+    assert 0 < story.server.partial < 500_000
     await settle()
     story.connection.connection_lost(None)
     await settle()
-    assert (story.door.inflight, story.door.partial) == (0, 0)
-    assert all(future.cancelled() for future in story.door.responses.values())
+    assert (story.server.inflight, story.server.partial) == (0, 0)
+    assert all(future.cancelled() for future in story.server.responses.values())
 
 
 async def test_a_connection_that_is_lost_as_soon_as_it_asked_gives_back_too() -> None:
@@ -387,47 +387,47 @@ async def test_a_connection_that_is_lost_as_soon_as_it_asked_gives_back_too() ->
     story.send(ApiKey.HEARTBEAT, 1)
     story.connection.connection_lost(None)  # before the first step of the task that would have answered
     await settle()
-    assert (story.door.inflight, story.door.begun) == (0, [])
+    assert (story.server.inflight, story.server.begun) == (0, [])
 
 
 async def test_produces_in_flight_are_limited() -> None:
     story = Story()
     one = on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, 1, 0))
     story.receive(b"".join(one[:8] + struct.pack(">i", number) + one[12:] for number in range(20)))
-    assert story.door.begun == list(range(LIMITS.requests))
+    assert story.server.begun == list(range(LIMITS.requests))
     await settle()
     await story.handle(0)
-    assert story.door.begun == list(range(LIMITS.requests + 1))
+    assert story.server.begun == list(range(LIMITS.requests + 1))
 
 
 async def test_a_large_request_waits_for_its_memory_and_is_then_read() -> None:
     story = Story()
     frame = on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, 1, 0) + bytes(200_000))
-    with story.door.memory.reservation("incomplete_requests") as other:
+    with story.server.memory.reservation("incomplete_requests") as other:
         other.hold(200_000)
         story.receive(frame[:100])
-        assert (story.transport.reading, story.connection.busy, story.door.partial) == (False, True, 96)
+        assert (story.transport.reading, story.connection.busy, story.server.partial) == (False, True, 96)
     await settle()
-    assert (story.transport.reading, story.door.memory.used) == (True, len(frame) - 4)
+    assert (story.transport.reading, story.server.memory.used) == (True, len(frame) - 4)
     story.receive(frame[100:])
-    assert (story.door.begun, story.door.memory.used, story.transport.aborted) == ([1], 0, False)
+    assert (story.server.begun, story.server.memory.used, story.transport.aborted) == ([1], 0, False)
 
 
 @pytest.mark.parametrize("waits", [False, True])
 async def test_a_lost_connection_gives_up_its_reservation(waits: bool) -> None:
     story = Story()
-    with story.door.memory.reservation("incomplete_requests") as other:
+    with story.server.memory.reservation("incomplete_requests") as other:
         other.hold(200_000 * waits)
         story.receive(struct.pack(">i", 200_000) + b"part")
         story.connection.connection_lost(None)
-    assert (story.door.memory.used, story.door.memory.is_tight, story.door.partial) == (0, False, 0)
+    assert (story.server.memory.used, story.server.memory.is_tight, story.server.partial) == (0, False, 0)
 
 
 async def test_one_that_may_not_stay_is_closed_at_once() -> None:
     story = Story()
-    story.door.stays = False
+    story.server.stays = False
     transport = FakeTransport()
-    KafkaConnection(story.door, LIMITS, bytearray(64)).connection_made(transport)
+    KafkaConnection(story.server, LIMITS, bytearray(64)).connection_made(transport)
     assert transport.aborted
 
 
@@ -492,8 +492,8 @@ async def test_a_busy_connection_ends_after_its_last_response_and_accepts_no_mor
         assert not story.transport.ended
         await story.handle(number)
     assert story.transport.ended
-    assert (story.door.begun, story.answered) == ([1, 2, 3], [1, 2, 3])
-    assert story.door.inflight == 0
+    assert (story.server.begun, story.answered) == ([1, 2, 3], [1, 2, 3])
+    assert story.server.inflight == 0
 
 
 async def test_one_that_finishes_is_read_on_for_an_end_with_unread_bytes_would_be_a_reset() -> None:
@@ -508,7 +508,7 @@ async def test_one_that_finishes_is_read_on_for_an_end_with_unread_bytes_would_b
     assert story.transport.reading
     for number in range(4):
         await story.handle(number)
-    assert story.door.begun == [0, 1, 2, 3]
+    assert story.server.begun == [0, 1, 2, 3]
 
 
 async def test_a_partial_request_is_dropped_when_the_server_drains() -> None:
@@ -517,7 +517,7 @@ async def test_a_partial_request_is_dropped_when_the_server_drains() -> None:
     story.connection.finish()
     assert story.transport.ended
     story.receive(bytes(600_000))
-    assert (story.door.partial, story.door.begun, story.transport.aborted) == (0, [], False)
+    assert (story.server.partial, story.server.begun, story.transport.aborted) == (0, [], False)
 
 
 async def test_fast_path_requests_are_handled_in_order_without_a_task() -> None:
@@ -527,11 +527,11 @@ async def test_fast_path_requests_are_handled_in_order_without_a_task() -> None:
     assert story.answered == [1, 2]
     for number, tail in ((3, b"u"), (4, b"U"), (5, b"u")):
         story.send(ApiKey.PRODUCE, number, tail)
-    story.door.on_done[5]()
+    story.server.on_done[5]()
     assert story.answered == [1, 2]
-    story.door.on_done[3]()
+    story.server.on_done[3]()
     assert story.answered == [1, 2, 3, 4, 5]
-    assert (story.door.inflight, story.connection.busy, asyncio.all_tasks()) == (0, False, tasks)
+    assert (story.server.inflight, story.connection.busy, asyncio.all_tasks()) == (0, False, tasks)
 
 
 async def test_no_fast_path_request_overtakes_another_request() -> None:
@@ -539,9 +539,9 @@ async def test_no_fast_path_request_overtakes_another_request() -> None:
     for key, number in ((ApiKey.PRODUCE, 1), (ApiKey.FETCH, 2), (ApiKey.PRODUCE, 3)):
         story.send(key, number, b"u")
     await settle()
-    assert (story.door.begun, story.answered) == ([1], [])
-    story.door.on_done[1]()
-    assert story.door.begun == [1], "nothing is appended while a replica reports a commit"
+    assert (story.server.begun, story.answered) == ([1], [])
+    story.server.on_done[1]()
+    assert story.server.begun == [1], "nothing is appended while a replica reports a commit"
     await settle()
     await story.handle(2)
     await story.handle(3)
@@ -551,9 +551,9 @@ async def test_no_fast_path_request_overtakes_another_request() -> None:
 async def test_fast_path_produces_in_flight_are_limited() -> None:
     story = Story()
     story.receive(b"".join(on_the_wire(struct.pack(">hhih", ApiKey.PRODUCE, 8, n, 0) + b"u") for n in range(5)))
-    assert (story.door.begun, story.transport.reading) == ([0, 1, 2, 3], False)
+    assert (story.server.begun, story.transport.reading) == ([0, 1, 2, 3], False)
     for number in range(4):
-        story.door.on_done[number]()
+        story.server.on_done[number]()
     assert story.transport.reading
     await settle()
     await story.handle(4)
@@ -568,12 +568,12 @@ async def test_a_client_that_does_not_read_gets_no_next_fast_path_response(key: 
     assert story.connection.busy
     story.send(key, 2, tail)
     await settle()
-    assert (story.answered, story.door.unsent_bytes) == ([1], 4)
+    assert (story.answered, story.server.unsent_bytes) == ([1], 4)
     story.connection.resume_writing()
     await settle()
     if key is ApiKey.FETCH:
         await story.handle(2)
-    assert (story.answered, story.door.unsent_bytes, story.connection.busy) == ([1, 2], 0, False)
+    assert (story.answered, story.server.unsent_bytes, story.connection.busy) == ([1, 2], 0, False)
 
 
 async def test_a_lost_connection_forgets_its_fast_path_produces() -> None:
@@ -581,7 +581,7 @@ async def test_a_lost_connection_forgets_its_fast_path_produces() -> None:
     story.send(ApiKey.PRODUCE, 1, b"u")
     story.send(ApiKey.PRODUCE, 2, b"u")
     story.connection.connection_lost(None)
-    assert (story.door.forgotten, story.door.inflight) == ([1, 2], 0)
+    assert (story.server.forgotten, story.server.inflight) == ([1, 2], 0)
 
 
 async def test_a_draining_connection_ends_once_after_its_last_fast_path_response() -> None:
@@ -590,7 +590,7 @@ async def test_a_draining_connection_ends_once_after_its_last_fast_path_response
     story.connection.finish()
     assert not story.transport.ended
     story.connection.pause_writing()
-    story.door.on_done[1]()
+    story.server.on_done[1]()
     assert (story.answered, story.transport.ended) == ([1], False)  # a part of it may still be in its file
     story.connection.resume_writing()
     await settle()
@@ -602,25 +602,25 @@ async def test_a_failed_write_ends_the_connection_and_spares_the_replica(monkeyp
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"u")
     monkeypatch.setattr(story.transport, "write", None)
-    story.door.on_done[1]()
+    story.server.on_done[1]()
     assert story.transport.aborted
 
 
 async def random_story(rng: random.Random) -> tuple[Story, list[int]]:
     """Send requests of all kinds, and answer them in any order. Returns the numbers of those that want a response."""
     story, wanted = Story(), []
-    door, connection = story.door, story.connection
+    server, connection = story.server, story.connection
     kinds = [(ApiKey.PRODUCE, tail) for tail in (b"u", b"u", b"u", b"U", b"", b"!")] + [(ApiKey.FETCH, b"u")]
 
     def answer_one() -> None:
-        if waiting := [*door.on_done, *door.responses]:
+        if waiting := [*server.on_done, *server.responses]:
             number = rng.choice(waiting)
-            if number in door.on_done:
-                door.on_done.pop(number)()
+            if number in server.on_done:
+                server.on_done.pop(number)()
             else:
-                door.responses.pop(number).set_result((struct.pack(">i", number),))
+                server.responses.pop(number).set_result((struct.pack(">i", number),))
 
-    door.on_append = lambda: rng.random() < 0.5 and answer_one()
+    server.on_append = lambda: rng.random() < 0.5 and answer_one()
     for number in range(30):
         if story.transport.reading:
             key, tail = rng.choice(kinds)
@@ -640,6 +640,6 @@ async def test_each_request_gets_its_response_even_if_an_append_commits_an_earli
     """With ``flush=ack``, an append may be the first to notice that a sync has ended."""
     for seed in range(200):
         story, wanted = await random_story(random.Random(seed))
-        assert (story.answered, story.transport.aborted, story.door.inflight) == (wanted, False, 0), seed
-        assert story.door.begun == sorted(story.door.begun), seed
+        assert (story.answered, story.transport.aborted, story.server.inflight) == (wanted, False, 0), seed
+        assert story.server.begun == sorted(story.server.begun), seed
         story.connection.connection_lost(None)

@@ -55,7 +55,7 @@ async def three(tmp_path: Path) -> AsyncIterator[Cluster]:
         await asyncio.gather(*(node.stop(drain=False) for node in cluster.nodes))
 
 
-def brokers_told(address: str) -> dict[int, str]:
+def advertised_brokers(address: str) -> dict[int, str]:
     found = AdminClient({"bootstrap.servers": address}).list_topics(timeout=30).brokers
     return {number: f"{broker.host}:{broker.port}" for number, broker in found.items()}
 
@@ -67,7 +67,7 @@ def make_topic(address: str) -> None:
     admin.create_topics([NewTopic("t", PARTITIONS, replica_assignment=placed)])["t"].result(30)
 
 
-def leaders_told(address: str) -> list[int]:
+def advertised_leaders(address: str) -> list[int]:
     """Return the leader of each partition, or -1."""
     topic = AdminClient({"bootstrap.servers": address}).list_topics("t", timeout=30).topics["t"]
     return [topic.partitions[number].leader for number in range(PARTITIONS)]
@@ -94,16 +94,16 @@ def exchange(address: str, partitions: range) -> set[bytes]:
 async def test_each_client_is_sent_to_the_listener_that_it_came_through(three: Cluster) -> None:
     inside = [f"127.0.0.1:{port}" for port in three.inside]
     outside = [f"localhost:{port}" for port in three.outside]
-    assert await asyncio.to_thread(brokers_told, inside[0]) == {1: inside[0], 2: inside[1], 3: inside[2]}
+    assert await asyncio.to_thread(advertised_brokers, inside[0]) == {1: inside[0], 2: inside[1], 3: inside[2]}
     assert [str(node.external_kafka) for node in three.nodes] == [*outside, "None"]
-    assert await asyncio.to_thread(brokers_told, outside[1]) == {1: outside[0], 2: outside[1]}
+    assert await asyncio.to_thread(advertised_brokers, outside[1]) == {1: outside[0], 2: outside[1]}
 
 
 async def test_who_comes_from_outside_sees_no_leader_on_a_node_without_that_listener(three: Cluster) -> None:
     inside, outside = f"127.0.0.1:{three.inside[0]}", f"localhost:{three.outside[0]}"
     await asyncio.to_thread(make_topic, inside)
-    assert await asyncio.to_thread(leaders_told, inside) == [1, 2, 3]
-    assert await asyncio.to_thread(leaders_told, outside) == [1, 2, -1]
+    assert await asyncio.to_thread(advertised_leaders, inside) == [1, 2, 3]
+    assert await asyncio.to_thread(advertised_leaders, outside) == [1, 2, -1]
     assert await asyncio.to_thread(exchange, outside, range(2)) == {b"0", b"1"}
     assert await asyncio.to_thread(exchange, inside, range(2, 3)) == {b"2"}
 

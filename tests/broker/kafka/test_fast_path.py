@@ -1,4 +1,4 @@
-"""The short paths of Produce and Fetch answer exactly as the general code does, or leave the request to that."""
+"""The fast paths of Produce and Fetch respond exactly as the general code does, or leave the request to that."""
 
 import asyncio
 import random
@@ -41,11 +41,11 @@ DECLINED = b"declined"
 
 
 class Paths:
-    """Switches the short paths of the nodes in this process, and counts the requests that they handle."""
+    """Switches the fast paths of the nodes in this process, and counts the requests that they handle."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.is_on = True
-        self.stops_declined = False  # a fetch that the short path declines gets DECLINED
+        self.stops_declined = False  # a fetch that the fast path declines gets DECLINED
         self.handled = 0
         self.view: Any = None
         for name in ("handle_fast_fetch", "begin_fast_produce"):

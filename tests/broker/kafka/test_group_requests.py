@@ -42,9 +42,9 @@ async def test_a_coordinator_that_the_client_cannot_reach_is_none() -> None:
     schema = request_class(ApiKey.FIND_COORDINATOR, 4)
     [found] = (await handled(view, schema(key_type=0, coordinator_keys=("g",))))["coordinators"]
     assert (found["error_code"], found["node_id"], found["host"], found["port"]) == (15, -1, "", -1)
-    for listener, said in ((KAFKA, "coordinator's Kafka listener"), (KAFKA_EXTERNAL, "external Kafka listener")):
+    for listener, output in ((KAFKA, "coordinator's Kafka listener"), (KAFKA_EXTERNAL, "external Kafka listener")):
         [found] = (await handled(view, schema(key_type=0, coordinator_keys=("g",)), listener))["coordinators"]
-        assert said in found["error_message"]
+        assert output in found["error_message"]
     view = FakeView(view.response, addresses={2: AdvertisedAddress("two", 9093)})
     [found] = (await handled(view, schema(key_type=0, coordinator_keys=("g",))))["coordinators"]
     assert (found["error_code"], found["node_id"], found["host"], found["port"]) == (0, 2, "two", 9093)
@@ -169,7 +169,7 @@ async def test_a_commit_arrives_unchanged(generation: int, epoch: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "error", "told"),
+    ("version", "error", "expected"),
     [
         (8, ErrorCode.GROUP_ID_NOT_FOUND, 22),
         (9, ErrorCode.GROUP_ID_NOT_FOUND, 69),
@@ -179,10 +179,10 @@ async def test_a_commit_arrives_unchanged(generation: int, epoch: int) -> None:
 )
 @pytest.mark.parametrize("refused", [True, False])
 async def test_a_refused_commit_is_reported_for_each_partition(
-    version: int, error: ErrorCode, told: int, refused: bool
+    version: int, error: ErrorCode, expected: int, refused: bool
 ) -> None:
     view = FakeView(error if refused else OffsetCommitResponse(error))
-    assert code_of(await handled(view, commit(version, name="t"))) == told
+    assert code_of(await handled(view, commit(version, name="t"))) == expected
 
 
 async def test_a_commit_to_an_unknown_id_gets_an_error() -> None:
@@ -205,16 +205,16 @@ async def test_committed_offsets_all_none_or_some() -> None:
     schema = request_class(ApiKey.OFFSET_FETCH, 8)
     group, topic = inner(schema, "groups"), inner(schema, "groups", "topics")
 
-    async def told(topics: Any) -> Any:
+    async def reported(topics: Any) -> Any:
         [found] = (await handled(view, schema(groups=(group(group_id="g", topics=topics),))))["groups"]
         return [
             (t["name"], [(p["partition_index"], p["committed_offset"]) for p in t["partitions"]])
             for t in found["topics"]
         ]
 
-    assert await told(None) == [("t", [(1, 7)])]
-    assert await told(()) == []
-    assert await told((topic(name="t", partition_indexes=(0, 1)),)) == [("t", [(0, -1), (1, 7)])]
+    assert await reported(None) == [("t", [(1, 7)])]
+    assert await reported(()) == []
+    assert await reported((topic(name="t", partition_indexes=(0, 1)),)) == [("t", [(0, -1), (1, 7)])]
     assert [asked.partitions if asked.partitions is None else len(asked.partitions) for asked in view.asked] == [
         None,
         0,

@@ -24,7 +24,7 @@ from .kio_bytes import frame_of, inner, read_response, request_class
 
 
 @pytest.mark.parametrize(
-    ("timestamp", "position", "timestamp_ms", "result", "told"),
+    ("timestamp", "position", "timestamp_ms", "result", "expected"),
     [
         (-1, "latest", None, (9, None), (9, -1)),
         (-2, "earliest", None, (0, None), (0, -1)),
@@ -35,7 +35,7 @@ from .kio_bytes import frame_of, inner, read_response, request_class
     ],
 )
 async def test_offsets_are_asked_for_by_position_or_time(
-    timestamp: int, position: str, timestamp_ms: int | None, result: Any, told: tuple[int, int]
+    timestamp: int, position: str, timestamp_ms: int | None, result: Any, expected: tuple[int, int]
 ) -> None:
     offset, time_ms = result
     view = FakeView(
@@ -47,7 +47,7 @@ async def test_offsets_are_asked_for_by_position_or_time(
     [topic] = (await handled(view, schema(replica_id=-1, isolation_level=0, topics=topics)))["topics"]
     [query] = view.asked[0].partitions
     assert (query.position, query.timestamp_ms, query.current_leader_epoch) == (position, timestamp_ms, 6)
-    assert (topic["partitions"][0]["offset"], topic["partitions"][0]["timestamp"]) == told
+    assert (topic["partitions"][0]["offset"], topic["partitions"][0]["timestamp"]) == expected
 
 
 @pytest.mark.parametrize(("current", "meant"), [(-1, None), (0, 0), (6, 6)])
@@ -107,27 +107,27 @@ async def test_a_produce_honours_acks_and_timeout(acks: int, timeout_ms: int, me
 
 
 @pytest.mark.parametrize(
-    ("fenced", "host", "told"),
+    ("fenced", "host", "expected"),
     [(False, "named", ("named", 9)), (False, "", ("10.0.0.1", 9)), (True, "named", None)],
 )
 def test_a_broker_has_its_advertised_address_or_the_one_the_client_used(
-    fenced: bool, host: str, told: tuple[str, int] | None
+    fenced: bool, host: str, expected: tuple[str, int] | None
 ) -> None:
     listener = SimpleNamespace(host=host, port=9)
     broker = SimpleNamespace(host="127.0.0.1", fenced=fenced, listener=lambda kind: listener if kind == KAFKA else None)
     image: Any = SimpleNamespace(brokers={BrokerId(2): broker})
     nothing: Any = None
     view = BrokerView(nothing, BrokerId(1), lambda: image, lambda: 1)
-    assert view.address(KafkaClient("", "10.0.0.1"), BrokerId(2)) == told
-    assert view.addresses(KafkaClient("", "10.0.0.1")) == ({} if told is None else {2: told})
+    assert view.address(KafkaClient("", "10.0.0.1"), BrokerId(2)) == expected
+    assert view.addresses(KafkaClient("", "10.0.0.1")) == ({} if expected is None else {2: expected})
 
 
 def test_the_new_leader_is_named_with_its_address_where_the_client_can_reach_it() -> None:
     view: Any = FakeView(addresses={1: AdvertisedAddress("one", 1), 2: AdvertisedAddress("two", 2)})
-    for leaders, told in (([1], []), ([2, 1, 2, 3], [(2, "two", 2)]), ([3], [])):
+    for leaders, reported in (([1], []), ([2, 1, 2, 3], [(2, "two", 2)]), ([3], [])):
         tags = node_endpoints(view, KafkaClient("", ""), map(BrokerId, leaders))
         found = read_response(ApiKey.PRODUCE, 10, encode_produce([], 10, tags)).node_endpoints
-        assert [(node.node_id, node.host, node.port) for node in found] == told
+        assert [(node.node_id, node.host, node.port) for node in found] == reported
 
 
 async def test_the_port_that_is_advertised_is_the_one_that_is_registered() -> None:

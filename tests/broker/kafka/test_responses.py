@@ -252,8 +252,8 @@ def latest_epoch(raw: Raw, topic: str) -> int:
 def test_offsets_are_found_by_position_and_by_time_to_the_record(raw: Raw, topic: str) -> None:
     raw.ask(produce(topic, batch(10, 20, 30)))
     raw.ask(produce(topic, batch(25)))
-    told = [latest(raw, topic, timestamp) for timestamp in (-2, -1, -3, 0, 11, 20, 30, 31)]
-    assert told == [(0, -1), (4, -1), (2, 30), (0, 10), (1, 20), (1, 20), (2, 30), (-1, -1)]
+    reported = [latest(raw, topic, timestamp) for timestamp in (-2, -1, -3, 0, 11, 20, 30, 31)]
+    assert reported == [(0, -1), (4, -1), (2, 30), (0, 10), (1, 20), (1, 20), (2, 30), (-1, -1)]
     assert error_of(raw.ask(list_offsets("none", -1))) == 3
 
 
@@ -270,8 +270,8 @@ def create(*names: str, dry: bool = False, places: tuple[int, ...] = (1,)) -> An
 
 def test_topics_are_made_once_and_only_where_they_are_meant(raw: Raw) -> None:
     one, two = next(NAMES), next(NAMES)
-    told = [(each.name, each.error_code) for each in raw.ask(create(one, two, one)).topics]
-    assert sorted(told) == sorted([(one, 42), (two, 0)])
+    reported = [(each.name, each.error_code) for each in raw.ask(create(one, two, one)).topics]
+    assert sorted(reported) == sorted([(one, 42), (two, 0)])
     assert [each.error_code for each in raw.ask(create(one, dry=True)).topics] == [0]
     assert [each.error_code for each in raw.ask(create(one)).topics] == [0], "nor did the trial make it"
     assert [each.error_code for each in raw.ask(create(one, dry=True)).topics] == [36]

@@ -31,7 +31,7 @@ TOKEN = base64.urlsafe_b64encode(RAW).rstrip(b"=")
 OTHERS = [key for key in SUPPORTED_VERSIONS if key not in OF_LOGINS and key is not ApiKey.API_VERSIONS]
 
 
-class Door:
+class Logins:
     """Logins to a cluster with the users a and b, whose password is "secret"."""
 
     def __init__(self, session_ms_max: int = 0, level: int = 2) -> None:
@@ -44,7 +44,7 @@ class Door:
                 tokens={hashlib.sha256(RAW).digest(): Token("a", expires_at_ms)},
             ),
         )
-        self.logins = SaslAuthenticator(
+        self.authenticator = SaslAuthenticator(
             lambda: self.image, b"the cluster's", self.clock, SystemRandomSource(), session_ms_max
         )
 
@@ -53,7 +53,7 @@ class Door:
 
     def caller(self, host: str = "127.0.0.1") -> KafkaClient:
         caller = KafkaClient(host, "127.0.0.1")
-        caller.access = self.logins.access
+        caller.access = self.authenticator.access
         return caller
 
     async def ask(self, caller: KafkaClient, entity: Any) -> Any:
@@ -61,7 +61,7 @@ class Door:
         frame = memoryview(frame_of(entity))
         header, is_last = read_header(frame), False
         try:
-            parts = await self.logins.handle(caller, header, frame)
+            parts = await self.authenticator.handle(caller, header, frame)
         except FinalResponse as last:
             parts, is_last = last.parts, True
         _, body = split_header(header.key, header.version, b"".join(parts))
@@ -80,36 +80,36 @@ class Door:
 
 
 @pytest.fixture
-async def door(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Door]:
+async def logins(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Logins]:
     monkeypatch.setattr(plain, "FIRST_DELAY_S", 0.0)
-    door = Door()
-    yield door
-    door.logins.access.log.hashing.close()
+    logins = Logins()
+    yield logins
+    logins.authenticator.access.log.hashing.close()
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-async def test_a_password_logs_in(door: Door, version: int) -> None:
-    caller = door.caller()
+async def test_a_password_logs_in(logins: Logins, version: int) -> None:
+    caller = logins.caller()
     assert caller.principal == "User:ANONYMOUS"
-    response, _ = await door.begin(caller, "PLAIN")
+    response, _ = await logins.begin(caller, "PLAIN")
     assert (response.error_code, list(response.mechanisms)) == (0, ALL)
-    response, is_last = await door.send(caller, b"\0a\0secret", version)
+    response, is_last = await logins.send(caller, b"\0a\0secret", version)
     assert (response.error_code, response.auth_bytes, is_last) == (0, b"", False)
     assert caller.principal == "User:a"
 
 
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
 @pytest.mark.parametrize("is_bare", [False, True])
-async def test_scram_logs_in_also_with_bare_tokens(door: Door, mechanism: str, is_bare: bool) -> None:
-    door.change(users={"a": user("secret", mechanism)})  # type: ignore[arg-type]
-    caller, client = door.caller(), ScramClient("a", "secret", mechanism)
-    await door.begin(caller, mechanism, version=0 if is_bare else 1)
+async def test_scram_logs_in_also_with_bare_tokens(logins: Logins, mechanism: str, is_bare: bool) -> None:
+    logins.change(users={"a": user("secret", mechanism)})  # type: ignore[arg-type]
+    caller, client = logins.caller(), ScramClient("a", "secret", mechanism)
+    await logins.begin(caller, mechanism, version=0 if is_bare else 1)
 
     async def send(message: bytes) -> bytes:
         if is_bare:
-            [reply] = await door.logins.handle(caller, BARE_TOKEN, memoryview(message))
+            [reply] = await logins.authenticator.handle(caller, BARE_TOKEN, memoryview(message))
             return bytes(reply)
-        response, _ = await door.send(caller, message)
+        response, _ = await logins.send(caller, message)
         assert response.error_code == 0
         return bytes(response.auth_bytes)
 
@@ -119,164 +119,165 @@ async def test_scram_logs_in_also_with_bare_tokens(door: Door, mechanism: str, i
     assert not caller.sasl.has_bare_tokens
 
 
-async def test_a_token_logs_in_until_it_expires_or_is_removed(door: Door) -> None:
-    caller = door.caller()
-    await door.begin(caller, "OAUTHBEARER")
-    response, _ = await door.send(caller, b"n,,\x01auth=Bearer " + TOKEN + b"\x01\x01")
+async def test_a_token_logs_in_until_it_expires_or_is_removed(logins: Logins) -> None:
+    caller = logins.caller()
+    await logins.begin(caller, "OAUTHBEARER")
+    response, _ = await logins.send(caller, b"n,,\x01auth=Bearer " + TOKEN + b"\x01\x01")
     assert (response.error_code, response.session_lifetime.total_seconds()) == (0, 5)
-    door.logins.check(caller, ApiKey.FETCH)
-    assert not door.logins.has_ended(caller)
-    door.change(tokens={})
-    assert door.logins.has_ended(caller)
-    door.clock.seconds += 5
+    logins.authenticator.check(caller, ApiKey.FETCH)
+    assert not logins.authenticator.has_ended(caller)
+    logins.change(tokens={})
+    assert logins.authenticator.has_ended(caller)
+    logins.clock.seconds += 5
     with pytest.raises(CloseConnection, match="session has ended"):
-        door.logins.check(caller, ApiKey.FETCH)
+        logins.authenticator.check(caller, ApiKey.FETCH)
 
 
-async def test_a_wrong_token_gets_a_response_and_then_an_error(door: Door) -> None:
-    caller = door.caller()
-    await door.begin(caller, "OAUTHBEARER")
-    response, is_last = await door.send(caller, b"n,,\x01auth=Bearer wrong\x01\x01")
+async def test_a_wrong_token_gets_a_response_and_then_an_error(logins: Logins) -> None:
+    caller = logins.caller()
+    await logins.begin(caller, "OAUTHBEARER")
+    response, is_last = await logins.send(caller, b"n,,\x01auth=Bearer wrong\x01\x01")
     assert (response.error_code, response.auth_bytes, is_last) == (0, b'{"status":"invalid_token"}', False)
-    response, is_last = await door.send(caller, b"\x01")
+    response, is_last = await logins.send(caller, b"\x01")
     assert (response.error_code, is_last) == (58, True)
 
 
-async def test_unknown_users_and_wrong_passwords_get_the_same_error(door: Door) -> None:
+async def test_unknown_users_and_wrong_passwords_get_the_same_error(logins: Logins) -> None:
     (known, is_last), (unknown, _) = [
-        await door.log_in(door.caller(), name, password) for name, password in (("a", "wrong"), ("nobody", "secret"))
+        await logins.log_in(logins.caller(), name, password)
+        for name, password in (("a", "wrong"), ("nobody", "secret"))
     ]
     assert (known, known.error_code, is_last) == (unknown, 58, True)
     assert "PLAIN" in known.error_message
 
 
-async def test_only_clients_of_this_machine_may_send_a_password(door: Door) -> None:
-    response, is_last = await door.begin(door.caller("10.0.0.9"), "PLAIN")
+async def test_only_clients_of_this_machine_may_send_a_password(logins: Logins) -> None:
+    response, is_last = await logins.begin(logins.caller("10.0.0.9"), "PLAIN")
     assert (response.error_code, list(response.mechanisms), is_last) == (33, ALL[:3], True)
 
 
 @pytest.mark.parametrize("mechanism", ["GSSAPI", "", "plain", "SCRAM-SHA-1"])
-async def test_an_unknown_mechanism_is_refused_with_those_that_are_known(door: Door, mechanism: str) -> None:
-    response, is_last = await door.begin(door.caller(), mechanism)
+async def test_an_unknown_mechanism_is_refused_with_those_that_are_known(logins: Logins, mechanism: str) -> None:
+    response, is_last = await logins.begin(logins.caller(), mechanism)
     assert (response.error_code, list(response.mechanisms), is_last) == (33, ALL, True)
 
 
 async def test_a_cluster_without_users_offers_no_mechanism() -> None:
-    door = Door(level=1)
-    response, _ = await door.begin(door.caller(), "SCRAM-SHA-256")
+    logins = Logins(level=1)
+    response, _ = await logins.begin(logins.caller(), "SCRAM-SHA-256")
     assert (response.error_code, list(response.mechanisms)) == (33, [])
 
 
-async def test_a_message_without_a_handshake_is_refused(door: Door) -> None:
-    caller = door.caller()
-    response, is_last = await door.send(caller, b"\0a\0secret")
+async def test_a_message_without_a_handshake_is_refused(logins: Logins) -> None:
+    caller = logins.caller()
+    response, is_last = await logins.send(caller, b"\0a\0secret")
     assert (response.error_code, is_last) == (34, True)
-    caller = door.caller()
-    await door.log_in(caller)
-    response, is_last = await door.send(caller, b"\0a\0secret")
+    caller = logins.caller()
+    await logins.log_in(caller)
+    response, is_last = await logins.send(caller, b"\0a\0secret")
     assert (response.error_code, is_last) == (34, True)
 
 
-async def test_during_a_login_nothing_else_is_possible(door: Door) -> None:
-    caller = door.caller()
-    await door.begin(caller, "PLAIN")
+async def test_during_a_login_nothing_else_is_possible(logins: Logins) -> None:
+    caller = logins.caller()
+    await logins.begin(caller, "PLAIN")
     for key in (ApiKey.API_VERSIONS, *OTHERS):
         with pytest.raises(CloseConnection, match="during a login"):
-            door.logins.check(caller, key)
+            logins.authenticator.check(caller, key)
     with pytest.raises(CloseConnection, match="during a login"):
-        await door.begin(caller, "PLAIN")
+        await logins.begin(caller, "PLAIN")
 
 
 @pytest.mark.parametrize("mode", ["open", "trial", "on"])
-async def test_clients_must_log_in_only_in_mode_on(door: Door, mode: str) -> None:
-    door.change(mode=mode)
-    anonymous, known = door.caller(), door.caller()
-    await door.log_in(known)
+async def test_clients_must_log_in_only_in_mode_on(logins: Logins, mode: str) -> None:
+    logins.change(mode=mode)
+    anonymous, known = logins.caller(), logins.caller()
+    await logins.log_in(known)
     for key in (ApiKey.API_VERSIONS, *OTHERS):
-        door.logins.check(known, key)
+        logins.authenticator.check(known, key)
         if mode != "on" or key is ApiKey.API_VERSIONS:
-            door.logins.check(anonymous, key)
+            logins.authenticator.check(anonymous, key)
             continue
         with pytest.raises(CloseConnection, match="not logged in"):
-            door.logins.check(anonymous, key)
+            logins.authenticator.check(anonymous, key)
 
 
-async def test_the_log_names_a_client_that_does_not_log_in_once_a_minute(door: Door) -> None:
-    door.change(mode="on")
+async def test_the_log_names_a_client_that_does_not_log_in_once_a_minute(logins: Logins) -> None:
+    logins.change(mode="on")
     with capture_logs() as logs:
         for _ in range(3):
             with pytest.raises(CloseConnection):
-                door.logins.check(door.caller("10.0.0.9"), ApiKey.FETCH)
+                logins.authenticator.check(logins.caller("10.0.0.9"), ApiKey.FETCH)
         assert [(each["event"], each["host"]) for each in logs] == [("kafka.login.missing", "10.0.0.9")]
-        door.clock.seconds += logins_module.WARNING_S
+        logins.clock.seconds += logins_module.WARNING_S
         with pytest.raises(CloseConnection):
-            door.logins.check(door.caller(), ApiKey.FETCH)
+            logins.authenticator.check(logins.caller(), ApiKey.FETCH)
     assert len(logs) == 2
 
 
-async def test_a_client_logs_in_again_as_the_same_user_only(door: Door) -> None:
-    caller = door.caller()
+async def test_a_client_logs_in_again_as_the_same_user_only(logins: Logins) -> None:
+    caller = logins.caller()
     for _ in range(2):
-        response, _ = await door.log_in(caller)
+        response, _ = await logins.log_in(caller)
         assert response.error_code == 0
-    response, is_last = await door.log_in(caller, "b")
+    response, is_last = await logins.log_in(caller, "b")
     assert (response.error_code, is_last) == (58, True)
-    caller = door.caller()
-    await door.log_in(caller)
-    response, is_last = await door.begin(caller, "SCRAM-SHA-256")
+    caller = logins.caller()
+    await logins.log_in(caller)
+    response, is_last = await logins.begin(caller, "SCRAM-SHA-256")
     assert (response.error_code, is_last) == (58, True)
 
 
 async def test_a_session_has_an_end_and_a_new_login_moves_it() -> None:
-    door = Door(session_ms_max=3_000)
-    caller = door.caller()
-    response, _ = await door.log_in(caller)
+    logins = Logins(session_ms_max=3_000)
+    caller = logins.caller()
+    response, _ = await logins.log_in(caller)
     assert response.session_lifetime.total_seconds() == 3
-    door.clock.seconds += 2
-    door.logins.check(caller, ApiKey.PRODUCE)
-    await door.log_in(caller)
-    door.clock.seconds += 2
-    door.logins.check(caller, ApiKey.PRODUCE)
-    door.clock.seconds += 1
-    door.logins.check(caller, ApiKey.API_VERSIONS)
+    logins.clock.seconds += 2
+    logins.authenticator.check(caller, ApiKey.PRODUCE)
+    await logins.log_in(caller)
+    logins.clock.seconds += 2
+    logins.authenticator.check(caller, ApiKey.PRODUCE)
+    logins.clock.seconds += 1
+    logins.authenticator.check(caller, ApiKey.API_VERSIONS)
     with pytest.raises(CloseConnection, match="session has ended"):
-        door.logins.check(caller, ApiKey.PRODUCE)
-    response, _ = await door.log_in(caller)
+        logins.authenticator.check(caller, ApiKey.PRODUCE)
+    response, _ = await logins.log_in(caller)
     assert response.error_code == 0
-    door.logins.check(caller, ApiKey.PRODUCE)
-    door.logins.access.log.hashing.close()
+    logins.authenticator.check(caller, ApiKey.PRODUCE)
+    logins.authenticator.access.log.hashing.close()
 
 
-async def test_a_session_without_a_limit_has_no_end(door: Door) -> None:
-    caller = door.caller()
-    response, _ = await door.log_in(caller)
+async def test_a_session_without_a_limit_has_no_end(logins: Logins) -> None:
+    caller = logins.caller()
+    response, _ = await logins.log_in(caller)
     assert response.session_lifetime.total_seconds() == 0
     assert caller.sasl is not None
     assert caller.sasl.ends_at_s == math.inf
 
 
-async def test_a_login_ends_when_its_user_changes(door: Door) -> None:
-    caller, anonymous, other = door.caller(), door.caller(), door.caller()
-    await door.log_in(caller)
-    await door.log_in(other, "b")
-    door.change(users={"a": user("secret", version=2), "b": user("secret")})
-    assert [door.logins.has_ended(each) for each in (caller, anonymous, other)] == [True, False, False]
-    door.change(users={"a": user("secret")})
-    assert door.logins.has_ended(other)
+async def test_a_login_ends_when_its_user_changes(logins: Logins) -> None:
+    caller, anonymous, other = logins.caller(), logins.caller(), logins.caller()
+    await logins.log_in(caller)
+    await logins.log_in(other, "b")
+    logins.change(users={"a": user("secret", version=2), "b": user("secret")})
+    assert [logins.authenticator.has_ended(each) for each in (caller, anonymous, other)] == [True, False, False]
+    logins.change(users={"a": user("secret")})
+    assert logins.authenticator.has_ended(other)
 
 
-async def test_a_user_who_changes_during_the_login_is_not_logged_in(door: Door) -> None:
-    caller, client = door.caller(), ScramClient("a", "secret")
-    await door.begin(caller, "SCRAM-SHA-256")
-    challenge, _ = await door.send(caller, client.first)
-    door.change(users={"a": user("secret", version=2)})
-    response, is_last = await door.send(caller, client.respond(challenge.auth_bytes))
+async def test_a_user_who_changes_during_the_login_is_not_logged_in(logins: Logins) -> None:
+    caller, client = logins.caller(), ScramClient("a", "secret")
+    await logins.begin(caller, "SCRAM-SHA-256")
+    challenge, _ = await logins.send(caller, client.first)
+    logins.change(users={"a": user("secret", version=2)})
+    response, is_last = await logins.send(caller, client.respond(challenge.auth_bytes))
     assert (response.error_code, is_last) == (58, True)
 
 
-async def test_a_failed_login_is_logged_without_the_password(door: Door) -> None:
+async def test_a_failed_login_is_logged_without_the_password(logins: Logins) -> None:
     with capture_logs() as logs:
-        await door.log_in(door.caller(), "a", "hunter2")
+        await logins.log_in(logins.caller(), "a", "hunter2")
     [event] = logs
     assert (event["event"], event["user"], event["mechanism"]) == ("kafka.login.failed", "a", "PLAIN")
     assert "hunter2" not in repr(logs)

@@ -13,7 +13,7 @@ from ottla.client.testing import cluster
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.security import requests as told
+from ottla.protocol.security import requests as messages
 from ottla.protocol.security.requests import (
     AclEntry,
     AclFilter,
@@ -64,7 +64,7 @@ def test_every_name_has_a_number_and_the_quorum_knows_the_same_names() -> None:
         ("Operation", OPERATIONS),
         ("Permission", PERMISSIONS),
     ):
-        assert set(numbers.values()) == set(get_args(getattr(told, name))) == set(get_args(getattr(state, name)))
+        assert set(numbers.values()) == set(get_args(getattr(messages, name))) == set(get_args(getattr(state, name)))
 
 
 async def test_entries_are_created_one_by_one() -> None:

@@ -75,12 +75,12 @@ def test_all_configs_are_described_if_none_are_named(raw: Raw) -> None:
     schema = request_class(ApiKey.DESCRIBE_CONFIGS, 4)
     resource = inner(schema, "resources")
 
-    def told(keys: tuple[str, ...] | None) -> set[str]:
+    def reported(keys: tuple[str, ...] | None) -> set[str]:
         asked = resource(resource_type=2, resource_name="a", configuration_keys=keys)
         [result] = raw.ask(schema(resources=(asked,), include_synonyms=False, include_documentation=False)).results
         return {config.name for config in result.configs}
 
-    assert told(()) == told(None) > told(("retention.ms",)) == {"retention.ms"}
+    assert reported(()) == reported(None) > reported(("retention.ms",)) == {"retention.ms"}
 
 
 def test_missing_topics_do_not_count_towards_a_page(raw: Raw) -> None:

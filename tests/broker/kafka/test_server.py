@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.kafka import server as door_module
+from ottla.broker.kafka import server as server_module
 from ottla.broker.kafka.codec.frames import CLIENT_ID_MAX, read_header
 from ottla.broker.kafka.request_context import KafkaClient
 from ottla.broker.kafka.server import KafkaComponents, KafkaServer
@@ -40,60 +40,60 @@ class Silent:
 async def nothing() -> None: ...
 
 
-def door_of(tmp_path: Path, inflight: int = MAX, **served: Any) -> KafkaServer:
+def server_of(tmp_path: Path, inflight: int = MAX, **served: Any) -> KafkaServer:
     settings = load_settings({"data": str(tmp_path), "kafka": "127.0.0.1:0", "inflight_bytes_max": 256 << 20})
-    door = KafkaServer(settings, Metrics(), budgets(inflight))
+    server = KafkaServer(settings, Metrics(), budgets(inflight))
     view: Any = SimpleNamespace(api=SimpleNamespace(meter=QuotaManager()))
-    door._components = KafkaComponents(view, served.get("has_room", lambda: True), nothing)
-    door._metadata = view
-    return door
+    server._components = KafkaComponents(view, served.get("has_room", lambda: True), nothing)
+    server._metadata = view
+    return server
 
 
 async def test_a_client_that_waits_for_a_response_is_not_idle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(door_module, "SWEEP_S", 0.0)
-    door, busy, idle = door_of(tmp_path), Silent(True), Silent(False)
-    door._connections = {busy: None, idle: None}  # type: ignore[dict-item]
-    sweeping = asyncio.create_task(door._sweep())
+    monkeypatch.setattr(server_module, "SWEEP_S", 0.0)
+    server, busy, idle = server_of(tmp_path), Silent(True), Silent(False)
+    server._connections = {busy: None, idle: None}  # type: ignore[dict-item]
+    sweeping = asyncio.create_task(server._sweep())
     await idle.ended.wait()
     sweeping.cancel()
     assert not busy.ended.is_set()
 
 
 async def test_the_sweep_begins_with_the_first_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(door_module, "SWEEP_S", 0.0)
-    door, idle = door_of(tmp_path), Silent(False)
-    sweeping = asyncio.create_task(door._sweep())
+    monkeypatch.setattr(server_module, "SWEEP_S", 0.0)
+    server, idle = server_of(tmp_path), Silent(False)
+    sweeping = asyncio.create_task(server._sweep())
     await asyncio.sleep(0)
-    assert door.opened(idle)  # type: ignore[arg-type]
+    assert server.opened(idle)  # type: ignore[arg-type]
     await asyncio.wait_for(idle.ended.wait(), 10)
     sweeping.cancel()
 
 
 async def test_who_must_log_in_and_does_not_is_hung_up_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(door_module, "SWEEP_S", 0.0)
-    door, late, early = door_of(tmp_path), Silent(False), Silent(False)
+    monkeypatch.setattr(server_module, "SWEEP_S", 0.0)
+    server, late, early = server_of(tmp_path), Silent(False), Silent(False)
     late.deadline_s = early.deadline_s = early.log_in_by_s = math.inf
-    door._connections = {early: None, late: None}  # type: ignore[dict-item]
-    door.must_log_in = True
-    sweeping = asyncio.create_task(door._sweep())
+    server._connections = {early: None, late: None}  # type: ignore[dict-item]
+    server.must_log_in = True
+    sweeping = asyncio.create_task(server._sweep())
     await asyncio.wait_for(late.ended.wait(), 10)
     sweeping.cancel()
     assert not early.ended.is_set()
 
 
 async def test_a_pending_connection_is_not_accepted_when_the_server_drains(tmp_path: Path) -> None:
-    door, first, second = door_of(tmp_path), Silent(False), Silent(False)
-    assert door.opened(first)  # type: ignore[arg-type]
-    door.closed(first)  # type: ignore[arg-type]
-    door.finish()
-    assert not door.opened(second)  # type: ignore[arg-type]
+    server, first, second = server_of(tmp_path), Silent(False), Silent(False)
+    assert server.opened(first)  # type: ignore[arg-type]
+    server.closed(first)  # type: ignore[arg-type]
+    server.finish()
+    assert not server.opened(second)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(("inflight", "disk", "room"), [(MAX, True, True), (5, True, False), (MAX, False, False)])
 async def test_the_next_request_waits_for_capacity_in_the_node(
     tmp_path: Path, inflight: int, disk: bool, room: bool
 ) -> None:
-    assert door_of(tmp_path, inflight, has_room=lambda: disk).request_received(5) == room
+    assert server_of(tmp_path, inflight, has_room=lambda: disk).request_received(5) == room
 
 
 @pytest.mark.parametrize("version", [0, 3])
@@ -109,9 +109,9 @@ async def test_a_connection_that_cannot_be_closed_keeps_no_other_open(
         def disconnect(self) -> None:
             raise AssertionError("a bug of ours")
 
-    monkeypatch.setattr(door_module, "SWEEP_S", 0.0)
-    door, idle = door_of(tmp_path), Silent(False)
-    door._connections = {Broken(False): None, idle: None}  # type: ignore[dict-item]
-    sweeping = asyncio.create_task(door._sweep())
+    monkeypatch.setattr(server_module, "SWEEP_S", 0.0)
+    server, idle = server_of(tmp_path), Silent(False)
+    server._connections = {Broken(False): None, idle: None}  # type: ignore[dict-item]
+    sweeping = asyncio.create_task(server._sweep())
     await asyncio.wait_for(idle.ended.wait(), 10)
     sweeping.cancel()

@@ -188,29 +188,29 @@ class Slow:
     """A connection that ends when the test says so."""
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.reported: list[str] = []
 
     def finish(self) -> None:
-        self.told.append("finish")
+        self.reported.append("finish")
 
     def disconnect(self) -> None:
-        self.told.append("hang up")
+        self.reported.append("hang up")
 
 
 @pytest.mark.parametrize("finishing", [True, False])
 async def test_a_client_has_time_to_read_its_last_response(tmp_path: Path, finishing: bool) -> None:
     settings = load_settings({"data": str(tmp_path), "kafka": "127.0.0.1:0"})
-    door, slow = KafkaServer(settings, Metrics(), budgets()), Slow()
-    door._connections[slow] = None  # type: ignore[index]
+    server, slow = KafkaServer(settings, Metrics(), budgets()), Slow()
+    server._connections[slow] = None  # type: ignore[index]
     if finishing:
-        door.finish()
-    closing = asyncio.create_task(door.close())
+        server.finish()
+    closing = asyncio.create_task(server.close())
     for _ in range(5):
         await asyncio.sleep(0)
-    assert slow.told == (["finish"] if finishing else ["hang up"])
-    door.closed(slow)  # type: ignore[arg-type]
+    assert slow.reported == (["finish"] if finishing else ["hang up"])
+    server.closed(slow)  # type: ignore[arg-type]
     await closing
-    assert slow.told == (["finish"] if finishing else ["hang up"])
+    assert slow.reported == (["finish"] if finishing else ["hang up"])
 
 
 async def test_nobody_is_let_in_any_more(stopping: Stopping) -> None:

@@ -87,7 +87,7 @@ async def test_since_version_5_the_end_of_a_transaction_gives_the_next_epoch() -
 
 
 @pytest.mark.parametrize(
-    ("error", "version", "told"),
+    ("error", "version", "expected"),
     [
         (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, 1, 15),
         (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, 2, 14),
@@ -99,8 +99,8 @@ async def test_since_version_5_the_end_of_a_transaction_gives_the_next_epoch() -
         (ErrorCode.FENCED_INSTANCE_ID, 4, 82),
     ],
 )
-async def test_a_refused_commit_means_to_its_producer(error: ErrorCode, version: int, told: int) -> None:
-    assert code_of(await handled(FakeView(OffsetCommitResponse(error)), commit(version))) == told
+async def test_a_refused_commit_means_to_its_producer(error: ErrorCode, version: int, expected: int) -> None:
+    assert code_of(await handled(FakeView(OffsetCommitResponse(error)), commit(version))) == expected
 
 
 async def test_the_partition_that_stores_the_groups_offsets_joins_the_transaction() -> None:
@@ -111,9 +111,9 @@ async def test_the_partition_that_stores_the_groups_offsets_joins_the_transactio
         return TransactionResponse(ErrorCode.PRODUCER_FENCED)
 
     view = FakeView(handle)
-    for version, told in ((1, 47), (2, 90)):
+    for version, reported in ((1, 47), (2, 90)):
         add = request_class(ApiKey.ADD_OFFSETS_TO_TXN, version)
-        assert (await handled(view, add(**PRODUCER)))["error_code"] == told
+        assert (await handled(view, add(**PRODUCER)))["error_code"] == reported
     assert view.asked[-1].partitions == ((INTERNAL_TOPIC, partition_of("g", 50)),)
 
 

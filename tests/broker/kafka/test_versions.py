@@ -60,8 +60,10 @@ def test_fields_that_are_read_by_name_exist() -> None:
 
 def test_the_documentation_lists_what_is_served() -> None:
     text = (Path(__file__).parents[3] / "docs" / "kafka.md").read_text()
-    told = {
+    reported = {
         (name.lower(), int(oldest), int(newest or oldest))
         for name, oldest, newest in re.findall(r"\| (\w+) \| (\d+)(?:-(\d+))? (?=\|)", text)
     }
-    assert told == {(key.name.replace("_", "").lower(), v.oldest, v.newest) for key, v in SUPPORTED_VERSIONS.items()}
+    assert reported == {
+        (key.name.replace("_", "").lower(), v.oldest, v.newest) for key, v in SUPPORTED_VERSIONS.items()
+    }

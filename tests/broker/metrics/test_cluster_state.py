@@ -150,7 +150,7 @@ def test_a_node_reports_its_certificate_and_its_syncs(tmp_path: Path) -> None:
 
 
 def test_metrics_and_commands_agree_while_voters_fail(capfd: pytest.CaptureFixture[str]) -> None:
-    def said(*words: str, code: int = 0) -> Any:
+    def output(*words: str, code: int = 0) -> Any:
         assert run([*words, "--servers", address]) == code
         return capfd.readouterr()
 
@@ -158,7 +158,7 @@ def test_metrics_and_commands_agree_while_voters_fail(capfd: pytest.CaptureFixtu
         """Wait until both have noticed the last failure. ``silent`` is the metric of node 3."""
         until_s = time.monotonic() + DEADLINE_S
         while True:
-            found, status = scrape(address), json.loads(said("status", "-o", "json").out)
+            found, status = scrape(address), json.loads(output("status", "-o", "json").out)
             seen = (found["ottla_quorum_spare"], status["spare_voters"], found.get("ottla_node_silent 3"))
             if seen == (max(0, spare), spare, silent):
                 return
@@ -170,8 +170,8 @@ def test_metrics_and_commands_agree_while_voters_fail(capfd: pytest.CaptureFixtu
         agree_on(1, 0)
         running.kill(3)
         agree_on(0, 1)
-        assert "Warning: n3 is away. If n2 stops too, the quorum loses its majority" in said("node", "drain", "2").err
-        assert "drained" in said("node", "ls").out, "a warning is no refusal"
+        assert "Warning: n3 is away. If n2 stops too, the quorum loses its majority" in output("node", "drain", "2").err
+        assert "drained" in output("node", "ls").out, "a warning is no refusal"
         running.kill(2)
         agree_on(-1, None)
-        assert "The metadata quorum has no leader." in said("doctor", code=1).out
+        assert "The metadata quorum has no leader." in output("doctor", code=1).out

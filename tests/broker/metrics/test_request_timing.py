@@ -125,27 +125,27 @@ async def test_a_cancellation_reaches_the_handler():
 @pytest.mark.parametrize("tail", [b"u", b""], ids=["fast path", "general path"])
 async def test_a_kafka_produce_appends_waits_for_replicas_and_is_read_late(tail):
     story = Story()
-    door = story.door
-    door.on_append = lambda: setattr(door, "now_s", door.now_s + 2)
+    server = story.server
+    server.on_append = lambda: setattr(server, "now_s", server.now_s + 2)
     story.send(ApiKey.PRODUCE, 1, tail)
     await settle()
-    door.now_s += 4
+    server.now_s += 4
     story.connection.pause_writing()
-    door.on_done[1]() if tail else await story.handle(1)
-    door.now_s += 8
-    assert spent(door.request_metrics, "kafka", "produce") == {}
+    server.on_done[1]() if tail else await story.handle(1)
+    server.now_s += 8
+    assert spent(server.request_metrics, "kafka", "produce") == {}
     story.connection.resume_writing()
-    assert spent(door.request_metrics, "kafka", "produce") == {"local": 2, "remote": 4, "send": 8, "total": 14}
-    assert door.request_metrics.handled["produce"].sum_s == 6
+    assert spent(server.request_metrics, "kafka", "produce") == {"local": 2, "remote": 4, "send": 8, "total": 14}
+    assert server.request_metrics.handled["produce"].sum_s == 6
 
 
 async def test_a_response_that_waits_for_an_earlier_one_is_being_sent():
     story = Story()
     story.send(ApiKey.PRODUCE, 1, b"u")
     story.send(ApiKey.PRODUCE, 2, b"U")
-    story.door.now_s += 4
-    story.door.on_done[1]()
-    assert spent(story.door.request_metrics, "kafka", "produce") == {"remote": 4, "send": 4, "total": 8}
+    story.server.now_s += 4
+    story.server.on_done[1]()
+    assert spent(story.server.request_metrics, "kafka", "produce") == {"remote": 4, "send": 4, "total": 8}
 
 
 async def test_a_kafka_request_behind_another_one_is_in_the_queue():
@@ -154,28 +154,28 @@ async def test_a_kafka_request_behind_another_one_is_in_the_queue():
     story.send(ApiKey.HEARTBEAT, 2)
     await settle()
     for number in (1, 2):
-        story.door.now_s += 2 * number
+        story.server.now_s += 2 * number
         await story.handle(number)
-    assert spent(story.door.request_metrics, "kafka", "fetch") == {"remote": 2, "total": 2}
-    assert spent(story.door.request_metrics, "kafka", "heartbeat") == {"queue": 2, "remote": 4, "total": 6}
+    assert spent(story.server.request_metrics, "kafka", "fetch") == {"remote": 2, "total": 2}
+    assert spent(story.server.request_metrics, "kafka", "heartbeat") == {"queue": 2, "remote": 4, "total": 6}
 
 
 async def test_the_fast_path_of_a_kafka_fetch_is_local():
     story = Story()
-    response = story.door.handle_fast_fetch
+    response = story.server.handle_fast_fetch
 
     def slowly(*arguments):
-        story.door.now_s += 2
+        story.server.now_s += 2
         return response(*arguments)
 
-    story.door.handle_fast_fetch = slowly
+    story.server.handle_fast_fetch = slowly
     story.send(ApiKey.FETCH, 1, b"u")
-    assert spent(story.door.request_metrics, "kafka", "fetch") == {"local": 2, "total": 2}
+    assert spent(story.server.request_metrics, "kafka", "fetch") == {"local": 2, "total": 2}
 
 
 async def test_requests_of_the_sdk():
-    door = sdk.Door()
-    api, begin = door.api, door.api.begin_produce
+    server = sdk.StreamServer()
+    api, begin = server.api, server.api.begin_produce
 
     def slowly(*arguments):
         api.now_s += 2
@@ -183,7 +183,7 @@ async def test_requests_of_the_sdk():
 
     api.begin_produce = slowly
     fetch = FetchRequest(0, 0, 100, (FetchPartition(sdk.TOPIC, 0, 0),))
-    async with door.open() as socket:
+    async with server.open() as socket:
         for frame, response in (
             (encode_frame(1, sdk.produce(), [b"xyz"]), ProduceResponse(())),
             (encode_frame(2, fetch), FetchResponse(())),

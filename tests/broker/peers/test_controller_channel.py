@@ -362,12 +362,12 @@ async def test_an_isr_change_names_the_epochs_it_was_decided_in():
     async def applied(index: int) -> None:
         broker.manager.apply_image(quorum.image)
 
-    keeper = AlterPartitionManager(broker.manager, channel, broker.clock, applied)
+    alter_partition = AlterPartitionManager(broker.manager, channel, broker.clock, applied)
     before = broker.replica().leader.isr.partition_epoch
-    keeper.check()
+    alter_partition.check()
     quorum.alter_isr(TOPIC, A, C)  # another change comes first
     broker.manager.apply_image(quorum.image)
-    keeper.check()  # one at a time
+    alter_partition.check()  # one at a time
     await turns()
     (asked,) = channel.bodies
     assert asked.partition_epoch == before
@@ -398,10 +398,10 @@ async def test_shrinks_are_counted_as_shrinks_even_if_the_image_comes_first():
     async def applied(index: int) -> None:
         pass
 
-    keeper = AlterPartitionManager(broker.manager, AtOnce(), broker.clock, applied)
-    keeper.check()
+    alter_partition = AlterPartitionManager(broker.manager, AtOnce(), broker.clock, applied)
+    alter_partition.check()
     await turns()
-    assert (keeper.shrinks, keeper.expands) == (1, 0)
+    assert (alter_partition.shrinks, alter_partition.expands) == (1, 0)
 
 
 @pytest.mark.parametrize(

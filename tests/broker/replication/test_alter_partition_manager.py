@@ -16,8 +16,8 @@ def test_checks_are_rare_while_all_are_in_sync_and_frequent_while_one_can_join()
         await broker.start()
         checks, leader = [], broker.replica().leader
         leader.propose_isr = lambda now_s, eligible: checks.append(loop.time())
-        keeper = AlterPartitionManager(broker.manager, None, broker.clock, None)
-        task = asyncio.create_task(keeper.run())
+        alter_partition = AlterPartitionManager(broker.manager, None, broker.clock, None)
+        task = asyncio.create_task(alter_partition.run())
         await asyncio.sleep(broker.manager.lag_s_max - 0.01)
         assert len(checks) == CHECKS_IN_LAG
 
@@ -25,7 +25,7 @@ def test_checks_are_rare_while_all_are_in_sync_and_frequent_while_one_can_join()
         quorum.alter_isr(TOPIC, A, B)
         await broker.see()
         checks.clear()
-        keeper.roles_changed()
+        alter_partition.roles_changed()
         await asyncio.sleep(3.5 * CHECK_INTERVAL_S)
         assert len(checks) == 3
         task.cancel()

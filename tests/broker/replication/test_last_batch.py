@@ -1,4 +1,4 @@
-"""The short path for a follower that keeps up: it answers exactly as the general code does, or leaves it to that."""
+"""The fast path for a follower that keeps up: it responds exactly as the general code does, or leaves it to that."""
 
 import random
 from collections import Counter
@@ -25,7 +25,7 @@ class Leader:
     def __init__(self, *, takes_short_path: bool) -> None:
         self.takes_short_path = takes_short_path
         self.counts: Counter[str] = Counter()
-        self.said: list[object] = []
+        self.output: list[object] = []
         self.sent = 0
 
     async def start(self) -> None:
@@ -74,7 +74,7 @@ class Leader:
             news, batches = decode_compact_response(message)
             numbers = [each[0] for each in news]
         traffic = self.replicas[0].traffic
-        self.said.append((message, list(self.session.ready), traffic.reads, traffic.bytes_out))
+        self.output.append((message, list(self.session.ready), traffic.reads, traffic.bytes_out))
         self.sent += sum(len(data) for data in batches)
         assert traffic.bytes_out == self.sent, "batches that were read but left out do not count"
         got = [(number, list(batches_in(data))) for number, data in zip(numbers, batches, strict=False) if data]
@@ -91,7 +91,7 @@ async def test_the_fast_path_responds_like_the_general_path(block: int) -> None:
             rng = random.Random(seed)
             for _ in range(120):
                 await leader.step(rng)
-        assert short.said == general.said, seed
+        assert short.output == general.output, seed
         counts += short.counts
     assert min(counts["short path"], counts["general"]) > 100, counts
 

@@ -229,17 +229,17 @@ async def test_damaged_batches_are_refetched_on_another_stream_and_then_the_lead
     assert first.closed, "what is wrong may be the stream"
     assert damaged(await second.next()) == {"T": True, "U": False}
     second.handle(result(size=len(bad), high_watermark=Offset(8)), body=bad)
-    while "T" not in (told := damaged(await second.next())):
+    while "T" not in (reported := damaged(await second.next())):
         pass
-    assert told == {"T": True}
+    assert reported == {"T": True}
     assert not second.closed, "other partitions come on it too"
     replica = world.broker.replica()
     assert (replica.log.log_end_offset, replica.high_watermark) == (0, 0)
     good = leaders_batch(0)
     second.handle(result(size=len(good), high_watermark=Offset(0)), body=good)
-    while "T" not in (told := damaged(await second.next())):
+    while "T" not in (reported := damaged(await second.next())):
         pass
-    assert told == {"T": False}, "it was appended"
+    assert reported == {"T": False}, "it was appended"
 
 
 def damaged(request: ReplicaFetchRequest) -> dict[str, bool]:

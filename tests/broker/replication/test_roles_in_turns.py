@@ -32,13 +32,13 @@ async def after_the_death_of_b(partitions: int = PARTITIONS) -> tuple[OneBroker,
 
 async def test_other_tasks_run_between_the_turns_until_all_roles_are_taken():
     broker, _ = await after_the_death_of_b()
-    counts, told = [len(broker.manager.led)], []
-    broker.manager.on_roles = lambda: told.append(len(broker.manager.led))
+    counts, reported = [len(broker.manager.led)], []
+    broker.manager.on_roles = lambda: reported.append(len(broker.manager.led))
     while counts[-1] < PARTITIONS:
         await asyncio.sleep(0)
         counts.append(len(broker.manager.led))
     assert sorted(set(counts)) == [2, 4, 5]
-    assert told == [4, 5]
+    assert reported == [4, 5]
 
 
 async def test_a_later_image_applies_to_partitions_that_still_wait():

@@ -25,17 +25,17 @@ async def fail() -> None:
 
 
 async def test_a_failure_is_reported_and_an_end_or_a_cancellation_is_not() -> None:
-    told: list[BaseException] = []
-    tasks = BackgroundTasks(told.append)
+    reported: list[BaseException] = []
+    tasks = BackgroundTasks(reported.append)
     done = tasks.begin(asyncio.sleep(0), "done")
     waits = tasks.begin(asyncio.sleep(60), "waits")
     await done
     await tasks.stop()
     assert waits.cancelled()
-    assert not told
+    assert not reported
     await asyncio.wait([tasks.begin(fail(), "fails")])
     await idle()
-    assert told == [BUG]
+    assert reported == [BUG]
 
 
 async def syncs(broker: OneBroker, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -64,8 +64,8 @@ async def test_a_bug_behind_the_scenes_ends_the_node(
     act: Callable[[OneBroker, pytest.MonkeyPatch], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = await a_broker(A, B, flush="ack")
-    told: list[BaseException] = []
-    broker.manager.on_bug = told.append
+    reported: list[BaseException] = []
+    broker.manager.on_bug = reported.append
     await act(broker, monkeypatch)
     await idle()
-    assert told == [BUG]
+    assert reported == [BUG]

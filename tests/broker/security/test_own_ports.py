@@ -60,9 +60,9 @@ async def status(url: str, user: str = "", method: str = "GET") -> int:
 
 
 @asynccontextmanager
-async def worker(visitors: HttpAuthenticator, secret: str | None) -> Any:
+async def worker(authenticator: HttpAuthenticator, secret: str | None) -> Any:
     """Open a worker's port without the worker."""
-    site = web.Application(middlewares=[problems, guard(secret, visitors)])
+    site = web.Application(middlewares=[problems, guard(secret, authenticator)])
 
     async def handle(request: web.Request) -> web.Response:
         return web.Response()
@@ -101,8 +101,8 @@ async def test_a_worker_for_connectors_takes_logins(secured: Secured, secret: st
 
 async def test_a_streams_application_takes_logins(secured: Secured) -> None:
     async with ottla.connect(secured.servers, token=secured.tokens["viewer"]) as client:
-        visitors = HttpAuthenticator(client.cluster)
-        check = partial(visitors.check, operation="read", resource="group:counts")
+        authenticator = HttpAuthenticator(client.cluster)
+        check = partial(authenticator.check, operation="read", resource="group:counts")
         figures: Any = type("Figures", (), {"page": lambda self: b""})()
         async with http_port("127.0.0.1:0", figures, check=check) as address:
             url = f"http://{address}/metrics"
@@ -110,7 +110,7 @@ async def test_a_streams_application_takes_logins(secured: Secured) -> None:
             assert await status(url, f"Bearer {secured.tokens['nobody']}") == 403
             assert await code(url, secured.tokens["nobody"]) == "OTTLA-GROUP-AUTHORIZATION-FAILED"
             assert await status(url, f"Bearer {secured.tokens['viewer']}") == 200
-            assert await status(url, (await visitors.headers())["Authorization"]) == 200, "another worker"
+            assert await status(url, (await authenticator.headers())["Authorization"]) == 200, "another worker"
             assert await status(f"http://{address}/health/live") == 200
 
 
@@ -136,14 +136,14 @@ async def test_in_mode_open_everything_is_permitted_also_while_no_node_responds(
     servers = await asyncio.to_thread(cluster().__enter__)
     try:
         async with ottla.connect(servers) as client:
-            visitors = HttpAuthenticator(client.cluster)
+            authenticator = HttpAuthenticator(client.cluster)
             with pytest.raises(ConnectFailed):
                 await HttpAuthenticator(NoNodes()).check(None, "127.0.0.1", "alter", "cluster")  # type: ignore[arg-type]
-            assert await visitors.check(None, "127.0.0.1", "alter", "cluster") == (None, "open", True)
+            assert await authenticator.check(None, "127.0.0.1", "alter", "cluster") == (None, "open", True)
             await asyncio.to_thread(servers.kill, 1)
-            assert (await visitors.check(None, "127.0.0.1", "describe", "cluster")).allowed
+            assert (await authenticator.check(None, "127.0.0.1", "describe", "cluster")).allowed
             with pytest.raises(ConnectFailed):
-                await visitors.check("Bearer x", "127.0.0.1", "alter", "cluster")
+                await authenticator.check("Bearer x", "127.0.0.1", "alter", "cluster")
     finally:
         await asyncio.to_thread(servers.__exit__, None, None, None)
 

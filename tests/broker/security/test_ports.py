@@ -174,21 +174,21 @@ def test_a_node_that_starts_lets_nobody_in_before_it_knows_the_users(tmp_path: P
 
 def test_every_path_has_a_row() -> None:
     async def routes() -> set[tuple[str, str]]:
-        desk: Any = SimpleNamespace(
+        handler: Any = SimpleNamespace(
             add_routes=lambda app: app.router.add_post(BOOTSTRAP_PATH, JoinHandler(None).handle)
         )
         logins = HttpLogins(lambda: NO_SECURITY, None, SystemClock(), SystemRandomSource())
-        door = HttpServer(
+        http_server = HttpServer(
             SimpleNamespace(),
             Settings(),
             Metrics(),
             budgets(),
-            desk,
+            handler,
             JoinHandler(None),
             RecoveryHandler(None, SystemRandomSource()),
             logins,
         )  # type: ignore[arg-type]
-        named = ((route.method, route.resource) for route in door._app.router.routes())
+        named = ((route.method, route.resource) for route in http_server._app.router.routes())
         return {(method, resource.canonical) for method, resource in named if resource and method != "HEAD"}
 
     assert asyncio.run(routes()) == set(ROUTES)

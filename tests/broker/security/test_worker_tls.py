@@ -33,7 +33,7 @@ from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.streams import App
 from ottla.streams.queries.service import OtherWorkers
 from ottla.streams.registry.reader import read_registry
-from tests.streams.test_queries import until_roster, working
+from tests.streams.test_queries import until_registered, working
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 PASSWORD = "long secret"
@@ -140,7 +140,7 @@ async def test_workers_of_an_application_ask_each_other_over_tls(
         for entry in everything:
             await producer.send("words", 1, key=entry["key"])
         async with working(app, secured.servers, tmp_path) as first, working(app, secured.servers, tmp_path):
-            await until_roster(client, app, 2, 2)
+            await until_registered(client, app, 2, 2)
             assert all(entry.has_tls for entry in await read_registry(client, "counts"))
             url, login = first.replace("http", "https"), {"authorization": f"Bearer {secured.tokens['worker']}"}
             async with asyncio.timeout(40):
@@ -157,13 +157,13 @@ async def test_workers_of_an_application_ask_each_other_over_tls(
 async def test_logins_from_other_machines_need_tls(secured: Secured) -> None:
     token, password = f"Bearer {secured.tokens['admin']}", "Basic YWRtaW46bG9uZyBzZWNyZXQ="
     async with secured.connect("worker") as client:
-        visitors = HttpAuthenticator(client.cluster)
+        authenticator = HttpAuthenticator(client.cluster)
         for login in (token, password):
-            assert (await visitors.check(login, "10.0.0.8", "alter", "cluster", has_tls=True)).user == "admin"
+            assert (await authenticator.check(login, "10.0.0.8", "alter", "cluster", has_tls=True)).user == "admin"
         with pytest.raises(OttlaError, match="only over TLS"):
-            await visitors.check(token, "10.0.0.8", "alter", "cluster")
+            await authenticator.check(token, "10.0.0.8", "alter", "cluster")
         with pytest.raises(ConnectionError, match="that worker has none"):
-            await WorkerTls(visitors, "counts", "127.0.0.1").peer("10.0.0.8:8088", has_tls=False)
+            await WorkerTls(authenticator, "counts", "127.0.0.1").peer("10.0.0.8:8088", has_tls=False)
 
 
 async def test_the_workers_client_certificate_is_not_its_callers(secured: Secured, tmp_path: Path) -> None:
@@ -196,8 +196,8 @@ async def test_a_running_worker_gets_its_certificate_when_the_cluster_is_secured
 async def test_a_certificate_of_ones_own_is_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_port, "CHECK_INTERVAL_S", 0.0)
     file, authority = tmp_path / "worker.pem", authority_of(SECRET)
-    visitors: Any = SimpleNamespace(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), is_secured=False)
-    tls = WorkerTls(visitors, "counts", "127.0.0.1", TlsOptions(str(file)))
+    authenticator: Any = SimpleNamespace(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), is_secured=False)
+    tls = WorkerTls(authenticator, "counts", "127.0.0.1", TlsOptions(str(file)))
     with pytest.raises(ConfigError, match="No such file"):
         await tls.refresh()
     contexts = []
@@ -217,8 +217,8 @@ async def test_a_certificate_of_ones_own_is_read_again(tmp_path: Path, monkeypat
 
 async def test_a_worker_poses_neither_as_a_node_nor_as_a_worker_of_another_group(secured: Secured) -> None:
     async with secured.connect("worker") as client:
-        visitors = HttpAuthenticator(client.cluster)
-        own, other = (WorkerTls(visitors, group, "127.0.0.1") for group in ("counts", "other"))
+        authenticator = HttpAuthenticator(client.cluster)
+        own, other = (WorkerTls(authenticator, group, "127.0.0.1") for group in ("counts", "other"))
         async with port_of(own) as address:
             peer = await own.peer(address, has_tls=True)
             assert (await get(peer.url, peer.tls))[0] == 404
@@ -237,10 +237,12 @@ async def test_a_worker_poses_neither_as_a_node_nor_as_a_worker_of_another_group
 
 async def issued(secured: Secured, user: str, **wanted: Any) -> tuple[int, dict[str, Any]]:
     async with secured.connect(user) as client:
-        visitors = HttpAuthenticator(client.cluster)
+        authenticator = HttpAuthenticator(client.cluster)
         body = {"group": "counts", "public_key": worker_port._new_key()[1], **wanted}
-        headers = await visitors.headers()
-        return await visitors.request("POST", "/v1/worker-certificates", headers, json=body, timeout=worker_port.ISSUE)
+        headers = await authenticator.headers()
+        return await authenticator.request(
+            "POST", "/v1/worker-certificates", headers, json=body, timeout=worker_port.ISSUE
+        )
 
 
 @pytest.mark.parametrize(("user", "more"), [("worker", set()), ("admin", {"w1.test", "10.0.0.8"})])

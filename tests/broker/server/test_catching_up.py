@@ -24,7 +24,7 @@ class Channel:
 
 async def test_the_reason_is_logged_once_and_again_when_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata_catch_up, "NO_QUORUM_S", 0.001)
-    channel, applied, told = Channel(), list[int](), asyncio.Queue[str]()
+    channel, applied, reported = Channel(), list[int](), asyncio.Queue[str]()
 
     async def wait_applied(index: int) -> None:
         applied.append(index)
@@ -32,10 +32,10 @@ async def test_the_reason_is_logged_once_and_again_when_it_changes(monkeypatch: 
     voters = {1: VoterEndpoint("a", 7080), 2: VoterEndpoint("b", 7080)}
     parts = cast(Any, SimpleNamespace(channel=channel, node_id=1, voters=voters, wait_applied=wait_applied))
     async with asyncio.timeout(30):
-        waiting = asyncio.create_task(metadata_catch_up.catch_up(parts, told.put_nowait))
-        assert await told.get() == "OTTLA-NO-QUORUM: waiting for a majority of the voters; the others are b:7080"
+        waiting = asyncio.create_task(metadata_catch_up.catch_up(parts, reported.put_nowait))
+        assert await reported.get() == "OTTLA-NO-QUORUM: waiting for a majority of the voters; the others are b:7080"
         channel.refusal = "OTTLA-WRONG-SECRET: give both the same"
-        assert await told.get() == channel.refusal
+        assert await reported.get() == channel.refusal
         channel.goes_on.set()
         await waiting
-    assert (applied, told.qsize()) == ([7], 0)
+    assert (applied, reported.qsize()) == ([7], 0)

@@ -20,11 +20,11 @@ def test_a_learner_that_nobody_teaches_any_more_starts_again() -> None:
     async def learn(node: Node) -> bool:
         """Make an observer a learner, as a controller does that then finds a better one."""
         assert node.components is not None
-        seat = node.components.quorum
-        if seat.takes_part:
+        quorum_role = node.components.quorum
+        if quorum_role.takes_part:
             return False
-        seat.wanted(takes_part=True)
-        while not seat.takes_part:
+        quorum_role.wanted(takes_part=True)
+        while not quorum_role.takes_part:
             await asyncio.sleep(0)
         return True
 

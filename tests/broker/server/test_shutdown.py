@@ -64,6 +64,6 @@ async def test_a_long_poll_completes_and_gets_a_close_frame(node: Node, polled: 
 
 async def test_a_stop_begins_with_it(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     finished = asyncio.Event()
-    monkeypatch.setattr(HttpServer, "finish", lambda door: finished.set())
+    monkeypatch.setattr(HttpServer, "finish", lambda server: finished.set())
     await node.stop()
     assert finished.is_set()

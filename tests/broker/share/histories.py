@@ -1,6 +1,7 @@
-"""Random histories of leaders, a keeper and workers, whose writes may be late or doubled, checked against the promises.
+"""Random histories of leaders, a share coordinator and workers, whose writes may be late or doubled, checked against
+the promises.
 
-Replaced leaders that do not know it continue. The keeper is restored from its records now and then.
+Replaced leaders that do not know it continue. The share coordinator is restored from its records now and then.
 """
 
 import random
@@ -41,45 +42,47 @@ class History:
         self.records = [offset for offset in range(records) if self.rng.random() > 0.15]
         self.end = records
         self.failing = failing
-        self.keeper, self.log = ShareCoordinatorShard(), []
+        self.coordinator, self.log = ShareCoordinatorShard(), []
         self.network: list[tuple[Leader, WriteState]] = []
         self.done: set[int] = set()  # with a confirmed acknowledgement
-        self.said_done: set[int] = set()  # with an acknowledgement that some leader accepted
+        self.acknowledged_done: set[int] = set()  # with an acknowledgement that some leader accepted
         self.dead: dict[int, int] = {}
         self.attempts: dict[int, int] = {}
         self.takings: dict[int, int] = {}
         self.locked: dict[int, tuple[float, int]] = {}  # the end of the lock, as its worker knows it
         self.acquired_records: list[tuple[Leader, AcquiredRange]] = []
-        self.write_to_keeper(InitializeState(KEY, 1, 0))
+        self.write_to_coordinator(InitializeState(KEY, 1, 0))
         self.leaders = [self.new_leader(0)]
 
-    # --- the keeper ---------------------------------------------------------------------------------------------------
+    # --- the share coordinator ----------------------------------------------------------------------------------------
 
-    def write_to_keeper(self, operation):
-        outcome = self.keeper.decide((operation,), "waiter", int(self.now_s * 1000))
+    def write_to_coordinator(self, operation):
+        outcome = self.coordinator.decide((operation,), "waiter", int(self.now_s * 1000))
         self.store(outcome.records)
         return outcome.replies[0][1][0]
 
     def store(self, records):
         for record in records:
-            self.keeper.replay(record, 0)
-            self.keeper.note_offset(record, len(self.log))
+            self.coordinator.replay(record, 0)
+            self.coordinator.note_offset(record, len(self.log))
             self.log.append(record)
 
-    def restore_keeper(self):
-        """Replace the keeper by one that reads the log, from which all unnecessary records have been deleted."""
+    def restore_coordinator(self):
+        """Replace the share coordinator by one that reads the log, from which all unnecessary records have been
+        deleted.
+        """
         if self.rng.random() < 0.5:
-            self.store(self.keeper.old_snapshots(1 << 60))
-        first = self.keeper.needed_from
-        self.keeper = ShareCoordinatorShard()
+            self.store(self.coordinator.old_snapshots(1 << 60))
+        first = self.coordinator.needed_from
+        self.coordinator = ShareCoordinatorShard()
         for offset, record in enumerate(self.log[first:], first):
-            self.keeper.replay(record, 0)
-            self.keeper.note_offset(record, offset)
+            self.coordinator.replay(record, 0)
+            self.coordinator.note_offset(record, offset)
 
     # --- leaders ------------------------------------------------------------------------------------------------------
 
     def new_leader(self, epoch):
-        stored = self.write_to_keeper(ReadState(KEY, epoch))
+        stored = self.write_to_coordinator(ReadState(KEY, epoch))
         assert stored.error is ErrorCode.NONE
         jobs = InFlightRecords(stored.start, lambda: self.limits, self.rng.random)
         jobs.restore(stored, None, self.now_s, int(self.now_s * 1000))
@@ -154,7 +157,7 @@ class History:
             self.locked.pop(offset)
 
         if ok and how is AcknowledgeType.ACK:
-            self.said_done.add(offset)
+            self.acknowledged_done.add(offset)
 
         def answered():
             if ok and how is AcknowledgeType.ACK:
@@ -181,7 +184,7 @@ class History:
             self.network.append((leader, leader.on_its_way))
 
     def receive(self, leader, write, *, lose_answer=False):
-        result = self.write_to_keeper(write)
+        result = self.write_to_coordinator(write)
         if lose_answer:
             return
         if result.error is not ErrorCode.NONE:
@@ -234,7 +237,7 @@ class History:
                 if rng.random() < 0.2:
                     self.leaders.append(self.new_leader(len(self.leaders)))
                 elif rng.random() < 0.2:
-                    self.restore_keeper()
+                    self.restore_coordinator()
             case 11:
                 self.dead_letter(leader)
 
@@ -253,7 +256,7 @@ class History:
             self.acquired_records = []
             self.now_s += LOCK_S / 3
             leader.jobs.expire(self.now_s, int(self.now_s * 1000))
-        lost = set(self.records) - self.said_done - set(self.dead)
+        lost = set(self.records) - self.acknowledged_done - set(self.dead)
         assert not lost, f"jobs {sorted(lost)} were lost"
         assert leader.jobs.start == self.end, f"the progress stops at {leader.jobs.start}"
         assert (leader.jobs.held, leader.jobs.delayed, len(leader.jobs.dying)) == (0, 0, 0)

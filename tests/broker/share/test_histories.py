@@ -139,10 +139,10 @@ def update_deleted_too_soon(patch):
 def state_compacted(patch):
     def restore(self):
         newest = {(record.key, type(record.value)): offset for offset, record in enumerate(self.log)}
-        self.keeper = shard.ShareCoordinatorShard()
+        self.coordinator = shard.ShareCoordinatorShard()
         for offset in sorted(newest.values()):
-            self.keeper.replay(self.log[offset], 0)
-            self.keeper.note_offset(self.log[offset], offset)
+            self.coordinator.replay(self.log[offset], 0)
+            self.coordinator.note_offset(self.log[offset], offset)
 
     patch.setattr(histories.History, "restore_keeper", restore)
 

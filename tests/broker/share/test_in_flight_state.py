@@ -24,15 +24,19 @@ def offsets_of(taken):
 
 
 @pytest.mark.parametrize(
-    ("said", "refused"), [(AcknowledgeType.ACK, AcknowledgeType.RETRY), (AcknowledgeType.REJECT, AcknowledgeType.ACK)]
+    ("acknowledged", "refused"),
+    [(AcknowledgeType.ACK, AcknowledgeType.RETRY), (AcknowledgeType.REJECT, AcknowledgeType.ACK)],
 )
 def test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not(
-    said: AcknowledgeType, refused: AcknowledgeType
+    acknowledged: AcknowledgeType, refused: AcknowledgeType
 ) -> None:
     jobs = jobs_with(3)
     first, second, _ = offsets_of(jobs.acquire("worker", 3))
     for job in (second, first):  # behind an unfinished job, and at the beginning
-        assert [jobs.acknowledge(job, how, 0.0, 0, acquisition=1) for how in (said, said)] == [True, True]
+        assert [jobs.acknowledge(job, how, 0.0, 0, acquisition=1) for how in (acknowledged, acknowledged)] == [
+            True,
+            True,
+        ]
     assert not jobs.acknowledge(second, refused, 0.0, 0, acquisition=2) or jobs.start > second
 
 

@@ -16,7 +16,7 @@ from ottla.protocol.error_codes import ErrorCode
 KEY = SharePartitionKey("workers", TopicId("J" * 21 + "A"), 0)
 
 
-class Keeper:
+class CoordinatorUnderTest:
     def __init__(self) -> None:
         self.shard = ShareCoordinatorShard()
 
@@ -29,37 +29,37 @@ class Keeper:
 
 
 def test_reinitialized_state_names_the_leader_that_has_the_old_one() -> None:
-    keeper = Keeper()
-    assert keeper.ask(InitializeState(KEY, 5, Offset(0))).leader_epoch == -1
-    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).state_epoch == 5
+    coordinator = CoordinatorUnderTest()
+    assert coordinator.ask(InitializeState(KEY, 5, Offset(0))).leader_epoch == -1
+    assert coordinator.ask(ReadState(KEY, LeaderEpoch(3))).state_epoch == 5
     for _ in range(2):  # the first answer may be lost
-        assert keeper.ask(InitializeState(KEY, 6, Offset(7))).leader_epoch == 3
-    assert keeper.ask(ReadState(KEY, LeaderEpoch(2))).error is ErrorCode.FENCED_LEADER_EPOCH
-    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).start == 7
+        assert coordinator.ask(InitializeState(KEY, 6, Offset(7))).leader_epoch == 3
+    assert coordinator.ask(ReadState(KEY, LeaderEpoch(2))).error is ErrorCode.FENCED_LEADER_EPOCH
+    assert coordinator.ask(ReadState(KEY, LeaderEpoch(3))).start == 7
 
 
 def test_a_late_write_does_not_touch_reinitialized_state() -> None:
-    keeper = Keeper()
-    keeper.ask(InitializeState(KEY, 5, Offset(0)))
-    keeper.ask(ReadState(KEY, LeaderEpoch(3)))
-    keeper.ask(InitializeState(KEY, 6, Offset(0)))
+    coordinator = CoordinatorUnderTest()
+    coordinator.ask(InitializeState(KEY, 5, Offset(0)))
+    coordinator.ask(ReadState(KEY, LeaderEpoch(3)))
+    coordinator.ask(InitializeState(KEY, 6, Offset(0)))
     late = WriteState(KEY, 5, LeaderEpoch(3), 1, Offset(9), (), 0)
-    assert keeper.ask(late).error is ErrorCode.FENCED_STATE_EPOCH
-    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).start == 0
+    assert coordinator.ask(late).error is ErrorCode.FENCED_STATE_EPOCH
+    assert coordinator.ask(ReadState(KEY, LeaderEpoch(3))).start == 0
 
 
 def test_a_topic_that_was_made_again_has_progress_of_its_own() -> None:
-    keeper = Keeper()
+    coordinator = CoordinatorUnderTest()
     again = KEY._replace(topic_id=TopicId("K" * 21 + "A"))
-    keeper.ask(InitializeState(KEY, 1, Offset(5)))
-    keeper.ask(InitializeState(again, 1, Offset(0)))
-    assert [keeper.ask(ReadState(key, LeaderEpoch(0))).start for key in (KEY, again)] == [5, 0]
+    coordinator.ask(InitializeState(KEY, 1, Offset(5)))
+    coordinator.ask(InitializeState(again, 1, Offset(0)))
+    assert [coordinator.ask(ReadState(key, LeaderEpoch(0))).start for key in (KEY, again)] == [5, 0]
 
 
 def test_a_late_removal_does_not_touch_reinitialized_state() -> None:
-    keeper = Keeper()
-    keeper.ask(InitializeState(KEY, 6, Offset(0)))
-    keeper.ask(DeleteState(KEY, 5))
-    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).error is ErrorCode.NONE
-    assert keeper.ask(DeleteState(KEY, 6)).leader_epoch == 3
-    assert keeper.ask(ReadState(KEY, LeaderEpoch(3))).error is ErrorCode.GROUP_ID_NOT_FOUND
+    coordinator = CoordinatorUnderTest()
+    coordinator.ask(InitializeState(KEY, 6, Offset(0)))
+    coordinator.ask(DeleteState(KEY, 5))
+    assert coordinator.ask(ReadState(KEY, LeaderEpoch(3))).error is ErrorCode.NONE
+    assert coordinator.ask(DeleteState(KEY, 6)).leader_epoch == 3
+    assert coordinator.ask(ReadState(KEY, LeaderEpoch(3))).error is ErrorCode.GROUP_ID_NOT_FOUND

@@ -30,8 +30,8 @@ async def test_a_bad_certificate_is_refused_and_the_old_one_serves_on(tmp_path: 
     files = node_files(tmp_path)
     certificates = Certificates(in_thread)
     certificates.source = ConfiguredFiles(files)
-    told: list[str] = []
-    certificates.when_ready(lambda: told.append("ready"))
+    reported: list[str] = []
+    certificates.when_ready(lambda: reported.append("ready"))
     await certificates.begin()
     first = certificates.context()
     assert first is not None
@@ -54,7 +54,7 @@ async def test_a_bad_certificate_is_refused_and_the_old_one_serves_on(tmp_path: 
     assert second is not None
     assert second is not first, "the old context is never changed"
     assert second.certificate != first.certificate
-    assert (certificates.problem, told) == ("", ["ready"])
+    assert (certificates.problem, reported) == ("", ["ready"])
 
 
 async def test_a_certificate_that_is_missing_at_first_is_taken_later(

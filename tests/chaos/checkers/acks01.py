@@ -72,7 +72,7 @@ def _check_copies(versions: Versions, retried: set[tuple[int, int]], findings: F
 def check_stays(deeds: list[Deed], findings: Findings) -> None:
     """Check that the final passes have every record that a poll returned, at the same offset."""
     final = _final_reads(deeds)
-    told: set[tuple[int, int, int]] = set()
+    reported: set[tuple[int, int, int]] = set()
     for deed in deeds:
         for key, records in deed.polled:
             there = final.get(key)
@@ -80,9 +80,9 @@ def check_stays(deeds: list[Deed], findings: Findings) -> None:
                 continue
             for offset, value in records:
                 now = there.get(offset)
-                if now == value or (key, offset, value) in told:
+                if now == value or (key, offset, value) in reported:
                     continue
-                told.add((key, offset, value))
+                reported.add((key, offset, value))
                 kind = "read-then-gone" if now is None else "read-then-changed"
                 findings.fault(kind, key=key, offset=offset, value=value, now=now, op=deed.index)
 

@@ -1,12 +1,13 @@
 """Checks the promises of a consumer group, over a history that its members report. Pure.
 
 Operations. ``put-one``: ``{"p": partition, "v": value}``, ends with its offset ``o``. A member has four processes
-(group/messages.py): ``handle``: a record ``{"p", "o", "v"}`` from when the handler has it until it is done, with ``epoch``
-and ``member`` id then; ``commit``: every attempt, ``{"offsets": [[p, o], ...], "epoch", "member", "auto"}``; ``fetch``
-of offsets, also by watchers who are no members; ``beat``: a heartbeat; ``own``: it begins with ``starts``: ``[[p,
-position | null], ...]``, ``disown``: it lets ``partitions`` go, ``how``: revoked, or lost (they are others' already);
-``old-commit``: a commit in an epoch that is past. ``member``: somebody joins, leaves, has left, crashes, is paused or
-resumed. ``settle``: from a change until all partitions are shared evenly; it has five seconds from ``due_ns``.
+(group/messages.py): ``handle``: a record ``{"p", "o", "v"}`` from when the handler has it until it is done, with
+``epoch`` and ``member`` id then; ``commit``: every attempt, ``{"offsets": [[p, o], ...], "epoch", "member", "auto"}``;
+``fetch`` of offsets, also by watchers who are no members; ``beat``: a heartbeat; ``own``: it begins with ``starts``:
+``[[p, position | null], ...]``, ``disown``: it lets ``partitions`` go, ``how``: revoked, or lost (they are others'
+already); ``old-commit``: a commit in an epoch that is past. ``member``: somebody joins, leaves, has left, crashes, is
+paused or resumed. ``settle``: from a change until all partitions are shared evenly; it has five seconds from
+``due_ns``.
 
 | anomaly | meaning |
 |---|---|
@@ -34,7 +35,7 @@ from typing import Any
 from ..history import Op, Pair, paired
 from .findings import Findings
 from .group_register import check_register
-from .group_story import FOREVER, Story, Tenure, acked_offsets, end_ns_of, member_of, tenure_at, told
+from .group_story import FOREVER, Story, Tenure, acked_offsets, end_ns_of, member_of, reported, tenure_at
 
 GROUP_F = frozenset(("put-one", "handle", "commit", "fetch", "beat", "own", "disown", "old-commit", "member", "settle"))
 OUTSIDE = 1_000_000
@@ -53,7 +54,7 @@ def check_group(ops: Iterable[Op], healed_ns: int | None = None, backend: str = 
     pairs = paired(op for op in ops if op.f in GROUP_F)
     if not pairs:
         return findings
-    story = told(pairs, findings)
+    story = reported(pairs, findings)
     _check_values(story, pairs, findings)
     acked = acked_offsets(story)
     for partition, tenures in story.tenures.items():
@@ -160,10 +161,10 @@ def _check_commits(story: Story, findings: Findings) -> None:
     starts = _startstold(story)
     for tenures in story.tenures.values():
         for tenure in tenures:
-            told = starts.get((tenure.member, tenure.partition), [])
-            before = bisect_right(told, (tenure.begin_ns, FOREVER))
-            if before and told[before - 1][1] != (tenure.start if tenure.start is not None else -1):
-                found = told[before - 1][1]
+            reported = starts.get((tenure.member, tenure.partition), [])
+            before = bisect_right(reported, (tenure.begin_ns, FOREVER))
+            if before and reported[before - 1][1] != (tenure.start if tenure.start is not None else -1):
+                found = reported[before - 1][1]
                 if found >= 0:
                     findings.fault("wrong-start", p=tenure.partition, start=tenure.start, committed=found)
     for pair in story.commits:
@@ -187,14 +188,14 @@ def _check_commits(story: Story, findings: Findings) -> None:
 
 def _startstold(story: Story) -> dict[tuple[int, int], list[tuple[int, int]]]:
     """Return when each member learned the group's position in a partition, and the position; -1 means none."""
-    told: dict[tuple[int, int], list[tuple[int, int]]] = defaultdict(list)
+    reported: dict[tuple[int, int], list[tuple[int, int]]] = defaultdict(list)
     for pair in story.fetches:
         if pair.type == "ok" and pair.begin.process < OUTSIDE and pair.end is not None:
             for partition, offset in pair.value["offsets"]:
-                told[member_of(pair), partition].append((pair.end.time_ns, -1 if offset is None else offset))
-    for each in told.values():
+                reported[member_of(pair), partition].append((pair.end.time_ns, -1 if offset is None else offset))
+    for each in reported.values():
         each.sort()
-    return told
+    return reported
 
 
 def _check_final(story: Story, findings: Findings) -> None:

@@ -51,7 +51,7 @@ def end_ns_of(pair: Pair) -> int:
     return FOREVER if pair.end is None else pair.end.time_ns
 
 
-def told(pairs: list[Pair], findings: Findings) -> Story:
+def reported(pairs: list[Pair], findings: Findings) -> Story:
     story = Story()
     for pair in pairs:
         if pair.begin.f == "member":

@@ -43,13 +43,13 @@ def _choose_writers(deeds: list[Deed], versions: Versions) -> None:
 
 
 def _check_acks(deeds: list[Deed], findings: Findings) -> None:
-    told: dict[tuple[int, int], tuple[int, int]] = {}  # (key, value) -> offset, op
+    reported: dict[tuple[int, int], tuple[int, int]] = {}  # (key, value) -> offset, op
     for deed in deeds:
         if deed.type == "ok":
             for key, offset, value in deed.sent:
                 if offset is None:
                     continue
-                before, op = told.setdefault((key, value), (offset, deed.index))
+                before, op = reported.setdefault((key, value), (offset, deed.index))
                 if before != offset:
                     findings.fault(
                         "inconsistent-ack", key=key, value=value, offsets=[before, offset], ops=[op, deed.index]

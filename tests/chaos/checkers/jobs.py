@@ -100,10 +100,10 @@ def _check_count(place: Place, before: Pair, after: Pair, words: list[Pair], fin
     """Check the attempts. A taken job that was given back before its work began does not count as one."""
     if after.value["taking"] != before.value["taking"] + 1:
         return  # a job that was taken meanwhile for a worker that never got it
-    said = [word for word in words if word.begin.value["taking"] == before.value["taking"]]
+    output = [word for word in words if word.begin.value["taking"] == before.value["taking"]]
     given_back = any(
         word.begin.value["how"] == "give_back" and word.type == "ok" and word.end.time_ns <= after.end.time_ns  # type: ignore[union-attr]
-        for word in said
+        for word in output
     )
     if given_back and after.value["attempt"] != before.value["attempt"]:
         findings.fault("count-torn", job=place, attempts=[before.value["attempt"], after.value["attempt"]])

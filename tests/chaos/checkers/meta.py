@@ -79,11 +79,11 @@ def check_meta(ops: Iterable[Op], *, hidden_retries: bool = False) -> Findings:
             findings.fault("too-hard", topic=name)
             continue
         if blame is not None:
-            findings.fault("not-linearizable", topic=name, op=blame.op, needs=_told(blame.needs))
+            findings.fault("not-linearizable", topic=name, op=blame.op, needs=_describe(blame.needs))
     return findings
 
 
-def _told(needs: Range | None) -> str:
+def _describe(needs: Range | None) -> str:
     """Return a state in words for people."""
     if needs is None:
         return "absent"

@@ -9,10 +9,10 @@ from random import Random
 import msgspec
 
 PERIOD_S = 20.0
-QUIET_CHANCE = 0.25
+QUIET_PROBABILITY = 0.25
 PAUSE_S = (0.2, 2.0)
 """The range of the pause between two acts."""
-MEND_CHANCE = 0.75
+MEND_PROBABILITY = 0.75
 AT = "@"
 """Separates a kind from its aim: ``failpoint@log.append.before``, ``held-request@markers``."""
 
@@ -34,12 +34,12 @@ def plan(seed: int, seconds: float, kinds: Collection[str]) -> list[Act]:
     while at_s < seconds and names:
         if at_s >= period_ends_s:
             period_ends_s = at_s + PERIOD_S
-            quiet = rng.random() < QUIET_CHANCE and bool(acts)
+            quiet = rng.random() < QUIET_PROBABILITY and bool(acts)
             chosen = [] if quiet else rng.sample(names, min(len(names), rng.choice((1, 2, 3, 5))))
         if not chosen:
             at_s = period_ends_s
             continue
-        kind, detail, mend = rng.choice(chosen), rng.randrange(1 << 30), rng.random() < MEND_CHANCE
+        kind, detail, mend = rng.choice(chosen), rng.randrange(1 << 30), rng.random() < MEND_PROBABILITY
         acts.append(Act(round(at_s, 3), kind, detail, mend))
         at_s += rng.uniform(*PAUSE_S)
     return acts

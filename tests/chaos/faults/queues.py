@@ -4,7 +4,7 @@ from .nemesis import Nemesis
 from .transactions import hold
 
 MESSAGES = ("keep", "kept", "take_jobs", "settle_jobs")
-"""The tags of a leader's writes to the keeper, the answers to them, and the requests of workers."""
+"""The tags of a leader's writes to the share coordinator, the responses to them, and the requests of workers."""
 
 
 async def held_job(nemesis: Nemesis) -> bool:

@@ -57,12 +57,12 @@ class GroupModel:
 
     def put(self, partition: int) -> None:
         self.values += 1
-        told = {"p": partition, "v": self.values}
+        reported = {"p": partition, "v": self.values}
         offset = len(self.logs[partition])
         unknown = self.dice.random() < 0.05
         if not unknown or self.dice.random() < 0.5:
             self.logs[partition].append(self.values)
-        self.both(PRODUCER, "put-one", told, {**told, "o": offset}, "info" if unknown else "ok")
+        self.both(PRODUCER, "put-one", reported, {**reported, "o": offset}, "info" if unknown else "ok")
 
     def handle(self, reader: Reader, partition: int) -> None:
         offset = reader.positions[partition]

@@ -28,7 +28,7 @@ from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
 
 from .copier import copy
-from .messages import BEATS, COMMITS, FETCHES, HANDLER, Order, Told
+from .messages import BEATS, COMMITS, FETCHES, HANDLER, MemberEvent, Order
 from .streamer import calculate
 
 HANDLE_S = (0.0, 0.02)
@@ -45,7 +45,7 @@ PROBE_SHARE = 0.01
 AGAIN_S = 0.3
 ASK_S = 5.0
 
-Tell = Callable[[Told], None]
+Tell = Callable[[MemberEvent], None]
 
 
 async def live(order: Order, on_done: Tell, stopping: asyncio.Event) -> None:
@@ -225,10 +225,10 @@ class _Member:
         ask = self._ask = coordinator.ask
 
         async def heard(request: Any, response_type: Any, *, timeout_s: float) -> Any:
-            told = self._told_of(request)
-            if told is None:
+            reported = self._report_of(request)
+            if reported is None:
                 return await ask(request, response_type, timeout_s=timeout_s)
-            lane, f, value = told
+            lane, f, value = reported
             self._note(lane, "invoke", f, value)
             try:
                 response = await ask(request, response_type, timeout_s=timeout_s)
@@ -242,7 +242,7 @@ class _Member:
 
         coordinator.ask = heard  # type: ignore[method-assign]
 
-    def _told_of(self, request: Any) -> tuple[int, str, dict[str, Any]] | None:
+    def _report_of(self, request: Any) -> tuple[int, str, dict[str, Any]] | None:
         self._identity()
         if isinstance(request, OffsetCommitRequest):
             offsets = [[each.partition, each.offset] for each in request.partitions]
@@ -275,11 +275,11 @@ class _Member:
         self._note(lane, "ok", f, value)
 
     def _note(self, lane: int, type: Any, f: str, value: Any, error: str | None = None) -> None:
-        self._on_done(Told(time.monotonic_ns(), lane, type, f, value, error))
+        self._on_done(MemberEvent(time.monotonic_ns(), lane, type, f, value, error))
 
 
-def _to_output(told: Told) -> None:
-    sys.stdout.buffer.write(msgspec.json.encode(told) + b"\n")
+def _to_output(reported: MemberEvent) -> None:
+    sys.stdout.buffer.write(msgspec.json.encode(reported) + b"\n")
     sys.stdout.buffer.flush()
 
 

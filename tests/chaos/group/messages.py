@@ -34,7 +34,7 @@ class Order(msgspec.Struct, frozen=True):
         return self.number * LANES + lane
 
 
-class Told(msgspec.Struct, frozen=True):
+class MemberEvent(msgspec.Struct, frozen=True):
     """Half an operation, as a member reports it. ``time_ns`` is the member's monotonic clock."""
 
     time_ns: int

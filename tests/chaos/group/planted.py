@@ -18,8 +18,8 @@ def _sure(model: GroupModel, records: int = 3) -> Reader:
     model.join()
     for _ in range(records):
         model.logs[0].append(len(model.logs[0]) + 1000)
-        told = {"p": 0, "v": model.logs[0][-1]}
-        model.both(9_000_000, "put-one", told, {**told, "o": len(model.logs[0]) - 1})
+        reported = {"p": 0, "v": model.logs[0][-1]}
+        model.both(9_000_000, "put-one", reported, {**reported, "o": len(model.logs[0]) - 1})
     return model.readers[0]
 
 

@@ -13,12 +13,12 @@ import msgspec
 from tests.simulation.loop import SimulatedLoop
 
 from .member import live
-from .messages import Order, Told
+from .messages import MemberEvent, Order
 
 ROOT = Path(__file__).parents[3]
 END_S_MAX = 20.0
 
-Hear = Callable[[Told], None]
+Hear = Callable[[MemberEvent], None]
 
 
 class Hand(Protocol):
@@ -103,8 +103,8 @@ class RealHand:
         assert self._process.stdout is not None
         async for line in self._process.stdout:
             if line.endswith(b"\n"):  # otherwise its death cut the line short
-                told = msgspec.json.decode(line, type=Told)
-                hear(msgspec.structs.replace(told, time_ns=told.time_ns - began_ns))
+                reported = msgspec.json.decode(line, type=MemberEvent)
+                hear(msgspec.structs.replace(reported, time_ns=reported.time_ns - began_ns))
         code = await self._process.wait()
         if code and not self._expected and code != -signal.SIGTERM:  # which may come before it listens
             self.failure = f"a member ended by itself with {code}"

@@ -42,7 +42,9 @@ IMPOSSIBLE = frozenset(
 
 
 class ProcessArena:
-    """An async context manager inside a room (sandbox.py). Sets up network and disks, and ends all processes at the end.
+    """An async context manager inside a room (sandbox.py).
+
+    Sets up network and disks, and ends all processes at the end.
 
     ``effects``: how often each elementary fault changed something; ``died_at``: failpoints at which a node died.
     """

@@ -35,14 +35,14 @@ class Order(msgspec.Struct, frozen=True, omit_defaults=True):
     seconds: float = 0.0
 
 
-class Told(msgspec.Struct, frozen=True):
+class NodeReport(msgspec.Struct, frozen=True):
     """``done`` is the number of an order that was obeyed. ``failed_sync`` is true if a sync failed as ordered."""
 
     done: int | None = None
     failed_sync: bool = False
 
 
-class Doors:
+class FaultControl:
     """The present orders. ``hit`` and ``before_sync`` are called from the node's threads."""
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class Doors:
         """Obey the orders for a file that is synced. Raises OSError (EIO), once, if that was ordered."""
         if self.fail_sync and vital:
             self.fail_sync = False
-            self._tell(Told(failed_sync=True))
+            self._tell(NodeReport(failed_sync=True))
             raise OSError(errno.EIO, os.strerror(errno.EIO))
         if self.slow_s:
             threading.Event().wait(self.slow_s)  # time.sleep is an error (EINVAL) under libfaketime
@@ -76,7 +76,7 @@ class Doors:
             for line in orders:
                 order = decoder.decode(line)
                 self.obey(order)
-                self._tell(Told(done=order.number))
+                self._tell(NodeReport(done=order.number))
 
     def obey(self, order: Order) -> None:
         """Carry an order out."""
@@ -90,37 +90,37 @@ class Doors:
             case "calm":
                 self.trap, self.slow_s, self.fail_sync = None, 0.0, False
 
-    def _tell(self, told: Told) -> None:
+    def _tell(self, reported: NodeReport) -> None:
         with self._telling:
-            sys.stdout.buffer.write(msgspec.json.encode(told) + b"\n")
+            sys.stdout.buffer.write(msgspec.json.encode(reported) + b"\n")
             sys.stdout.buffer.flush()
 
 
-class DooredFile(SystemFile):
-    """A file whose syncs obey the doors' orders.
+class FaultyFile(SystemFile):
+    """A file whose syncs obey the orders of the fault control.
 
     A ``vital`` file has promised data, so a node must stop if its sync fails. If a checkpoint's sync fails, the old
     file is still there, and the node may continue.
     """
 
-    doors: Doors
+    fault_control: FaultControl
 
     def __init__(self, descriptor: int, *, vital: bool) -> None:
         super().__init__(descriptor)
         self._vital = vital
 
     def sync(self) -> None:
-        self.doors.before_sync(vital=self._vital)
+        self.fault_control.before_sync(vital=self._vital)
         super().sync()
 
 
-class DooredStorage(SystemStorage):
-    """The system's files, with the doors of this process."""
+class FaultyStorage(SystemStorage):
+    """The system's files, with the fault control of this process."""
 
-    def __init__(self, doors: Doors) -> None:
+    def __init__(self, fault_control: FaultControl) -> None:
         super().__init__()
-        DooredFile.doors = doors
+        FaultyFile.fault_control = fault_control
 
-    def open(self, path: Path, *, create: bool = False) -> DooredFile:
+    def open(self, path: Path, *, create: bool = False) -> FaultyFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        return DooredFile(os.open(path, flags, 0o644), vital=path.suffix in VITAL)
+        return FaultyFile(os.open(path, flags, 0o644), vital=path.suffix in VITAL)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from .fault_control import Order, Told
+from .fault_control import NodeReport, Order
 from .network import address_of
 from .node import BUG
 from .sandbox import ROOT
@@ -122,11 +122,11 @@ class Host:
         """Read its reports until it ends."""
         assert process.stdout is not None
         async for line in process.stdout:
-            told = msgspec.json.decode(line, type=Told)
-            if told.failed_sync:
+            reported = msgspec.json.decode(line, type=NodeReport)
+            if reported.failed_sync:
                 self.failed_sync.set()
-            if told.done in self._obeyed:
-                self._obeyed[told.done].set()
+            if reported.done in self._obeyed:
+                self._obeyed[reported.done].set()
         code = await process.wait()
         if not self.excused:
             self.surprises.append(f"{self.name} ended by itself with {code}: {self.last_words()}")
@@ -142,7 +142,7 @@ class Host:
         await asyncio.wait([self._watching], timeout=within_s)
         return self._watching.done()
 
-    # --- signals -----------------------------------------------------------------------------------------------------
+    # --- signals ------------------------------------------------------------------------------------------------------
 
     async def kill(self) -> bool:
         """End it with kill -9, and wait until it is gone. Returns whether there was a process."""
@@ -184,14 +184,14 @@ class Host:
         return True
 
     def _was_deaf(self) -> bool:
-        said = self.log.read_bytes()[self._begins :] if self.log.exists() else b""
-        listened = b"node.ready" in said or b"OTTLA-" in said
-        return self.returncode == -signal.SIGTERM and (not listened or b"node.task.failed" in said)
+        output = self.log.read_bytes()[self._begins :] if self.log.exists() else b""
+        listened = b"node.ready" in output or b"OTTLA-" in output
+        return self.returncode == -signal.SIGTERM and (not listened or b"node.task.failed" in output)
 
-    # --- orders ------------------------------------------------------------------------------------------------------
+    # --- orders -------------------------------------------------------------------------------------------------------
 
     async def order(self, do: str, *, place: str = "", seconds: float = 0.0) -> bool:
-        """Send an order (doors.Order). Returns whether it was obeyed in time."""
+        """Send an order (fault_control.Order). Returns whether it was obeyed in time."""
         process = self._process
         if process is None or not self.up or process.stdin is None:
             return False

@@ -1,8 +1,8 @@
-"""`ottla start` with the doors of the fault injection: python -m tests.chaos.proc.node --data D --http H:P --join ...
+"""`ottla start` with the hooks of the fault injection: python -m tests.chaos.proc.node --data D --http H:P --join ...
 
 It runs the product's own command line and its own Node. Around it are only the parts that a test must reach: orders on
-standard input (fault_control.py), failpoints, and outgoing connections from the node's own address, so that a packet shows its
-sender. With OTTLA_BUG=NAME, it has a bug of tests.simulation.planted.
+standard input (fault_control.py), failpoints, and outgoing connections from the node's own address, so that a packet
+shows its sender. With OTTLA_BUG=NAME, it has a bug of tests.simulation.planted.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from ottla.cli.main import main
 from tests.chaos.failpoints import armed
 from tests.simulation.planted import PLANTED
 
-from .fault_control import DooredStorage, Doors
+from .fault_control import FaultControl, FaultyStorage
 
 BUG = "OTTLA_BUG"
 
@@ -52,11 +52,11 @@ def come_from(host: str) -> None:
 def serve(arguments: list[str]) -> None:
     """Run a node until it ends."""
     bug = os.environ.pop(BUG, None)
-    doors = Doors()
+    fault_control = FaultControl()
     come_from(arguments[arguments.index("--http") + 1].rpartition(":")[0])
-    run.Node = partial(Node, storage=DooredStorage(doors))  # type: ignore[misc, assignment]
-    doors.listen()
-    with armed(doors.hit), PLANTED[bug]() if bug else contextlib.nullcontext():
+    run.Node = partial(Node, storage=FaultyStorage(fault_control))  # type: ignore[misc, assignment]
+    fault_control.listen()
+    with armed(fault_control.hit), PLANTED[bug]() if bug else contextlib.nullcontext():
         main(["start", *arguments])
 
 

@@ -14,7 +14,7 @@ from tests.chaos.story import Config
 
 from . import sandbox
 from .dumps import dump_node
-from .fault_control import DooredStorage, Doors, Order, Told
+from .fault_control import FaultControl, FaultyStorage, NodeReport, Order
 from .story import run_real
 
 SUFFERED = (("kill", 3), ("pause", 5), ("partition", 37), ("kill", 29))
@@ -53,37 +53,37 @@ def test_what_hangs_in_a_sandbox_is_ended(a_room, tmp_path):
     assert code == sandbox.EXIT_TIMED_OUT
 
 
-class ToldDoors(Doors):
+class RecordingFaultControl(FaultControl):
     def __init__(self) -> None:
         super().__init__()
-        self.told: list[Told] = []
+        self.reported: list[NodeReport] = []
 
-    def _tell(self, told: Told) -> None:
-        self.told.append(told)
+    def _tell(self, reported: NodeReport) -> None:
+        self.reported.append(reported)
 
 
 def test_the_next_sync_of_a_log_fails_once(tmp_path):
-    doors = ToldDoors()
-    storage = DooredStorage(doors)
+    fault_control = RecordingFaultControl()
+    storage = FaultyStorage(fault_control)
     log, checkpoint = storage.open(tmp_path / "0.log", create=True), storage.open(tmp_path / "x.tmp", create=True)
-    doors.obey(Order(1, "fail_sync"))
+    fault_control.obey(Order(1, "fail_sync"))
     checkpoint.sync()
-    assert not doors.told
+    assert not fault_control.reported
     with pytest.raises(OSError, match="Input/output") as raised:
         log.sync()
     assert raised.value.errno == errno.EIO
-    assert doors.told == [Told(failed_sync=True)]
+    assert fault_control.reported == [NodeReport(failed_sync=True)]
     log.sync()
 
 
 def test_calm_ends_every_order(tmp_path):
-    doors = ToldDoors()
+    fault_control = RecordingFaultControl()
     for order in (Order(1, "fail_sync"), Order(2, "slow", seconds=9.0), Order(3, "trap", place="log.append.before")):
-        doors.obey(order)
-    doors.obey(Order(4, "calm"))
-    doors.hit("log.append.before")
-    DooredStorage(doors).open(tmp_path / "0.log", create=True).sync()
-    assert not doors.told
+        fault_control.obey(order)
+    fault_control.obey(Order(4, "calm"))
+    fault_control.hit("log.append.before")
+    FaultyStorage(fault_control).open(tmp_path / "0.log", create=True).sync()
+    assert not fault_control.reported
 
 
 def write_replica(data, values, epochs=((1, 0), (2, 1))):

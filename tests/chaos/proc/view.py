@@ -56,8 +56,8 @@ class View:
 
     async def newest(self, addresses: Iterable[str]) -> MetadataResponse | None:
         """Return the newest of all answers that come in time."""
-        told = await asyncio.gather(*(self.metadata(address) for address in addresses))
-        known = [response for response in told if response is not None]
+        reported = await asyncio.gather(*(self.metadata(address) for address in addresses))
+        known = [response for response in reported if response is not None]
         return max(known, key=lambda response: (response.quorum_term, response.metadata_index), default=None)
 
     async def _connected(self, address: str) -> Connection:

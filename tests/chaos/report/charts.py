@@ -24,8 +24,8 @@ def latency(run: RunData) -> str:
     for pair in pairs[:: max(1, -(-len(pairs) // DOTS_MAX))]:
         assert pair.end is not None
         took_ms = (pair.end.time_ns - pair.begin.time_ns) / 1e6
-        said = f"{pair.begin.f} of process {pair.begin.process}: {pair.type}, {took_ms:.3f} ms, op {pair.end.index}"
-        dots[pair.type].append((run.at_s(pair.begin.time_ns), max(took_ms, LATENCY_MS_MIN), said))
+        output = f"{pair.begin.f} of process {pair.begin.process}: {pair.type}, {took_ms:.3f} ms, op {pair.end.index}"
+        dots[pair.type].append((run.at_s(pair.begin.time_ns), max(took_ms, LATENCY_MS_MIN), output))
     values = [value for points in dots.values() for _, value, _ in points]
     low, high = 10 ** math.floor(math.log10(min(values, default=1))), max(values, default=10)
     chart = Chart("Latency of operations, by how they ended", "ms", run.span_s, low, high, logarithmic=True)

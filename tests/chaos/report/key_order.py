@@ -38,11 +38,11 @@ def key_order(run: RunData, key: int) -> str:
         if rows >= ROWS_MAX or not any(index in shown for index, _ in (*sent, *polled)):
             continue
         y = MARGIN_TOP + ROW * rows
-        said = f"{deed.f} {deed.type}, process {deed.process}, op {deed.index}"
+        output = f"{deed.f} {deed.type}, process {deed.process}, op {deed.index}"
         fill = "#c62828" if deed.index in bad_ops else "#333"
-        parts.append(text(4, y + 4, said, style=f"fill:{fill}"))
+        parts.append(text(4, y + 4, output, style=f"fill:{fill}"))
         colour = COLOURS[deed.process % len(COLOURS)] if deed.type == "ok" else BY_TYPE[deed.type]
-        parts.extend(_row(shown, sent, polled, y, colour, said))
+        parts.extend(_row(shown, sent, polled, y, colour, output))
         rows += 1
     width = MARGIN_LEFT + STEP * (len(shown) + 1)
     head = text(4, 16, f"key {key}: versions {shown.start} to {shown.stop - 1}", font_weight="bold")
@@ -80,28 +80,32 @@ def _columns(versions: Versions, key: int, shown: range, bad_values: set[int]) -
         order = versions.orders[key]
         offset, values = order.offsets[index], order.values[index]
         x, bad = _x(shown, index), len(values) > 1 or not bad_values.isdisjoint(values)
-        said = f"offset {offset}: {', '.join(map(str, values))}"
+        output = f"offset {offset}: {', '.join(map(str, values))}"
         style = f"fill:{'#c62828' if bad else '#555'};font-size:9px"
         label = tag(
-            "text", str(offset), title=said, transform=f"translate({x + 3},{MARGIN_TOP - 12}) rotate(-60)", style=style
+            "text",
+            str(offset),
+            title=output,
+            transform=f"translate({x + 3},{MARGIN_TOP - 12}) rotate(-60)",
+            style=style,
         )
         parts.append(label)
         if bad:
             band = {"x": x - STEP / 2, "y": MARGIN_TOP - 8, "width": STEP, "height": "100%"}
-            parts.append(tag("rect", title=said, **band, fill="#c62828", fill_opacity=0.12))
+            parts.append(tag("rect", title=output, **band, fill="#c62828", fill_opacity=0.12))
     return parts
 
 
 def _row(
-    shown: range, sent: list[tuple[int, int]], polled: list[tuple[int, int]], y: float, colour: str, said: str
+    shown: range, sent: list[tuple[int, int]], polled: list[tuple[int, int]], y: float, colour: str, output: str
 ) -> list[str]:
     line = [f"{_x(shown, index):.1f},{y:.1f}" for index, _ in polled if index in shown]
     parts = [tag("polyline", points=" ".join(line), fill="none", stroke=colour, stroke_opacity=0.5)] if line else []
     for index, value in polled:
         if index in shown:
-            parts.append(tag("circle", title=f"{said}: polled {value}", cx=_x(shown, index), cy=y, r=3, fill=colour))
+            parts.append(tag("circle", title=f"{output}: polled {value}", cx=_x(shown, index), cy=y, r=3, fill=colour))
     for index, value in sent:
         if index in shown:
             ring = {"cx": _x(shown, index), "cy": y, "r": 4.5, "fill": "none", "stroke": colour, "stroke_width": 1.6}
-            parts.append(tag("circle", title=f"{said}: sent {value}", **ring))
+            parts.append(tag("circle", title=f"{output}: sent {value}", **ring))
     return parts

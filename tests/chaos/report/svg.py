@@ -28,20 +28,20 @@ class Band(NamedTuple):
 
 def tag(name: str, content: str = "", title: str = "", **attributes: object) -> str:
     """Return one element. ``title`` appears when hovering. Attribute names have _ for -, and class_ for class."""
-    said = "".join(
+    output = "".join(
         f' {key.rstrip("_").replace("_", "-")}="{escape(_short(value))}"' for key, value in attributes.items()
     )
     inner = (f"<title>{escape(title)}</title>" if title else "") + content
-    return f"<{name}{said}>{inner}</{name}>" if inner else f"<{name}{said}/>"
+    return f"<{name}{output}>{inner}</{name}>" if inner else f"<{name}{output}/>"
 
 
 def _short(value: object) -> str:
     return f"{value:.2f}".rstrip("0").rstrip(".") if isinstance(value, float) else str(value)
 
 
-def text(x: float, y: float, said: str, **attributes: object) -> str:
+def text(x: float, y: float, output: str, **attributes: object) -> str:
     """Return a line of text."""
-    return tag("text", escape(said), x=x, y=y, **attributes)
+    return tag("text", escape(output), x=x, y=y, **attributes)
 
 
 def document(width: float, height: float, parts: Iterable[str]) -> str:
@@ -94,18 +94,18 @@ class Chart:
         """Draw the bands. They lie behind everything that is drawn later."""
         colours = band_colours(bands)
         for band in bands:
-            said = f"{band.kind} {' '.join(band.targets)} {band.start_s:.2f}-{band.end_s:.2f} s {band.detail}"
+            output = f"{band.kind} {' '.join(band.targets)} {band.start_s:.2f}-{band.end_s:.2f} s {band.detail}"
             width = max(1.0, self.x(band.end_s) - self.x(band.start_s))
             place = {"x": self.x(band.start_s), "y": TOP, "width": width, "height": HEIGHT - TOP - BOTTOM}
             fill = colours[band.kind]
-            self.parts.append(tag("rect", title=said, **place, fill=fill, fill_opacity=BAND_OPACITY))
+            self.parts.append(tag("rect", title=output, **place, fill=fill, fill_opacity=BAND_OPACITY))
         self._legend.extend((f"fault: {kind}", colour) for kind, colour in colours.items())
 
     def dots(self, name: str, colour: str, points: Iterable[tuple[float, float, str]]) -> None:
         """Draw a dot for each (seconds, value, text for hovering)."""
         self._legend.append((name, colour))
-        for at_s, value, said in points:
-            self.parts.append(tag("circle", title=said, cx=self.x(at_s), cy=self.y(value), r=1.8, fill=colour))
+        for at_s, value, output in points:
+            self.parts.append(tag("circle", title=output, cx=self.x(at_s), cy=self.y(value), r=1.8, fill=colour))
 
     def line(
         self, name: str, colour: str, points: Sequence[tuple[float, float]], *, steps: bool = False, dashes: str = ""

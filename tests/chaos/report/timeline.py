@@ -16,7 +16,7 @@ LANE = 18
 LEFT, TOP = 110, 30
 WIDTH_MIN, WIDTH_MAX = 1200.0, 30_000.0
 PIXELS_PER_S = 40.0
-SAID_MAX = 600
+LABEL_MAX = 600
 QUIET = "#9aa0a6"
 
 PAGE = """<!doctype html>
@@ -52,11 +52,11 @@ def _summary(run: RunData) -> str:
     verdict = run.verdict
     if verdict is None:
         return f"{len(run.pairs)} operations in {run.span_s:.1f} s; not judged yet"
-    said = {True: "valid", False: "BAD: " + ", ".join(verdict.bad_error_types)}.get(
+    output = {True: "valid", False: "BAD: " + ", ".join(verdict.bad_error_types)}.get(
         verdict.valid, "INVALID: " + "; ".join(verdict.invalid_because)
     )
     done = f"{verdict.ops} operations, {verdict.acked} acknowledged values in {run.span_s:.1f} s"
-    return f"seed {verdict.seed}, {verdict.workload}, {verdict.backend}: {said}. {done}"
+    return f"seed {verdict.seed}, {verdict.workload}, {verdict.backend}: {output}. {done}"
 
 
 def _grid(run: RunData, lanes: dict[str, int], width: float, scale: float) -> list[str]:
@@ -76,16 +76,16 @@ def _bands(run: RunData, lanes: dict[str, int], scale: float, height: float) -> 
     colours = band_colours(run.bands)
     parts: list[str] = []
     for band in run.bands:
-        said = f"{band.kind} {' '.join(band.targets)}\n{band.start_s:.3f} to {band.end_s:.3f} s\n{band.detail}"
+        output = f"{band.kind} {' '.join(band.targets)}\n{band.start_s:.3f} to {band.end_s:.3f} s\n{band.detail}"
         place = {"x": LEFT + band.start_s * scale, "width": max(1.5, (band.end_s - band.start_s) * scale)}
         fill = colours[band.kind]
         parts.append(
-            tag("rect", title=said, **place, y=TOP, height=height - TOP, fill=fill, fill_opacity=BAND_OPACITY / 2)
+            tag("rect", title=output, **place, y=TOP, height=height - TOP, fill=fill, fill_opacity=BAND_OPACITY / 2)
         )
         for target in band.targets:
             y = TOP + LANE * lanes[f"node {target}"] + 2
             bar = {"y": y, "height": LANE - 4, "fill": fill, "fill_opacity": 0.75, "class_": "bar"}
-            parts.append(tag("rect", title=said, **place, **bar))
+            parts.append(tag("rect", title=output, **place, **bar))
     return parts
 
 
@@ -95,14 +95,14 @@ def _bar(run: RunData, pair: Pair, y: float, scale: float) -> str:
     quiet = pair.begin.f in ("assign", "subscribe", "crash", "debug") and pair.type != "fail"
     rect = {"x": LEFT + start_s * scale, "width": max(1.5, (end_s - start_s) * scale), "y": y + 3, "height": LANE - 6}
     return tag(
-        "rect", title=_said(pair, start_s, end_s), **rect, class_="bar", fill=QUIET if quiet else BY_TYPE[pair.type]
+        "rect", title=_label_of(pair, start_s, end_s), **rect, class_="bar", fill=QUIET if quiet else BY_TYPE[pair.type]
     )
 
 
-def _said(pair: Pair, start_s: float, end_s: float) -> str:
+def _label_of(pair: Pair, start_s: float, end_s: float) -> str:
     value = msgspec.json.encode(pair.value).decode()
-    if len(value) > SAID_MAX:
-        value = value[:SAID_MAX] + " ..."
+    if len(value) > LABEL_MAX:
+        value = value[:LABEL_MAX] + " ..."
     error = f"\n{pair.end.error}" if pair.end is not None and pair.end.error else ""
     index = pair.begin.index if pair.end is None else pair.end.index
     how = pair.type if pair.end is not None else "never ended"

@@ -101,8 +101,12 @@ class AccessWorkload:
 
     async def _change(self, client: Client, number: int, rights: dict[str, bool]) -> None:
         name = f"u{number}"
-        told = {"user": name, "write": rights["user"] and rights["write"], "read": rights["user"] and rights["read"]}
-        op = self._stage.history.invoke(FIRST_OPERATOR + number, "access-change", told)
+        reported = {
+            "user": name,
+            "write": rights["user"] and rights["write"],
+            "read": rights["user"] and rights["read"],
+        }
+        op = self._stage.history.invoke(FIRST_OPERATOR + number, "access-change", reported)
         while True:
             try:
                 async with asyncio.timeout(ATTEMPT_S):
@@ -111,7 +115,7 @@ class AccessWorkload:
                 await asyncio.sleep(RETRY_S)
             else:
                 break
-        self._stage.history.complete(op, "ok", told)
+        self._stage.history.complete(op, "ok", reported)
 
     async def _set(self, client: Client, name: str, rights: dict[str, bool]) -> None:
         """Bring about this state from any other one, since an earlier attempt may have succeeded without an answer."""
@@ -153,17 +157,17 @@ class AccessWorkload:
 
     async def _write(self, producer: Producer, process: int, user: str) -> None:
         value = next(self._values)
-        told = {"user": user, "value": value}
-        op = self._stage.history.invoke(process, "access-write", told)
+        reported = {"user": user, "value": value}
+        op = self._stage.history.invoke(process, "access-write", reported)
         try:
             await producer.send(TOPIC, value=b"%d" % value, partition=value % PARTITIONS)
         except (NotAuthorized, AuthenticationFailed) as error:
-            self._stage.history.complete(op, "fail", told, error=f"refused: {error}"[:200])
+            self._stage.history.complete(op, "fail", reported, error=f"refused: {error}"[:200])
         except OttlaError as error:
-            self._stage.history.complete(op, "info", told, error=f"{error.code}: {error}"[:200])
+            self._stage.history.complete(op, "info", reported, error=f"{error.code}: {error}"[:200])
             raise
         else:
-            self._stage.history.complete(op, "ok", told)
+            self._stage.history.complete(op, "ok", reported)
 
     async def _read(self, client: Client, process: int, user: str) -> None:
         """Read the newest records, and wait for more: a permission may end meanwhile."""
@@ -177,8 +181,8 @@ class AccessWorkload:
                         async for record in consumer:
                             values.append(int(record.value))
         except (NotAuthorized, AuthenticationFailed) as error:
-            told = {"user": user, "values": values}
-            self._stage.history.complete(op, "ok" if values else "fail", told, error=f"refused: {error}"[:200])
+            reported = {"user": user, "values": values}
+            self._stage.history.complete(op, "ok" if values else "fail", reported, error=f"refused: {error}"[:200])
         except OttlaError as error:
             self._stage.history.complete(op, "info", {"user": user, "values": values}, error=f"{error}"[:200])
             raise

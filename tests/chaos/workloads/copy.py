@@ -79,7 +79,7 @@ class CopyWorkload:
             await asyncio.sleep(RETRY_S)
 
     async def _hire(self, transactional_id: str) -> None:
-        self._copiers[transactional_id] = await self._stage.hire(self.order(transactional_id), lambda told: None)
+        self._copiers[transactional_id] = await self._stage.hire(self.order(transactional_id), lambda reported: None)
 
     def order(self, transactional_id: str) -> Order:
         number = next(self._numbers)

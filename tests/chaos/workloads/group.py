@@ -12,7 +12,7 @@ import contextlib
 import itertools
 from typing import Any, ClassVar
 
-from ..group.messages import GROUP, Order, Told
+from ..group.messages import GROUP, MemberEvent, Order
 from ..group.runners import Hand
 from ..stage import Stage, rng
 from .group_load import OUTSIDE, PARTITIONS, PRODUCERS, TOPIC, WATCH_EVERY_S, GroupLoad
@@ -166,18 +166,18 @@ class GroupWorkload:
         )
         self._tell_change("join", number, instance)
         member: list[_Member] = []
-        early: list[Told] = []
+        early: list[MemberEvent] = []
 
-        def hear(told: Told) -> None:
+        def hear(reported: MemberEvent) -> None:
             if member:
-                self._hear(member[0], told)
+                self._hear(member[0], reported)
             else:
-                early.append(told)
+                early.append(reported)
 
         member.append(_Member(order, await self._stage.hire(order, hear)))
         self._members.append(member[0])
-        for told in early:
-            self._hear(member[0], told)
+        for reported in early:
+            self._hear(member[0], reported)
         self._happened("join", 0.0)
 
     async def _leave(self, member: _Member) -> None:
@@ -232,17 +232,17 @@ class GroupWorkload:
         self._stage.history.tell(self._now_ns(), CHANGER, "invoke", "member", value)
         self._stage.history.tell(self._now_ns(), CHANGER, "ok", "member", value)
 
-    def _hear(self, member: _Member, told: Told) -> None:
-        value, process = told.value, member.order.process(told.lane)
-        self._stage.history.tell(told.time_ns, process, told.type, told.f, value, told.error)
-        if told.type != "ok":
+    def _hear(self, member: _Member, reported: MemberEvent) -> None:
+        value, process = reported.value, member.order.process(reported.lane)
+        self._stage.history.tell(reported.time_ns, process, reported.type, reported.f, value, reported.error)
+        if reported.type != "ok":
             return
-        if told.f == "own":
+        if reported.f == "own":
             member.owned.update(partition for partition, _ in value["starts"])
             member.positions.update({partition: start or 0 for partition, start in value["starts"]})
-        elif told.f == "disown":
+        elif reported.f == "disown":
             member.owned.difference_update(value["partitions"])
-        elif told.f == "handle":
+        elif reported.f == "handle":
             self._load.handled.add(value["v"])
             self._load.waiting.discard(value["v"])
             member.positions[value["p"]] = value["o"] + 1

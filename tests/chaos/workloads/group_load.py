@@ -77,14 +77,14 @@ class GroupLoad:
 
     async def _send(self, producer: sdk.Producer, process: int, partition: int) -> None:
         value, history = next(self._values), self.stage.history
-        told = {"p": partition, "v": value}
-        op = history.invoke(process, "put-one", told)
+        reported = {"p": partition, "v": value}
+        op = history.invoke(process, "put-one", reported)
         try:
             sent = await producer.send(TOPIC, value=b"%d" % value, partition=partition)
         except OttlaError as error:
-            history.complete(op, "info", told, error=f"{error.code}: {error}"[:200])
+            history.complete(op, "info", reported, error=f"{error.code}: {error}"[:200])
             return
-        history.complete(op, "ok", {**told, "o": sent.offset})
+        history.complete(op, "ok", {**reported, "o": sent.offset})
         self.last[partition] = max(sent.offset, self.last.get(partition, 0))
         if value not in self.handled:
             self.waiting.add(value)

@@ -119,8 +119,10 @@ class MetaWorkload:
 
         A client whose new topic is deleted before it sees it learns that there is none. That is no refusal.
         """
-        told = isinstance(error, TopicExists if op.f == "create" else TopicNotFound) or (
+        reported = isinstance(error, TopicExists if op.f == "create" else TopicNotFound) or (
             isinstance(error, RequestFailed) and error.error is ErrorCode.INVALID_PARTITIONS
         )
         with contextlib.suppress(ValueError):
-            self._stage.history.complete(op, "fail" if told else "info", error=f"{type(error).__name__}: {error}"[:200])
+            self._stage.history.complete(
+                op, "fail" if reported else "info", error=f"{type(error).__name__}: {error}"[:200]
+            )

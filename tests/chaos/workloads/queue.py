@@ -23,7 +23,7 @@ WRITES_PER_KEY = 128
 PARTITIONS = 2
 POLL_S = 0.1
 SEND_TIMEOUT_S = 10.0
-ASSIGN_CHANCE = 1 / 64
+ASSIGN_PROBABILITY = 1 / 64
 CRASH_EVERY_S = 30.0
 FINAL_POLL_S = 1.0
 FINAL_ROUND_S = 10.0
@@ -51,7 +51,7 @@ class KeyPool:
             self._fresh += 1
         return key, value
 
-    def told(self, key: int, offset: int) -> None:
+    def reported(self, key: int, offset: int) -> None:
         self.highest[key] = max(offset, self.highest.get(key, -1))
 
 
@@ -147,7 +147,7 @@ class Worker:
             if began_s >= crash_at:
                 crash_at = began_s + self._rng.expovariate(1 / CRASH_EVERY_S)
                 await self._crash()
-            elif self._rng.random() < ASSIGN_CHANCE or not self._consumers:
+            elif self._rng.random() < ASSIGN_PROBABILITY or not self._consumers:
                 await self._assign(self._some_keys(), from_beginning=False)
             elif self._rng.random() < 0.5:
                 await self._send()
@@ -196,7 +196,7 @@ class Worker:
             self._stage.history.complete(op, kind, [["send", key, value]], error=f"{error.code}: {error}"[:200])
             return
         if offset is not None and self._load.sends_last:
-            self._load.keys.told(key, offset)
+            self._load.keys.reported(key, offset)
         self._stage.history.complete(op, "ok", [["send", key, [offset, value]]])
 
     async def _poll(self, wait_s: float) -> list[tuple[int, int]]:
@@ -214,10 +214,10 @@ class Worker:
             await self._assign(sorted(self._consumers), from_beginning=True)
             return []
         self._stage.history.complete(op, "ok", value)
-        told = [(key, records[-1][0]) for key, records in got.items()]
-        for key, offset in told:
-            self._load.keys.told(key, offset)
-        return told
+        reported = [(key, records[-1][0]) for key, records in got.items()]
+        for key, offset in reported:
+            self._load.keys.reported(key, offset)
+        return reported
 
     async def _take(self, got: dict[int, list[list[int]]], wait_s: float) -> None:
         until_s = self._stage.now_s() + wait_s

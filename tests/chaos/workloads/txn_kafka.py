@@ -11,9 +11,9 @@ from ..coordinated import transactional_id_of
 from .queue import POLL_S, SEND_TIMEOUT_S, QueueWorkload, place_of
 from .txn_worker import OFFSETS_KEY, TIMEOUT_S, Transaction, TransactionalWorker, group_of
 
-READ_CHANCE = 0.1
-PATIENCES_S = (0.2, 2.0, SEND_TIMEOUT_S)
-"""With little patience a producer often drops a transaction while its last request is still on its way."""
+READ_PROBABILITY = 0.1
+TIMEOUTS_S = (0.2, 2.0, SEND_TIMEOUT_S)
+"""With a short timeout a producer often drops a transaction while its last request is still on its way."""
 
 
 class KafkaWorker(TransactionalWorker):
@@ -24,7 +24,7 @@ class KafkaWorker(TransactionalWorker):
         self._producers: dict[int, KafkaTransactions] = {}  # by the owner of the transactional id
 
     async def _send(self) -> None:
-        if self._rng.random() < READ_CHANCE:
+        if self._rng.random() < READ_PROBABILITY:
             await self._read_offset(self._rng.randrange(self._stage.clients))
         else:
             await super()._send()
@@ -45,7 +45,7 @@ class KafkaWorker(TransactionalWorker):
 
     async def _transact(self, asked: Transaction) -> tuple[str, str | None]:
         producer, commits = self._producer_of(asked.owner), False
-        producer.be_patient(self._rng.choice(PATIENCES_S))
+        producer.be_patient(self._rng.choice(TIMEOUTS_S))
         try:
             await self._prepare(asked)
             await producer.begin()
@@ -72,7 +72,7 @@ class KafkaWorker(TransactionalWorker):
 
         Abort before, unless a commit was requested.
         """
-        producer.be_patient(PATIENCES_S[0])
+        producer.be_patient(TIMEOUTS_S[0])
         with contextlib.suppress(Declined, Lost):  # if it is still open, the next transaction's first request aborts it
             await producer.drop(aborts=aborts)
 

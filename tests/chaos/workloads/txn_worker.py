@@ -11,9 +11,9 @@ from ..history import Op
 from .queue import POLL_S, SEND_TIMEOUT_S, QueueWorkload, Worker, place_of
 
 SENDS_MAX = 4
-ABORT_CHANCE = 0.1
-POLL_CHANCE = 0.25
-TAKEOVER_CHANCE = 0.02
+ABORT_PROBABILITY = 0.1
+POLL_PROBABILITY = 0.25
+TAKEOVER_PROBABILITY = 0.02
 TIMEOUT_S = 8.0
 """After this time the coordinator aborts the open transaction of a dead process. Until then it delays all readers."""
 OFFSETS_KEY = 0
@@ -53,9 +53,9 @@ class TransactionalWorker(Worker):
         sends = [
             self._load.keys.value_for(self._rng.randrange(1 << 20)) for _ in range(self._rng.randint(1, SENDS_MAX))
         ]
-        polls = self._rng.random() < POLL_CHANCE
-        aborts = self._rng.random() < ABORT_CHANCE
-        takes_over = self._rng.random() < TAKEOVER_CHANCE
+        polls = self._rng.random() < POLL_PROBABILITY
+        aborts = self._rng.random() < ABORT_PROBABILITY
+        takes_over = self._rng.random() < TAKEOVER_PROBABILITY
         owner = self._rng.randrange(self._stage.clients) if takes_over else self._number
         number = next(self._numbers) if polls else None
         asked = [["send", key, value] for key, value in sends]
@@ -69,7 +69,7 @@ class TransactionalWorker(Worker):
             done = [["send", key, [offset, value]] for (key, value), offset in stored]
             for (key, _), offset in stored:
                 if offset is not None:
-                    self._load.keys.told(key, offset)
+                    self._load.keys.reported(key, offset)
         done += committed
         if polls:
             done.append(["poll", [[key, records] for key, records in sorted(transaction.got.items())]])

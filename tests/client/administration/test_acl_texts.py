@@ -35,7 +35,7 @@ def test_patterns_and_principals() -> None:
 
 
 @pytest.mark.parametrize(
-    ("operations", "resources", "groups", "said"),
+    ("operations", "resources", "groups", "message"),
     [
         ("produce", (), (), "no topic, group or other resource is named"),
         ("produce", ("t",), ("g",), "produce needs no permission for groups"),
@@ -50,7 +50,7 @@ def test_patterns_and_principals() -> None:
     ],
 )
 def test_what_makes_no_sense_is_refused(
-    operations: str, resources: tuple[str, ...], groups: tuple[str, ...], said: str
+    operations: str, resources: tuple[str, ...], groups: tuple[str, ...], message: str
 ) -> None:
-    with pytest.raises(ConfigError, match=said):
+    with pytest.raises(ConfigError, match=message):
         entries_for("a", operations, resources, groups, "*", "allow")

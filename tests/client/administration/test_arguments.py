@@ -11,7 +11,7 @@ from tests.client.fake_broker import FakeCluster
 
 
 @pytest.mark.parametrize(
-    ("call", "said"),
+    ("call", "message"),
     [
         (lambda admin: admin.create_topic("t", partitions="six"), "partitions is 'six'. Give a whole number."),
         (lambda admin: admin.create_topic("t", replication=1.5), "replication is 1.5. Give a whole number."),
@@ -25,9 +25,9 @@ from tests.client.fake_broker import FakeCluster
         (lambda admin: admin.alter_broker_config(None, "log.level"), "the configs are 'log.level'. Give a mapping"),
     ],
 )
-async def test_a_wrong_argument_is_named(call: Callable[[Any], Awaitable[object]], said: str) -> None:
+async def test_a_wrong_argument_is_named(call: Callable[[Any], Awaitable[object]], message: str) -> None:
     async with FakeCluster() as cluster:
         with pytest.raises(OttlaError) as refused:
             await call(connect(cluster.servers).admin)
-        assert str(refused.value).startswith(said)
+        assert str(refused.value).startswith(message)
         assert cluster.requests == []

@@ -75,13 +75,13 @@ async def test_a_dry_run_changes_nothing(client: Client) -> None:
 async def test_what_the_log_does_not_hold_is_refused_and_nothing_is_set(client: Client, validate_only: bool) -> None:
     admin = client.admin
     await admin.set_offsets(GROUP, {("orders", 0): 2})
-    for to, error, said in (
+    for to, error, output in (
         ({("orders", 0): 1, ("orders", 1): 7}, RequestFailed, "orders-1 has offsets 0 to 0, not 7"),
         ({("orders", 0): 6}, RequestFailed, "orders-0 has offsets 0 to 5, not 6"),
         ({("orders", 2): 0}, TopicNotFound, "orders has partitions 0 to 1, not 2"),
         ({("nope", 0): 0}, TopicNotFound, "there is no topic nope"),
     ):
-        with pytest.raises(error, match=said):
+        with pytest.raises(error, match=output):
             await admin.set_offsets(GROUP, to, validate_only=validate_only)
     await admin.delete_records("orders", {0: 3})
     with pytest.raises(RequestFailed, match="orders-0 has offsets 3 to 5, not 2") as refused:
@@ -158,9 +158,9 @@ async def test_a_reader_behind_a_commit_outside_of_the_log_hears_what_to_do(clie
     await client.admin.set_offsets(GROUP, {("orders", 0): 2})
     await client.admin.delete_records("orders", {0: 4})
     async with client.consumer("orders", group=GROUP) as consumer:
-        with pytest.raises(RequestFailed, match="orders-0 has offsets 4 to 5, not 2") as told:
+        with pytest.raises(RequestFailed, match="orders-0 has offsets 4 to 5, not 2") as reported:
             await anext(consumer)
-        assert "ottla group seek" in told.value.hint
+        assert "ottla group seek" in reported.value.hint
         await consumer.seek("orders", 0, "earliest")
         assert (await anext(consumer)).offset == 4
 

@@ -41,14 +41,14 @@ def take_away(fake: FakeCluster) -> None:
 def test_on_revoked_commits_before_the_partition_goes(fake: FakeCluster) -> None:
     fill(fake.create("t"), 0, 50)
     box: list[GroupConsumer] = []
-    told: list[tuple[str, object, str]] = []
+    reported: list[tuple[str, object, str]] = []
 
     def on_assigned(keys: object) -> None:
-        told.append(("assigned", keys, threading.current_thread().name))
+        reported.append(("assigned", keys, threading.current_thread().name))
         box[0].seek("t", 0, 3)
 
     def on_revoked(keys: object) -> None:
-        told.append(("revoked", keys, threading.current_thread().name))
+        reported.append(("revoked", keys, threading.current_thread().name))
         box[0].commit()
 
     with connect(fake.servers) as client:
@@ -74,7 +74,7 @@ def test_on_revoked_commits_before_the_partition_goes(fake: FakeCluster) -> None
             consumer.close()
             reader.join(SECONDS_MAX)
             assert not reader.is_alive()
-        assert told == [(what, {KEY}, "ottla-callbacks") for what in ("assigned", "revoked")]
+        assert reported == [(what, {KEY}, "ottla-callbacks") for what in ("assigned", "revoked")]
         assert threads() == ["ottla-client"], "the thread for callbacks ends with its consumer"
     assert not threads()
 
@@ -125,7 +125,7 @@ def test_while_a_callback_waits_the_member_stays_and_others_read(fake: FakeClust
 @pytest.mark.parametrize("what", ["next", "batches", "close", "leave", "close the client"])
 def test_a_callback_that_would_wait_for_itself_gets_an_error(fake: FakeCluster, what: str) -> None:
     fill(fake.create("t"), 0, 5)
-    told: list[str] = []
+    reported: list[str] = []
 
     def on_assigned(_: object) -> None:
         try:
@@ -137,13 +137,13 @@ def test_a_callback_that_would_wait_for_itself_gets_an_error(fake: FakeCluster, 
                 "leave": lambda: consumer.__exit__(None, None, None),
             }[what]()
         except OttlaError as error:
-            told.append(error.code)
+            reported.append(error.code)
 
     with connect(fake.servers) as client:
         consumer = client.consumer("t", group="g", on_assigned=on_assigned)
         with consumer:
             assert next(consumer).offset == 0
-    assert told == ["OTTLA-IN-CALLBACK"]
+    assert reported == ["OTTLA-IN-CALLBACK"]
 
 
 def test_a_callback_that_never_returns_holds_up_neither_ctrl_c_nor_the_end(fake: FakeCluster) -> None:

@@ -127,14 +127,14 @@ def test_what_fails_is_the_next_until_it_is_sought_past(
 @pytest.mark.parametrize(("grouped", "read"), WAYS)
 def test_what_is_skipped_is_passed_and_committed(fake: FakeCluster, grouped: dict[str, Any], read: Read) -> None:
     fill(fake.create("t"), 0, 10, per_batch=5)
-    told: Offsets = []
+    reported: Offsets = []
 
     def fail(number: int) -> None:
         if number in (0, 4, 5):
             raise ValueError("not this one")
 
     def note(error: UndecodableRecord) -> None:
-        told.append(error.offset)
+        reported.append(error.offset)
         if grouped:  # commits only records that the handler has seen
             consumer.commit()
             assert fake.groups.offsets.get(("t", 0), 0) <= error.offset
@@ -143,7 +143,7 @@ def test_what_is_skipped_is_passed_and_committed(fake: FakeCluster, grouped: dic
         with client.consumer("t", value=Codec(fail), on_error=note, **grouped) as consumer:
             records = read(consumer)
             assert [next(records) for _ in range(7)] == [1, 2, 3, 6, 7, 8, 9]
-        assert told == [0, 4, 5]
+        assert reported == [0, 4, 5]
         if grouped:
             assert fake.groups.offsets["t", 0] == 10
 

@@ -31,7 +31,7 @@ def in_group(client: Client, **options: Any) -> Any:
     return client.consumer("t", group="g", **QUICK, **options)
 
 
-def is_told(raised: "pytest.ExceptionInfo[CallbackFailed]", which: str) -> bool:
+def is_reported(raised: "pytest.ExceptionInfo[CallbackFailed]", which: str) -> bool:
     error = raised.value
     assert str(error) == f"{which} raised ValueError: user bug."
     assert (error.code, type(error.__cause__)) == ("OTTLA-CALLBACK-FAILED", ValueError)
@@ -65,7 +65,7 @@ async def test_it_is_raised_at_the_next_record_and_the_member_leaves(which: str,
             for _ in range(2):
                 with pytest.raises(CallbackFailed) as raised:
                     await soon(read_on(consumer))
-                assert is_told(raised, which)
+                assert is_reported(raised, which)
             await until(lambda: not cluster.groups.members)
             for call in (consumer.commit, lambda: consumer.seek("t", 0, 0)):
                 with pytest.raises(CallbackFailed):
@@ -77,11 +77,11 @@ async def test_it_is_raised_at_the_next_record_and_the_member_leaves(which: str,
 async def test_what_the_handler_works_on_is_finished_and_committed_before_others_get_it() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t", 2), 0, 100, per_batch=100)
-        told: list[object] = []
+        reported: list[object] = []
 
         def second_time(keys: object) -> None:
-            told.append(keys)
-            if len(told) == 2:
+            reported.append(keys)
+            if len(reported) == 2:
                 broken()
 
         async with in_group(client, on_assigned=second_time) as consumer:
@@ -112,7 +112,7 @@ async def test_where_nobody_has_asked_closing_raises_it_once(early: bool) -> Non
             await take(consumer, 2)
         with pytest.raises(CallbackFailed) as raised:
             await soon(consumer.close())
-        assert is_told(raised, "on_assigned" if early else "on_revoked")
+        assert is_reported(raised, "on_assigned" if early else "on_revoked")
         await soon(consumer.close())
         assert not cluster.groups.members
         assert cluster.groups.offsets.get(("t", 0)) == (None if early else 2)
@@ -124,7 +124,7 @@ async def test_a_block_that_is_left_by_it_raises_it_once() -> None:
         with pytest.raises(CallbackFailed) as raised:
             async with in_group(client, on_assigned=broken, on_revoked=broken) as consumer:
                 await soon(anext(consumer))
-        assert is_told(raised, "on_assigned")
+        assert is_reported(raised, "on_assigned")
         assert raised.value.__context__ is raised.value.__cause__
 
 
@@ -175,11 +175,11 @@ def test_in_the_blocking_sdk_it_is_the_same(fake: FakeCluster) -> None:
             until_sync(lambda: len(fake.groups.heartbeats) > seen + 3)
             with pytest.raises(CallbackFailed) as raised:
                 list(consumer)
-            assert is_told(raised, "on_revoked")
+            assert is_reported(raised, "on_revoked")
             until_sync(lambda: not fake.groups.members)
         with pytest.raises(CallbackFailed) as raised, client.consumer("t", group="g", on_revoked=broken) as consumer:
             next(consumer)
-        assert is_told(raised, "on_revoked")
+        assert is_reported(raised, "on_revoked")
         assert not fake.groups.members
 
 
@@ -203,7 +203,7 @@ async def test_a_leader_whose_assignor_fails_yields_to_another() -> None:
         async with client.consumer("t", assignors=(Mine(True),), **classic) as first:
             with pytest.raises(CallbackFailed) as raised:
                 await asyncio.wait_for(anext(first), 20)
-            assert is_told(raised, "the assignor mine")
+            assert is_reported(raised, "the assignor mine")
             async with client.consumer("t", assignors=(Mine(False),), **classic) as second, asyncio.timeout(120):
                 while len(second.assignment) < 2:
                     await asyncio.sleep(0.01)

@@ -50,14 +50,14 @@ def test_the_order_of_responses_does_not_matter(seed: int, monkeypatch: pytest.M
     newest: dict[str, tuple[int, TopicMetadata]] = {}
     for index in rng.sample(range(40), 30):
         for name in rng.sample("abcd", 2):
-            told = missing(name) if rng.randrange(4) == 0 else topic(name, index)
-            known.learn(told, index)
-            newest[name] = max(newest.get(name, (-1, told)), (index, told), key=lambda each: each[0])
-            told_last = newest[name][1]
-            assert known.find(name) == (None if told_last.topic_id is None else told_last)
-            if told_last.topic_id is not None:
-                leader = known.leader(TopicIdPartition(told_last.topic_id, 0))
-                assert leader == (told_last.partitions[0].leader, told_last.partitions[0].leader_epoch)
+            reported = missing(name) if rng.randrange(4) == 0 else topic(name, index)
+            known.learn(reported, index)
+            newest[name] = max(newest.get(name, (-1, reported)), (index, reported), key=lambda each: each[0])
+            reported_last = newest[name][1]
+            assert known.find(name) == (None if reported_last.topic_id is None else reported_last)
+            if reported_last.topic_id is not None:
+                leader = known.leader(TopicIdPartition(reported_last.topic_id, 0))
+                assert leader == (reported_last.partitions[0].leader, reported_last.partitions[0].leader_epoch)
 
 
 def test_a_name_that_was_dropped_does_not_go_back_either(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -211,9 +211,9 @@ def test_a_login_trusts_only_the_ca_that_was_compared(capsys: pytest.CaptureFixt
     for shown in (right + other, other + right):
         assert _trusted(fingerprints(shown), known.lower(), yes=False) == right
         assert _trusted(fingerprints(shown), None, yes=True) == shown
-        told = capsys.readouterr().err
-        assert known in told
-        assert unknown in told
+        reported = capsys.readouterr().err
+        assert known in reported
+        assert unknown in reported
     with pytest.raises(OttlaError, match="another fingerprint"):
         _trusted(fingerprints(other), known, yes=True)
 

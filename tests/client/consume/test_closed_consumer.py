@@ -19,7 +19,7 @@ from tests.client.test_group_consumer import QUICK, SECONDS_MAX, in_group, soon,
 
 GROUPED = pytest.mark.parametrize("grouped", [{}, {"group": "g", **QUICK}], ids=["alone", "in a group"])
 ONE = ("t", 0)
-DOORS: dict[str, Callable[[Any], Any]] = {
+METHODS: dict[str, Callable[[Any], Any]] = {
     "enter": lambda consumer: consumer.__aenter__(),
     "start": lambda consumer: consumer.start(),
     "anext": lambda consumer: consumer.__anext__(),
@@ -31,13 +31,13 @@ DOORS: dict[str, Callable[[Any], Any]] = {
     "pause": lambda consumer: consumer.pause(),
     "resume": lambda consumer: consumer.resume(),
 }
-ALONE = DOORS | {
+ALONE = METHODS | {
     "read_to_end": lambda consumer: anext(consumer.read_to_end()),
     "fetch_batches": lambda consumer: anext(consumer.fetch_batches()),
     "offsets_for_times": lambda consumer: consumer.offsets_for_times({0: 1}),
     "seek_to_time": lambda consumer: consumer.seek_to_time(1),
 }
-IN_GROUP = DOORS | {
+IN_GROUP = METHODS | {
     "columns": lambda consumer: anext(consumer.columns()),
     "column_batches": lambda consumer: anext(consumer.column_batches()),
     "commit": lambda consumer: consumer.commit(),
@@ -133,9 +133,9 @@ async def test_nothing_that_crossed_to_another_thread_is_handed_out(grouped: dic
             with sync.connect(cluster.servers) as client:
                 with client.consumer("t", **grouped) as consumer:
                     assert next(consumer).offset == 0
-                for door in (lambda: next(consumer), consumer.__enter__, lambda: next(consumer.batches())):
+                for call in (lambda: next(consumer), consumer.__enter__, lambda: next(consumer.batches())):
                     with pytest.raises(OttlaError) as raised:
-                        door()
+                        call()
                     assert raised.value.code == "OTTLA-CLOSED"
                 if not grouped:
                     assert consumer.position(0) == 1

@@ -126,9 +126,9 @@ async def test_a_group_that_resumes_in_a_diverged_log_gets_an_error(reset: str) 
     with real_cluster(3) as servers:
         async with connect(servers) as client:
             await client.admin.create_topic("t", partitions=1, replication=2, config={"min.insync.replicas": 1})
-            (told,) = (await client.admin.describe_topic("t")).partitions
-            leader = int(told.state.leader)
-            (other,) = {int(each) for each in told.state.replicas} - {leader}
+            (reported,) = (await client.admin.describe_topic("t")).partitions
+            leader = int(reported.state.leader)
+            (other,) = {int(each) for each in reported.state.replicas} - {leader}
             async with client.producer() as producer:
                 await producer.send("t", b"both")
                 servers.kill(other)

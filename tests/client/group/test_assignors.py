@@ -155,7 +155,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
 
 def test_the_bytes_are_kafkas() -> None:
     # ConsumerProtocol.serializeSubscription of topics [t], no user data, t-1 owned, generation 5, version 2 there
-    told = encode_subscription(MemberSubscription(("t",), frozenset({TopicPartition("t", 1)}), 5))
-    assert told.hex() == "000200000001000174ffffffff00000001000174000000010000000100000005"
+    reported = encode_subscription(MemberSubscription(("t",), frozenset({TopicPartition("t", 1)}), 5))
+    assert reported.hex() == "000200000001000174ffffffff00000001000174000000010000000100000005"
     assert decode_subscription(bytes.fromhex("000000000001000174ffffffff")).topics == ("t",)
     assert encode_assignment([TopicPartition("t", 1)]).hex() == "0000000000010001740000000100000001ffffffff"

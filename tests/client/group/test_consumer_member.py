@@ -45,9 +45,9 @@ class Members(RuleBasedStateMachine):
         if name not in self.left and name not in self.asked and member.due_s is not None:
             self.now_s = max(self.now_s, member.due_s)
             request = member.heartbeat()
-            told = {(t.topic_id, n) for t in request.topic_partitions or () for n in t.partitions}
+            reported = {(t.topic_id, n) for t in request.topic_partitions or () for n in t.partitions}
             begun = self.steps.get(name)
-            assert told <= member.owned | (begun.partitions if isinstance(begun, Assign) else frozenset())
+            assert reported <= member.owned | (begun.partitions if isinstance(begun, Assign) else frozenset())
             self.asked[name] = request
 
     @rule(name=names, lost=st.booleans())

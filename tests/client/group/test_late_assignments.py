@@ -34,7 +34,7 @@ class Stopped:
 
 
 async def test_a_late_response_is_requested_again() -> None:
-    told: list[frozenset[TopicPartition]] = []
+    reported: list[frozenset[TopicPartition]] = []
     clock = HandClock()
     topic = SimpleNamespace(topic_id="T")
     cluster = SimpleNamespace(clock=clock, rng=SystemRandomSource(), known_topic=lambda name: topic)
@@ -44,13 +44,13 @@ async def test_a_late_response_is_requested_again() -> None:
         "g",
         "earliest",
         ConsumerOptions(),
-        GroupOptions(on_assigned=told.append),
+        GroupOptions(on_assigned=reported.append),
         lambda coordinator, reader: membership,  # type: ignore[arg-type,return-value]
         Decoding(),
     )
     parts.fetcher = SimpleNamespace(add=lambda begun: None, resume=lambda begun, held_back: None)  # type: ignore[assignment]
     parts.commits = Stopped(clock, LATE_S + 0.1)  # type: ignore[assignment]
     assert await parts.assign(MINE) == frozenset()
-    assert not told
+    assert not reported
     assert await parts.assign(MINE) == MINE
-    assert told == [MINE]
+    assert reported == [MINE]

@@ -40,7 +40,7 @@ async def test_they_are_stored_like_single_records() -> None:
             cluster.create(topic, 4)
         async with client.producer(batch_size=500) as producer:
             for row in zip(VALUES, KEYS, HEADERS, TIMES, strict=True):
-                if row[1] is not None:  # without a key, the partition is chosen by chance
+                if row[1] is not None:  # without a key, the partition is chosen at random
                     producer.send_nowait("single", *row[:3], timestamp_ms=row[3])
             await soon(producer.flush())
             await soon(producer.send_columns("columns", VALUES, KEYS, HEADERS, timestamps_ms=TIMES))

@@ -35,7 +35,7 @@ def servers() -> Iterator[LocalCluster]:
         yield running
 
 
-def said_by(program: str, servers: LocalCluster) -> str:
+def stderr_of(program: str, servers: LocalCluster) -> str:
     command = [sys.executable, "-W", "ignore", "-c", program, ",".join(servers)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
     return done.stderr
@@ -43,10 +43,12 @@ def said_by(program: str, servers: LocalCluster) -> str:
 
 @pytest.mark.parametrize("program", [BLOCKING, ASYNCIO, ASYNCIO + "gc.collect()", FORKED])
 def test_lost_records_are_counted_once(servers: LocalCluster, program: str) -> None:
-    assert said_by(program, servers).count(LOST) == 1
+    assert stderr_of(program, servers).count(LOST) == 1
 
 
 def test_flushed_records_cause_no_warning(servers: LocalCluster) -> None:
-    assert said_by(BLOCKING + "producer.flush()", servers) == ""
-    assert said_by(BLOCKING + "producer.close()", servers) == ""
-    assert said_by(ASYNCIO.replace("asyncio.run", "    await producer.close()\nasyncio.run"), servers).count(LOST) == 0
+    assert stderr_of(BLOCKING + "producer.flush()", servers) == ""
+    assert stderr_of(BLOCKING + "producer.close()", servers) == ""
+    assert (
+        stderr_of(ASYNCIO.replace("asyncio.run", "    await producer.close()\nasyncio.run"), servers).count(LOST) == 0
+    )

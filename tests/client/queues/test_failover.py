@@ -24,7 +24,7 @@ async def leader_of(client, topic, partition):
     return client.cluster.leader(found.topic_id, partition).broker
 
 
-async def keeper_of(client, topic):
+async def coordinator_of(client, topic):
     """Return the node that stores the progress of the group in partition 0."""
     found = await client.cluster.current_topic(topic)
     state = await client.cluster.current_topic("__share_group_state")
@@ -51,7 +51,7 @@ async def test_a_worker_keeps_its_job(servers, role, fault):
             await producer.send(topic, b"first")
             async with client.queue(topic, group="workers") as queue, client.queue(topic, group="workers") as other:
                 job = await queue.take()
-                node = await (leader_of(client, topic, 0) if role == "leader" else keeper_of(client, topic))
+                node = await (leader_of(client, topic, 0) if role == "leader" else coordinator_of(client, topic))
                 getattr(servers, fault)(node)
                 await producer.send(topic, b"second")
                 second = await other.take()

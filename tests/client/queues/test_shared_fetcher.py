@@ -52,58 +52,58 @@ def jobs(count):
 
 
 @pytest.fixture
-def crews():
+def fetchers():
     return SharedFetchers(SimpleNamespace(clock=SystemClock(), rng=SystemRandomSource()))
 
 
-def join(crews, *workers):
-    crew = [crews.join(TOPICS, "workers", each.worker) for each in workers][-1]
-    crew.job_fetcher = FakeTaking()
-    return crew
+def join(fetchers, *workers):
+    shared_fetcher = [fetchers.join(TOPICS, "workers", each.worker) for each in workers][-1]
+    shared_fetcher.job_fetcher = FakeTaking()
+    return shared_fetcher
 
 
-async def test_idle_workers_get_jobs_before_those_that_prefetch(crews):
+async def test_idle_workers_get_jobs_before_those_that_prefetch(fetchers):
     busy, idle, resting = FakeQueue(ahead=100), FakeQueue(idle=2), FakeQueue()
-    crew = join(crews, busy, idle, resting)
-    crew._arrived(jobs(5))
+    shared_fetcher = join(fetchers, busy, idle, resting)
+    shared_fetcher._arrived(jobs(5))
     assert (busy.jobs, idle.jobs, resting.jobs) == ([2, 3, 4], [0, 1], [])
-    assert crew.job_fetcher.given_back == []
+    assert shared_fetcher.job_fetcher.given_back == []
 
 
-async def test_each_worker_has_its_turn_if_there_are_too_few_jobs(crews):
+async def test_each_worker_has_its_turn_if_there_are_too_few_jobs(fetchers):
     workers = [FakeQueue(idle=3) for _ in range(3)]
-    crew = join(crews, *workers)
+    shared_fetcher = join(fetchers, *workers)
     for _ in range(3):
-        crew._arrived(jobs(1))
+        shared_fetcher._arrived(jobs(1))
     assert [worker.jobs for worker in workers] == [[0], [0], [0]]
 
 
-async def test_jobs_that_nobody_wants_any_more_are_given_back(crews):
+async def test_jobs_that_nobody_wants_any_more_are_given_back(fetchers):
     workers = FakeQueue(idle=1), FakeQueue()
-    crew = join(crews, *workers)
-    crew._arrived(jobs(3))
-    assert crew.job_fetcher.given_back == [(1, "give_back"), (2, "give_back")]
+    shared_fetcher = join(fetchers, *workers)
+    shared_fetcher._arrived(jobs(3))
+    assert shared_fetcher.job_fetcher.given_back == [(1, "give_back"), (2, "give_back")]
 
 
-async def test_a_worker_that_leaves_waits_for_its_responses_and_the_last_one_ends_the_requests(crews):
+async def test_a_worker_that_leaves_waits_for_its_responses_and_the_last_one_ends_the_requests(fetchers):
     first, last = FakeQueue(), FakeQueue(idle=1)
-    crew = join(crews, first, last)
+    shared_fetcher = join(fetchers, first, last)
     for worker in (first, last):
-        crew.job_fetcher.answered.clear()
-        leaving = asyncio.create_task(crew.leave(worker.worker))
+        shared_fetcher.job_fetcher.answered.clear()
+        leaving = asyncio.create_task(shared_fetcher.leave(worker.worker))
         await asyncio.sleep(0)
         assert not leaving.done()
-        crew.job_fetcher.answered.set()
+        shared_fetcher.job_fetcher.answered.set()
         await leaving
-        assert crew.job_fetcher.closed is (worker is last)
-    crew._arrived(jobs(1))  # its answer was on the way
-    assert crew.job_fetcher.given_back == [(0, "give_back")]
-    assert crews.join(TOPICS, "workers", first.worker) is not crew
+        assert shared_fetcher.job_fetcher.closed is (worker is last)
+    shared_fetcher._arrived(jobs(1))  # its answer was on the way
+    assert shared_fetcher.job_fetcher.given_back == [(0, "give_back")]
+    assert fetchers.join(TOPICS, "workers", first.worker) is not shared_fetcher
 
 
-async def test_an_error_ends_all_workers_of_the_group_and_no_others(crews):
+async def test_an_error_ends_all_workers_of_the_group_and_no_others(fetchers):
     first, second, other = FakeQueue(), FakeQueue(), FakeQueue()
-    crew = join(crews, first, second)
-    crews.join(TOPICS, "others", other.worker)
-    crew._fail("deleted")
+    shared_fetcher = join(fetchers, first, second)
+    fetchers.join(TOPICS, "others", other.worker)
+    shared_fetcher._fail("deleted")
     assert (first.errors, second.errors, other.errors) == (["deleted"], ["deleted"], [])

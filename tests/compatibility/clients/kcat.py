@@ -77,9 +77,9 @@ class Client:
         self.servers = servers
         self.login = {} if login is None else settings_of(login)
         self.members: dict[str, Running] = {}
-        said = subprocess.run(["kcat", "-V"], capture_output=True, text=True).stdout
-        [version] = re.findall(r"Version (\S+)", said)
-        [library] = re.findall(r"librdkafka (\S+)", said)
+        output = subprocess.run(["kcat", "-V"], capture_output=True, text=True).stdout
+        [version] = re.findall(r"Version (\S+)", output)
+        [library] = re.findall(r"librdkafka (\S+)", output)
         lacks = ["timestamp", "empty key", "zero byte in header"]
         return {"client": "kcat", "version": f"{version} (librdkafka {library})", "lacks": lacks}
 

@@ -14,7 +14,7 @@ class Unsupported(Exception):
 class Failed(Exception):
     def __init__(self, code: int | None, name: str, message: str) -> None:
         super().__init__(message)
-        self.said = {"code": code, "name": name, "message": message}
+        self.sent = {"code": code, "name": name, "message": message}
 
 
 def encode(data: bytes | None) -> str | None:
@@ -65,7 +65,7 @@ def serve(client: Any) -> None:
         except Unsupported as reason:
             response = {"unsupported": str(reason)}
         except Failed as failed:
-            response = {"error": failed.said}
+            response = {"error": failed.sent}
         except Exception as error:
             response = {"error": {"code": None, "name": type(error).__name__, "message": str(error)}}
         print(json.dumps(response), flush=True)

@@ -110,7 +110,9 @@ class World:
         self.manager.read_clean_shutdown()
         self.manager.power_was_lost = power
         self.log = self.manager.get_or_create(PARTITION, TOPIC_ID, CONFIG)
-        self.keeper = housekeeper_of(self.manager, self.storage, lambda log: Offset(self.high_watermark), self.clock)
+        self.housekeeper = housekeeper_of(
+            self.manager, self.storage, lambda log: Offset(self.high_watermark), self.clock
+        )
 
     def send(self) -> None:
         producer = self.random.randint(1, 3)
@@ -143,7 +145,7 @@ class World:
 
     def clean(self) -> None:
         drive(self.manager.flush(inline))
-        drive(self.keeper.clean())
+        drive(self.housekeeper.clean())
 
     def wait(self) -> None:
         while self.follower.log_end_offset < self.log.log_end_offset:

@@ -118,8 +118,8 @@ def test_a_truncation_while_a_swap_is_prepared_forgets_the_cleaned_segment() -> 
     storage = CrashingStorage()
     manager, log = filled(storage)
     third = log.segments[2].base_offset
-    keeper = housekeeper_of(manager, storage, lambda log: log.log_end_offset, run_blocking=in_turn)
-    work = keeper.clean()
+    housekeeper = housekeeper_of(manager, storage, lambda log: log.log_end_offset, run_blocking=in_turn)
+    work = housekeeper.clean()
     while log._swap.segment is None:
         work.send(None)
     log.truncate_to(Offset(third))
@@ -196,24 +196,24 @@ def test_damaged_records_leave_a_log_uncleaned_and_are_reported() -> None:
     path = log.segments[0].path
     node = storage._find(path)
     node.current[120] ^= 1  # type: ignore[union-attr, index, operator]
-    keeper = housekeeper_of(manager, storage, lambda log: log.log_end_offset)
+    housekeeper = housekeeper_of(manager, storage, lambda log: log.log_end_offset)
     content = whole(log)
-    drive(keeper.clean())
+    drive(housekeeper.clean())
     assert whole(log) == content
-    assert {name: value for name, _, value in keeper.gauges()}["ottla_log_uncleanable"] == 1
-    drive(keeper.clean())
+    assert {name: value for name, _, value in housekeeper.gauges()}["ottla_log_uncleanable"] == 1
+    drive(housekeeper.clean())
 
 
 def test_the_log_that_replaces_a_damaged_one_is_cleaned() -> None:
     storage = CrashingStorage()
     manager, log = filled(storage)
     storage._find(log.segments[0].path).current[120] ^= 1  # type: ignore[union-attr, index, operator]
-    keeper = housekeeper_of(manager, storage, lambda each: each.log_end_offset if each is log else None)
-    drive(keeper.clean())
-    keeper._storage = storage = CrashingStorage()
-    keeper._logs, log = filled(storage)
-    drive(keeper.clean())
-    gauges = {name: value for name, _, value in keeper.gauges()}
+    housekeeper = housekeeper_of(manager, storage, lambda each: each.log_end_offset if each is log else None)
+    drive(housekeeper.clean())
+    housekeeper._storage = storage = CrashingStorage()
+    housekeeper._logs, log = filled(storage)
+    drive(housekeeper.clean())
+    gauges = {name: value for name, _, value in housekeeper.gauges()}
     assert (gauges["ottla_log_uncleanable"], gauges["ottla_log_cleanings"]) == (0, 1)
 
 

@@ -33,7 +33,9 @@ def write(stock: Stock, count: int) -> list[bytes]:
     acknowledged: list[bytes] = []
     for number in range(count):
         command = b"%d" % (stock.last_index + number)
-        stock._applyCommand(command, lambda _, error, told=command: acknowledged.append(told) if not error else None, 0)
+        stock._applyCommand(
+            command, lambda _, error, reported=command: acknowledged.append(reported) if not error else None, 0
+        )
     stock.doTick(0)
     stock.doTick(0)
     return acknowledged

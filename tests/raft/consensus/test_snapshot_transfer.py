@@ -238,7 +238,7 @@ async def test_a_state_that_this_release_cannot_hold_refuses_the_start() -> None
 
 
 class Offered:
-    """The part of a voter that its keeper of snapshots uses."""
+    """The part of a voter that its snapshot manager uses."""
 
     snapshot_due = None
 

@@ -21,7 +21,7 @@ def image(*members: int, level: int = 1) -> MetadataImage:
     return replace(empty_image("c"), brokers=brokers, feature_level=level)
 
 
-def told(
+def reported(
     *members: int, levels: SupportedLevels = NEW, sealed: int = 1, at: float = 0.0, epoch: int = 0
 ) -> MemberLevels:
     """Return the knowledge of a controller of three voters, after heartbeats of these members."""
@@ -32,15 +32,15 @@ def told(
 
 
 def test_a_member_that_is_silent_old_or_another_run_prevents_a_level() -> None:
-    assert told(1, 2, 3).who_prevents(image(1, 2, 3), 2, (), 1.0) == {}
-    assert told(1, 2).who_prevents(image(1, 2, 3), 2, (), 1.0) == {3: "does not answer"}
-    assert told(1, 2, 3).who_prevents(image(1, 2, 3), 2, (), 3.5).keys() == {1, 2, 3}
-    assert told(1, epoch=9).who_prevents(image(1), 2, (), 1.0) == {1: "does not answer"}
-    assert told(1, levels=OLD).who_prevents(image(1), 2, (), 1.0) == {1: "runs a release that knows only level 1"}
+    assert reported(1, 2, 3).who_prevents(image(1, 2, 3), 2, (), 1.0) == {}
+    assert reported(1, 2).who_prevents(image(1, 2, 3), 2, (), 1.0) == {3: "does not answer"}
+    assert reported(1, 2, 3).who_prevents(image(1, 2, 3), 2, (), 3.5).keys() == {1, 2, 3}
+    assert reported(1, epoch=9).who_prevents(image(1), 2, (), 1.0) == {1: "does not answer"}
+    assert reported(1, levels=OLD).who_prevents(image(1), 2, (), 1.0) == {1: "runs a release that knows only level 1"}
 
 
 def test_who_never_comes_back_prevents_nothing() -> None:
-    assert told(1, 3).who_prevents(image(1, 2, 3), 2, (BrokerId(2),), 1.0) == {}
+    assert reported(1, 3).who_prevents(image(1, 2, 3), 2, (BrokerId(2),), 1.0) == {}
 
 
 @pytest.mark.parametrize(
@@ -56,9 +56,9 @@ def test_who_never_comes_back_prevents_nothing() -> None:
 def test_a_level_is_sealed_by_all_members_and_a_majority_of_the_voters(
     sealed: tuple[int, ...], members: tuple[int, ...], without: tuple[int, ...], enough: bool
 ) -> None:
-    heard = told(*sealed, sealed=2)
+    heard = reported(*sealed, sealed=2)
     assert heard.all_sealed(image(*members, level=2), [BrokerId(member) for member in without]) == enough
-    assert not told(*sealed).all_sealed(image(*members, level=2), [BrokerId(member) for member in without])
+    assert not reported(*sealed).all_sealed(image(*members, level=2), [BrokerId(member) for member in without])
 
 
 def why(heard: MemberLevels, body: Body, level: int = 2, opened: int = 1) -> str:
@@ -66,29 +66,31 @@ def why(heard: MemberLevels, body: Body, level: int = 2, opened: int = 1) -> str
 
 
 def test_a_feature_level_rises_only_if_every_other_member_supports_it() -> None:
-    assert why(told(1, 2, 3), SetLevel(2), level=1) == ""
-    assert why(told(1, 2), SetLevel(2), level=1) == "not all members know level 2: node 3 does not answer"
-    assert why(told(1, 2), SetLevel(2, (BrokerId(3),)), level=1) == ""
+    assert why(reported(1, 2, 3), SetLevel(2), level=1) == ""
+    assert why(reported(1, 2), SetLevel(2), level=1) == "not all members know level 2: node 3 does not answer"
+    assert why(reported(1, 2), SetLevel(2, (BrokerId(3),)), level=1) == ""
 
 
 def test_commands_of_a_level_wait_until_all_members_are_sealed() -> None:
     retire = RetireNode(BrokerId(3))
-    assert "type: ottla upgrade finalize" in why(told(1, 2, 3, sealed=2), retire, level=1)
-    assert "for which n1, n2, n3 must seal" in why(told(1, 2, 3), retire)
-    assert why(told(1, 2, sealed=2), RetireNode(BrokerId(2))).startswith("this needs level 2, for which n3 must seal")
-    assert why(told(1, 2, sealed=2), retire) == ""  # only the removed member is missing
-    assert why(told(), retire, opened=2) == ""  # later, silent members do not matter
+    assert "type: ottla upgrade finalize" in why(reported(1, 2, 3, sealed=2), retire, level=1)
+    assert "for which n1, n2, n3 must seal" in why(reported(1, 2, 3), retire)
+    assert why(reported(1, 2, sealed=2), RetireNode(BrokerId(2))).startswith(
+        "this needs level 2, for which n3 must seal"
+    )
+    assert why(reported(1, 2, sealed=2), retire) == ""  # only the removed member is missing
+    assert why(reported(), retire, opened=2) == ""  # later, silent members do not matter
 
 
 def test_a_level_is_opened_once() -> None:
-    heard, now = told(1, 2, 3, sealed=2), image(1, 2, 3, level=2)
+    heard, now = reported(1, 2, 3, sealed=2), image(1, 2, 3, level=2)
     assert heard.opening(now) == OpenLevel(2)
     assert heard.opening(replace(now, open_level=2)) is None
-    assert told(1, 2, sealed=2).opening(now) is None
+    assert reported(1, 2, sealed=2).opening(now) is None
     assert heard.opening(image(1, 2, 3)) is None
 
 
 def test_a_level_is_not_opened_while_a_release_runs_that_does_not_know_it() -> None:
     raised = replace(image(1, 2, 3, level=3), open_level=2)
-    assert told(1, 2, 3, levels=SupportedLevels(1, 2), sealed=3).opening(raised) is None
-    assert told(1, 2, 3, levels=SupportedLevels(1, 3), sealed=3).opening(raised) == OpenLevel(3)
+    assert reported(1, 2, 3, levels=SupportedLevels(1, 2), sealed=3).opening(raised) is None
+    assert reported(1, 2, 3, levels=SupportedLevels(1, 3), sealed=3).opening(raised) == OpenLevel(3)

@@ -1,4 +1,4 @@
-"""Forming a cluster: the decision as a table, the identity on disk, and real nodes over HTTP."""
+"""Bootstrapping a cluster: the decision as a table, the identity on disk, and real nodes over HTTP."""
 
 import asyncio
 import contextlib
@@ -351,28 +351,33 @@ async def test_a_wrong_port_in_the_list_is_reported(tmp_path: Path) -> None:
         writer.write(WRONG_PORT_RESPONSE.format(port=7080).encode())
         writer.close()
 
-    async with starting(tmp_path, b"s") as ((node,), session), await asyncio.start_server(handle, "127.0.0.1") as door:
-        said = asyncio.Event()
-        node.lines = Noticed(said)
-        forming = asyncio.create_task(node.form([f"127.0.0.1:{door.sockets[0].getsockname()[1]}"], session))
-        await said.wait()
-        forming.cancel()
+    async with (
+        starting(tmp_path, b"s") as ((node,), session),
+        await asyncio.start_server(handle, "127.0.0.1") as http_server,
+    ):
+        output = asyncio.Event()
+        node.lines = Noticed(output)
+        bootstrapping = asyncio.create_task(
+            node.form([f"127.0.0.1:{http_server.sockets[0].getsockname()[1]}"], session)
+        )
+        await output.wait()
+        bootstrapping.cancel()
         assert "(this is the Kafka port; use the HTTP port, 7080)" in node.lines[0]
 
 
 async def test_a_node_that_is_not_listed_waits_for_the_cluster_and_is_given_an_id(tmp_path: Path) -> None:
     async with starting(tmp_path, b"s", b"s", b"s") as (nodes, session):
         join = [node.address for node in nodes[:2]]
-        late, said = nodes[2], asyncio.Event()
-        late.lines = Noticed(said)
+        late, output = nodes[2], asyncio.Event()
+        late.lines = Noticed(output)
         joining = asyncio.create_task(late.form(join, session))
         while not any("joins as an observer" in line for line in late.lines):
-            await said.wait()
-            said.clear()
+            await output.wait()
+            output.clear()
         formed = await asyncio.gather(*(node.form(join, session) for node in nodes[:2]))
         while not any("it is starting itself" in line for line in late.lines):
-            await said.wait()
-            said.clear()
+            await output.wait()
+            output.clear()
         nodes[1].given = 3
         observer = await joining
         assert (observer.node_id, observer.voter, observer.cluster_id) == (3, None, formed[0].cluster_id)
@@ -406,14 +411,14 @@ async def test_a_node_alone_forms_alone(tmp_path: Path) -> None:
 async def test_what_is_waited_for_is_reported_and_another_secret_does_not_join(tmp_path: Path) -> None:
     async with starting(tmp_path, b"s", b"other") as (nodes, session):
         join = [node.address for node in nodes]
-        said = asyncio.Event()
+        output = asyncio.Event()
         tasks = []
         for node in nodes:
-            node.lines = Noticed(said)
+            node.lines = Noticed(output)
             tasks.append(asyncio.create_task(node.form(join, session)))
         while not any("another cluster secret" in line for node in nodes for line in node.lines):
-            await said.wait()
-            said.clear()
+            await output.wait()
+            output.clear()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

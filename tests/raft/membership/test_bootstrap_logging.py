@@ -26,5 +26,5 @@ def test_a_node_that_its_list_does_not_name_logs_it_until_it_finds_itself(
     with open_directory(tmp_path, SystemStorage(), SystemRandomSource()) as directory:
         handler = BootstrapHandler(directory, ["a:7080", "b:7080"], None, SystemRandomSource())
         handler.found_itself = found
-        said = _absence(handler, host, port)
-    assert (f"this node listens on {host}:{port}, which --join does not name" in said) is is_absent
+        output = _absence(handler, host, port)
+    assert (f"this node listens on {host}:{port}, which --join does not name" in output) is is_absent

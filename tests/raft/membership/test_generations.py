@@ -24,9 +24,13 @@ RECORD = VoterRecord(1_000_007, VoterSet({2: VoterEndpoint("b", 1, "db")}))
 
 
 def formed(name: str, generation: Generation, record: VoterRecord = RECORD) -> BootstrapResponse:
-    told = says_formed(name)
+    reported = says_formed(name)
     return replace(
-        told, generation=generation, newest_index=record.index, newest_voters=record.voters.encoded(), cluster_id="c"
+        reported,
+        generation=generation,
+        newest_index=record.index,
+        newest_voters=record.voters.encoded(),
+        cluster_id="c",
     )
 
 
@@ -139,7 +143,7 @@ class Watched:
 
     def __init__(self, directory: LockedDirectory) -> None:
         self.others: list[BootstrapResponse] = []
-        self.told: list[list[str]] = []
+        self.reported: list[list[str]] = []
         self.asked = asyncio.Event()
         self.followed: list[Generation] = []
         self.known = KnownQuorum(directory, None)
@@ -162,7 +166,7 @@ class Watched:
         self.known.learn(self.others)
 
     def tell(self, addresses: list[str]) -> Awaitable[None]:
-        self.told.append(addresses)
+        self.reported.append(addresses)
         return self.ask()
 
 
@@ -189,4 +193,4 @@ async def test_the_leader_of_a_recovered_quorum_notifies_silent_members(monkeypa
         async with asyncio.timeout(120):
             await watched.asked.wait()
         running.cancel()
-        assert watched.told[0] == ["c:1"]
+        assert watched.reported[0] == ["c:1"]

@@ -140,9 +140,9 @@ async def test_it_continues_with_another_voter_when_its_own_dies_and_hears_of_th
         leader = await until(nodes, lambda: active(nodes))
         async with watching(nodes) as watcher:
             await watcher.observer.wait_applied(await propose(leader, 3), WAIT_S)
-            told_by = nodes[watcher.observer._turn]
-            await told_by.stop()
-            left = [node for node in nodes if node is not told_by]
+            reported_by = nodes[watcher.observer._turn]
+            await reported_by.stop()
+            left = [node for node in nodes if node is not reported_by]
             leader = await until(left, lambda: active(left))
             await watcher.observer.wait_applied(await propose(leader, 3), WAIT_S)
             assert watcher.applied == leader.applied
@@ -174,10 +174,10 @@ async def test_a_voter_that_stays_behind_what_it_heard_of_is_left(tmp_path: Path
         leader = await until(nodes, lambda: active(nodes))
         async with watching(nodes) as watcher:
             await watcher.observer.wait_applied(await propose(leader, 1), WAIT_S)
-            told_by = watcher.observer._turn
+            reported_by = watcher.observer._turn
             watcher.heard = leader.q.commit_index + 1000  # nobody has it yet
             left = asyncio.Event()
-            watcher.observer.add_listener(lambda: watcher.observer._turn != told_by and left.set())
+            watcher.observer.add_listener(lambda: watcher.observer._turn != reported_by and left.set())
             async with asyncio.timeout(WAIT_S):
                 await left.wait()
 
@@ -303,12 +303,12 @@ def test_only_applied_entries_are_served_in_order_without_a_gap(
     snapshot = SnapshotId(base, wal.term_at(base), 10, 0) if base else None
     place = EntryId(after, wal.term_at(after) if base <= after <= last else 1)
     response = handle_tail(wal, applied, snapshot, VIEW, place)
-    told = [entry[1] for entry in response.entries]
+    reported = [entry[1] for entry in response.entries]
     if after < base:
-        assert (told, response.snapshot) == ([], snapshot)
+        assert (reported, response.snapshot) == ([], snapshot)
     else:
         assert response.snapshot is None
-        assert told == list(range(after + 1, applied + 1))
+        assert reported == list(range(after + 1, applied + 1))
         assert all(entry == wal.entry(entry[1]) for entry in response.entries)
 
 

@@ -361,7 +361,7 @@ async def test_junk_from_a_proved_peer_ends_its_connection_and_nothing_else(
 
 
 async def test_a_voter_can_be_stopped_again(tmp_path: Path) -> None:
-    """A node that stops while it gives up its seat cancels the first stop."""
+    """A node that stops while it gives up its role cancels the first stop."""
     async with cluster(tmp_path, size=1) as [node]:
         await node.q.stop()
         await node.q.stop()

@@ -1,4 +1,4 @@
-"""A node's seat in the quorum, in cases that the quorum's simulation seldom reaches."""
+"""A node's role in the quorum, in cases that the quorum's simulation seldom reaches."""
 
 import asyncio
 from typing import Any
@@ -23,7 +23,7 @@ class Observer:
         pass
 
 
-def seat_of(errors: list[BaseException]) -> QuorumRole:
+def role_of(errors: list[BaseException]) -> QuorumRole:
     def make_voter(applied: object) -> Any:
         raise RuntimeError("a bug")
 
@@ -43,8 +43,8 @@ def seat_of(errors: list[BaseException]) -> QuorumRole:
 
 async def test_an_exchange_that_fails_stops_the_node() -> None:
     errors: list[BaseException] = []
-    seat = seat_of(errors)
-    seat.wanted(takes_part=True)
+    quorum_role = role_of(errors)
+    quorum_role.wanted(takes_part=True)
     async with asyncio.timeout(120):
         while not errors:
             await asyncio.sleep(0)
@@ -53,9 +53,9 @@ async def test_an_exchange_that_fails_stops_the_node() -> None:
 
 async def test_a_stopping_node_changes_its_role_no_more() -> None:
     errors: list[BaseException] = []
-    seat = seat_of(errors)
-    await seat.stop()
-    seat.wanted(takes_part=True)
+    quorum_role = role_of(errors)
+    await quorum_role.stop()
+    quorum_role.wanted(takes_part=True)
     for _ in range(5):
         await asyncio.sleep(0)
     assert errors == []

@@ -70,10 +70,10 @@ class Compared(History):
         return found
 
     def moved(
-        self, context: DecisionContext, broker_id: BrokerId, usual: Hashable, trait: Trait | None, step: TraitStep
+        self, context: DecisionContext, broker_id: BrokerId, ordinary: Hashable, trait: Trait | None, step: TraitStep
     ) -> list[Event]:
-        found = moved_each(context, broker_id, usual, trait, step)
-        assert found == moved_of_all(context, broker_id, trait or (lambda key: usual), step)
+        found = moved_each(context, broker_id, ordinary, trait, step)
+        assert found == moved_of_all(context, broker_id, trait or (lambda key: ordinary), step)
         self.compared += len(found)
         return found
 

@@ -52,5 +52,5 @@ def test_recorded_decisions_still_stand(path: Path) -> None:
 
 
 def test_the_transcripts_cover_every_kind_of_command() -> None:
-    told = {type(command.body) for path in TRANSCRIPTS for command in commands_of(path.read_text())}
-    assert told == set(Body.__args__)
+    reported = {type(command.body) for path in TRANSCRIPTS for command in commands_of(path.read_text())}
+    assert reported == set(Body.__args__)

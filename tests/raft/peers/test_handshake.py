@@ -27,14 +27,14 @@ from ..cluster import SeededRandomSource
 SECRET = b"correct horse"
 A = PeerIdentity(node_id=1, cluster_id="c", directory_id="da", incarnation="1")
 B = PeerIdentity(node_id=2, cluster_id="c", directory_id="db", incarnation="1")
-CHANCE = SeededRandomSource(1)
+RNG = SeededRandomSource(1)
 
 
 def pair(secret_a: bytes | None = SECRET, secret_b: bytes | None = SECRET) -> tuple[ClientHandshake, ServerHandshake]:
     directories = {1: "da", 2: "db"}
     return (
-        ClientHandshake(A, "raft", secret_a, CHANCE, expected=2, directories=directories),
-        ServerHandshake(B, secret_b, CHANCE, purpose="raft", directories=directories),
+        ClientHandshake(A, "raft", secret_a, RNG, expected=2, directories=directories),
+        ServerHandshake(B, secret_b, RNG, purpose="raft", directories=directories),
     )
 
 
@@ -67,22 +67,22 @@ def test_a_wrong_or_missing_secret_is_refused_and_named(one: bytes | None, other
 )
 def test_a_stranger_is_refused_and_named(identity: PeerIdentity, code: str) -> None:
     with pytest.raises(HandshakeRefused) as refused:
-        converse(ClientHandshake(identity, "raft", SECRET, CHANCE), pair()[1])
+        converse(ClientHandshake(identity, "raft", SECRET, RNG), pair()[1])
     assert refused.value.code == code
 
 
 def test_the_disk_of_a_removed_node_is_accepted_where_it_learns_of_its_removal() -> None:
     removed = PeerIdentity(node_id=3, cluster_id="c", directory_id="dr")
-    acceptance = ServerHandshake(B, SECRET, CHANCE, directories={1: "da"}, retired={"dr"})
-    converse(ClientHandshake(removed, "control", SECRET, CHANCE), acceptance)
+    acceptance = ServerHandshake(B, SECRET, RNG, directories={1: "da"}, retired={"dr"})
+    converse(ClientHandshake(removed, "control", SECRET, RNG), acceptance)
     assert acceptance.peer == removed
 
 
 def test_another_purpose_or_another_node_than_expected_is_refused() -> None:
     with pytest.raises(HandshakeRefused):
-        converse(ClientHandshake(A, "replica", SECRET, CHANCE), pair()[1])
+        converse(ClientHandshake(A, "replica", SECRET, RNG), pair()[1])
     with pytest.raises(HandshakeRefused, match="node 2 answered at the address of node 3"):
-        converse(ClientHandshake(A, "raft", SECRET, CHANCE, expected=3, directories={3: "dc"}), pair()[1])
+        converse(ClientHandshake(A, "raft", SECRET, RNG, expected=3, directories={3: "dc"}), pair()[1])
 
 
 def test_an_old_handshake_cannot_be_played_again_to_either_side() -> None:
@@ -108,7 +108,7 @@ def test_a_proof_cannot_be_reflected() -> None:
     with pytest.raises(HandshakeRefused) as refused:
         acceptance.proof(echo)
     assert refused.value.code == "OTTLA-WRONG-SECRET"
-    other = ServerHandshake(A, SECRET, CHANCE)  # the introducer's own node, which is used to make an answer
+    other = ServerHandshake(A, SECRET, RNG)  # the introducer's own node, which is used to make an answer
     with pytest.raises(HandshakeRefused):
         introduction.respond(other.hello(introduction.hello()))
 
@@ -157,12 +157,12 @@ def test_a_release_that_does_not_know_the_clusters_level_is_refused_by_name(
     old: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node that has applied the level refuses the other one."""
-    introduction = ClientHandshake(A, "raft", SECRET, CHANCE, cluster_level=2 if old == "acceptor" else 1)
-    acceptance = ServerHandshake(B, SECRET, CHANCE, cluster_level=2 if old == "introducer" else 1)
+    introduction = ClientHandshake(A, "raft", SECRET, RNG, cluster_level=2 if old == "acceptor" else 1)
+    acceptance = ServerHandshake(B, SECRET, RNG, cluster_level=2 if old == "introducer" else 1)
     assert converse(introduction, acceptance) == B
     monkeypatch.setattr(handshake, "KNOWN", SupportedLevels())
     if old == "introducer":
-        introduction = ClientHandshake(A, "raft", SECRET, CHANCE)
+        introduction = ClientHandshake(A, "raft", SECRET, RNG)
     with pytest.raises(HandshakeRefused, match=f"node {1 if old == 'introducer' else 2} cannot take part") as refused:
         converse(introduction, acceptance)
     assert refused.value.code == "OTTLA-WRONG-LEVEL"
@@ -184,7 +184,7 @@ async def _meet(secret_a: bytes | None, secret_b: bytes | None) -> list[object]:
         await ws.prepare(request)
         when_proved(lambda: ends.append("proved"))
         try:
-            ends.append(await accept(ws, B, secret_b, CHANCE, purpose="control"))
+            ends.append(await accept(ws, B, secret_b, RNG, purpose="control"))
         except HandshakeRefused as refused:
             ends.append(refused.code)
         return ws
@@ -193,7 +193,7 @@ async def _meet(secret_a: bytes | None, secret_b: bytes | None) -> list[object]:
     app.router.add_get("/", handle)
     async with TestServer(app) as server, ClientSession() as session, session.ws_connect(server.make_url("/")) as ws:
         try:
-            ends.append(await introduce(ws, A, "control", secret_a, CHANCE))
+            ends.append(await introduce(ws, A, "control", secret_a, RNG))
         except HandshakeRefused as refused:
             ends.append(refused.code)
         await ws.receive()  # until the other end is done
@@ -221,15 +221,15 @@ async def test_a_silent_peer_is_refused_in_time() -> None:
     app.router.add_get("/", handle)
     async with TestServer(app) as server, ClientSession() as session, session.ws_connect(server.make_url("/")) as ws:
         with pytest.raises(HandshakeRefused, match="no handshake within"):
-            await introduce(ws, A, "control", SECRET, CHANCE, timeout_s=0.05)
+            await introduce(ws, A, "control", SECRET, RNG, timeout_s=0.05)
 
 
 @pytest.mark.parametrize(("seen", "shown"), [(b"a" * 32, b"b" * 32), (b"", b"b" * 32), (b"a" * 32, b"")])
 def test_a_handshake_cannot_be_relayed_to_a_connection_with_another_certificate(seen: bytes, shown: bytes) -> None:
     def pair_with(one: bytes, other: bytes) -> tuple[ClientHandshake, ServerHandshake]:
         return (
-            ClientHandshake(A, "raft", SECRET, CHANCE, certificate=one),
-            ServerHandshake(B, SECRET, CHANCE, certificate=other),
+            ClientHandshake(A, "raft", SECRET, RNG, certificate=one),
+            ServerHandshake(B, SECRET, RNG, certificate=other),
         )
 
     assert converse(*pair_with(seen, seen)) == B

@@ -1,8 +1,8 @@
-"""Bugs to plant in the care for a cluster. tests/raft/voter_bugs.py hunts them."""
+"""Bugs to plant in the management of a cluster's voters. tests/raft/voter_bugs.py searches for them."""
 
 from .base import Bug
 from .care import CARE
 from .changes import CHANGES
-from .voter_planner import KEEPER
+from .voter_planner import VOTER_PLANNER
 
-BUGS: dict[str, Bug] = {**CHANGES, **KEEPER, **CARE}
+BUGS: dict[str, Bug] = {**CHANGES, **VOTER_PLANNER, **CARE}

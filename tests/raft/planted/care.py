@@ -1,4 +1,4 @@
-"""Bugs in seats, recoveries, clusters of two releases, backups and damaged logs."""
+"""Bugs in quorum roles, recoveries, clusters of two releases, backups and damaged logs."""
 
 from functools import partial
 from typing import Any
@@ -17,7 +17,7 @@ from tests.simulation.planted.recovery import RECOVERY
 
 from ..mixed_releases import live_beside_first_release
 from ..recovered_metadata import live_through_recovery
-from ..whole_nodes import live_through_restore, live_with_damage, live_with_old_generation, live_with_seats
+from ..whole_nodes import live_through_restore, live_with_damage, live_with_old_generation, live_with_quorum_roles
 from .base import Bug
 
 _FOLLOW = RaftTransport.follow
@@ -78,7 +78,7 @@ async def _set_aside_at_once(
     await bring_back(replicas, key, error, epoch)
 
 
-_voter_manager, _recovery = partial(Bug, live_with_seats), partial(Bug, live_through_recovery)
+_voter_manager, _recovery = partial(Bug, live_with_quorum_roles), partial(Bug, live_through_recovery)
 _ONCE = "After a recovery no {} is given out twice"
 
 CARE = {

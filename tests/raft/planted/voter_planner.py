@@ -15,7 +15,7 @@ from ottla.raft.metadata.commands import SetLevel
 from ottla.raft.peers.feature_levels import KNOWN
 from tests.simulation.planted.base import put
 
-from ..kept_voters import live_through_upgrade, live_with_keepers
+from ..kept_voters import live_through_upgrade, live_with_voter_managers
 from .base import Bug
 
 
@@ -62,7 +62,7 @@ def _only_own_changes(voter_manager: Any, *known: Any, plan: Any = VoterManager.
     return step if getattr(voter_manager, "began_in_term", None) == quorum.term else VoterStep(step.learners)
 
 
-def _wish_of_last_time(voter_manager: Any, image: Any, *, read: Any = VoterManager._policy) -> VoterPolicy:
+def _previous_policy(voter_manager: Any, image: Any, *, read: Any = VoterManager._policy) -> VoterPolicy:
     """Keep the number of voters that an operator has set in memory, and never read it again."""
     policy = read(voter_manager, image)
     voter_manager.number = getattr(voter_manager, "number", None) or policy.voters
@@ -90,9 +90,9 @@ def _finalizes_itself(levels: Any, image: Any, *, opening: Any = MemberLevels.op
     return SetLevel(KNOWN.newest) if image.feature_level < KNOWN.newest and image.brokers else opening(levels, image)
 
 
-_keeping, _upgrading = partial(Bug, live_with_keepers), partial(Bug, live_through_upgrade)
+_keeping, _upgrading = partial(Bug, live_with_voter_managers), partial(Bug, live_through_upgrade)
 
-KEEPER = {
+VOTER_PLANNER = {
     "dead_voters_removed": _keeping(
         put(voter_manager, "next_step", _dead_are_removed), "A dead voter stays if no node can replace it"
     ),
@@ -110,7 +110,7 @@ KEEPER = {
         put(VoterManager, "_next", _only_own_changes), "A new leader ends a change that the old one left half done"
     ),
     "keepers_disagree": _keeping(
-        put(VoterManager, "_policy", _wish_of_last_time),
+        put(VoterManager, "_policy", _previous_policy),
         "All controllers follow the newest wish, so none undoes a step",
     ),
     "voters_change_before_all_seals": _upgrading(

@@ -1,6 +1,6 @@
 """Bugs to plant, each a mistake of a real system. They show which mistakes the fault injection cannot find.
 
-python -m tests.chaos bugs --only ack_early                         hunt one, as tests/chaos/seed_searches.py says
+python -m tests.chaos bugs --only ack_early                         search for one, as tests/chaos/seed_searches.py says
 python -m tests.simulation.run --seeds 0:20 --plant ack_early       the same in the simulation's own story
 """
 

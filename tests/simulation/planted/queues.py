@@ -1,4 +1,6 @@
-"""Bugs in queues: in the decisions about jobs, in the keeper's stored state, and in the requests between both."""
+"""Bugs in queues: in the decisions about jobs, in the share coordinator's stored state, and in the requests between
+both.
+"""
 
 from heapq import heappush
 from typing import Any
@@ -107,9 +109,9 @@ async def _gives_up(dead_letters: Any, share_partition: Any, offset: Any, job: A
     """Write no letter, as after the last of a few failures."""
 
 
-def _deletes_too_much(hosted: ShareCoordinatorContext) -> None:
-    if hosted.leads and hosted.loaded:
-        hosted.replica.delete_below(hosted.replica.high_watermark)
+def _deletes_too_much(context: ShareCoordinatorContext) -> None:
+    if context.leads and context.loaded:
+        context.replica.delete_below(context.replica.high_watermark)
 
 
 QUEUES: dict[str, Bug] = {

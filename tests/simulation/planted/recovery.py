@@ -13,12 +13,12 @@ from .base import Bug, put, put_at, together
 _BEGIN = unsafe_recovery.begin_generation
 
 
-def _names_itself_first(directory: Any, old: Any, endpoint: Any, heir: Any, tag: str) -> Any:
+def _names_itself_first(directory: Any, old: Any, endpoint: Any, successor: Any, tag: str) -> Any:
     """The identity names the new log before it exists."""
     identity = directory.identity
     directory.save(replace(identity, generation=Generation(identity.generation.number + 1, tag)))
     directory.identity = identity
-    return _BEGIN(directory, old, endpoint, heir, tag)
+    return _BEGIN(directory, old, endpoint, successor, tag)
 
 
 def _keeps_in_sync(partition: Any, *, change: Any = recovered_image._without_leader) -> Any:
@@ -33,7 +33,7 @@ RECOVERY = {
         "etcd #13848",
     ),
     "old_nodes_stay": Bug(
-        put(generations.KnownQuorum, "learn", lambda known, told: None),
+        put(generations.KnownQuorum, "learn", lambda known, reported: None),
         "A node of an older generation follows the newer one",
         "etcd #20055",
     ),

@@ -2,7 +2,7 @@
 
 Of six hosts, one or three vote at the beginning. The others are observers. A controller on the leader wants another
 number of voters every few seconds, and replaces those that are silent. It takes its steps as the product does
-(voter_planner.py), and all hosts have real seats.
+(voter_planner.py), and all hosts have real quorum roles.
 
 Sometimes all hosts get other addresses at once, perhaps those of each other. Then the nodes are started with the new
 ones as ``--join``, and find each other as in the product. A host that loses its disk becomes a new node.
@@ -40,10 +40,10 @@ from ottla.raft.peers.session import PeerSession
 
 from ..crashing_storage import CrashingStorage, SeededRandomSource
 from ..loop import SimulatedLoop
-from .generation_checkers import Ledgers
+from .generation_checkers import GenerationCheckers
 from .machine import Machine
 from .voter import Voter
-from .world import CLUSTER, PORT, QuorumWorld, chance_of
+from .world import CLUSTER, PORT, QuorumWorld, rng_for
 
 HOSTS = 6
 IDENTITY = Path("/identity.json")
@@ -57,14 +57,14 @@ class FollowsAnother(Exception):
 
 
 class ChangingWorld(QuorumWorld):
-    """Hosts with seats, and a controller that changes its mind."""
+    """Hosts with quorum roles, and a controller that changes its mind."""
 
     converging_s = 15.0
 
     def __init__(self, loop: SimulatedLoop, seed: int, size: int) -> None:
         super().__init__(loop, seed, size, founders=3 if seed % 3 else 1)
         self.policy = VoterPolicy(replace_s=REPLACE_S)
-        self._keeping = chance_of(self, "keeper")
+        self._keeping = rng_for(self, "keeper")
         self._heard: dict[tuple[str, int], float] = {}  # (leader's process, node) -> when it was heard
         self._teaching: dict[tuple[str, int], tuple[SlowLearners, tuple[int, ...]]] = {}  # by process and term
         self._is_calm = False
@@ -75,8 +75,8 @@ class ChangingWorld(QuorumWorld):
         self._files: dict[tuple[str, Generation], VoterRecord] = {}  # each host's voters.json
         self.newest = FIRST_GENERATION  # the generation that clients follow
         self._followed: dict[str, Generation] = {}  # by process
-        self.ledgers = Ledgers(self.ledger, lambda process: self._followed.get(process, self.newest))
-        self.ledger = self.ledgers  # type: ignore[assignment]
+        self.checkers = GenerationCheckers(self.checker, lambda process: self._followed.get(process, self.newest))
+        self.checker = self.checkers  # type: ignore[assignment]
 
     def _endpoint(self, node_id: int, address: str) -> VoterEndpoint:
         return VoterEndpoint(address, PORT, f"v{node_id}")  # no other node is accepted there
@@ -103,7 +103,7 @@ class ChangingWorld(QuorumWorld):
         new = Voter(f"v{number}", number, CrashingStorage(self.seed * 100 + number), old.clock)
         self.voters[new.host], self._endpoints[number] = new, self._endpoint(number, lost.host)
         self.loop.network.hosts[lost.host] = new.host
-        self.ledgers.add_host(new.host)
+        self.checkers.add_host(new.host)
         self.effects["lost disk"] += 1
 
     # --- generations of the quorum ------------------------------------------------------------------------------------
@@ -167,9 +167,9 @@ class ChangingWorld(QuorumWorld):
         stored = handler.directory.identity
         generation = self._followed[process] = stored.generation
         formed = BootstrapResult(CLUSTER, voter.node_id, stored.voters, 1, generation)
-        self.ledgers.follow(generation)
+        self.checkers.follow(generation)
         if voter.directory != voter.host:
-            self.ledgers.strangers.add(process)
+            self.checkers.strangers.add(process)
 
         def make_observer(
             applied: AppliedIndex, place: LogPosition | None, contacts: VoterRecord | None
@@ -192,7 +192,7 @@ class ChangingWorld(QuorumWorld):
                 find_voters=lambda: handler.find_voters(plain, ()),
             )
 
-        seat = QuorumRole(
+        quorum_role = QuorumRole(
             voter.node_id,
             voter.clock,
             votes=takes_part(self._home(voter), voter.storage, is_founder=formed.is_founder),
@@ -204,19 +204,21 @@ class ChangingWorld(QuorumWorld):
             on_fatal=lambda error: None if failed.done() else failed.set_result(error),
         )
         handler.add_routes(app)
-        app.router.add_get(RAFT_PATH, seat.raft_handler)
-        app.router.add_get(SNAPSHOT_PATH, seat.snapshot_handler)
-        app.router.add_get(TAIL_PATH, seat.tail_handler)
+        app.router.add_get(RAFT_PATH, quorum_role.raft_handler)
+        app.router.add_get(SNAPSHOT_PATH, quorum_role.snapshot_handler)
+        app.router.add_get(TAIL_PATH, quorum_role.tail_handler)
         tail_client = TailClient(session, secret, identity.cluster_id, rng)
 
         async def look(place: LogPosition) -> VoterRecord | None:
             return await find_removal(tail_client, self._endpoints.values(), place, voter.node_id)
 
         async def look_around() -> None:
-            seat.found(await handler.locate(plain, seat.voters, ()))
+            quorum_role.found(await handler.locate(plain, quorum_role.voters, ()))
 
         def silent() -> list[str]:
-            unheard = [other for other in self.voters.values() if seat.is_leader and not self._reaches(voter, other)]
+            unheard = [
+                other for other in self.voters.values() if quorum_role.is_leader and not self._reaches(voter, other)
+            ]
             return [f"{at.host}:{at.port}" for at in (self._endpoints[other.node_id] for other in unheard)]
 
         watch = GenerationWatch(
@@ -226,7 +228,7 @@ class ChangingWorld(QuorumWorld):
             query_all=look_around,
             notify=lambda addresses: handler.query_nodes(plain, addresses),
             silent=silent,
-            has_leader=lambda: seat.leader_id is not None,
+            has_leader=lambda: quorum_role.leader_id is not None,
             followed=lambda _: None if failed.done() else failed.set_result(FollowsAnother()),
         )
 
@@ -236,9 +238,9 @@ class ChangingWorld(QuorumWorld):
             except OSError as full:
                 failed.set_result(full)
 
-        self.loop.spawn(process, seat.watch(look))
+        self.loop.spawn(process, quorum_role.watch(look))
         self.loop.spawn(process, follow_newer())
-        return seat
+        return quorum_role
 
     async def _catch_up(self, voter: Voter) -> None:
         """Wait until the host has applied a new entry, for which it asks a leader that it reaches."""
@@ -254,7 +256,7 @@ class ChangingWorld(QuorumWorld):
                     break
 
     def _make_handler(self, voter: Voter, secret: bytes | None, rng: Any) -> BootstrapHandler:
-        """Return the desk that answers questions about this node. All present addresses are in its ``--join``."""
+        """Return the handler of bootstrap requests to this node. All present addresses are in its ``--join``."""
         identity = self.identity(voter)
         join = [f"{at.host}:{at.port}" for at in self._endpoints.values()]
         handler = BootstrapHandler(LockedDirectory(Path("/"), voter.storage, identity), join, secret, rng)
@@ -271,7 +273,7 @@ class ChangingWorld(QuorumWorld):
             return self._apply(process, machine, index, term, data)
         return b""
 
-    def wish_anew(self) -> None:
+    def change_voter_policy(self) -> None:
         """Let the controller want another number of voters, unless they must stay."""
         if not self._is_calm and not self.wants_three and self.loop.now >= self._keeps_until:
             self.policy = VoterPolicy(self._keeping.choice((None, 1, 3, 5)), REPLACE_S, self._keeping.random() < 0.5)
@@ -289,7 +291,7 @@ class ChangingWorld(QuorumWorld):
         while True:
             await asyncio.sleep(self._keeping.uniform(0.1, 0.4))
             if self._keeping.random() < 0.03:
-                self.wish_anew()
+                self.change_voter_policy()
             leaders = sorted(self.leaders(), key=lambda voter: voter.quorum.term)
             for leader in leaders:
                 if leader.process is not None and leader.quorum.is_active and not self.loop.is_stopped(leader.process):
@@ -310,7 +312,7 @@ class ChangingWorld(QuorumWorld):
         return len(voters) % 2 == 1 and all(voter is not None and voter.quorum.takes_part for voter in voters)
 
     async def _take_step(self, leader: Voter) -> None:
-        seat, now = leader.quorum, self.loop.now
+        quorum_role, now = leader.quorum, self.loop.now
         assert leader.process is not None
         members = {}
         for other in self.voters.values():
@@ -321,35 +323,37 @@ class ChangingWorld(QuorumWorld):
                 other.node_id,
                 self._endpoints[other.node_id],
                 silent_s=now - heard,
-                behind=seat.behind(other.node_id),
-                is_responsive=seat.is_responsive(other.node_id),
+                behind=quorum_role.behind(other.node_id),
+                is_responsive=quorum_role.is_responsive(other.node_id),
             )
         for node_id, endpoint in self._lost.items():
             heard = self._heard.setdefault((leader.process, node_id), now)
             members[node_id] = QuorumMember(
                 node_id, endpoint, silent_s=now - heard, may_vote=False, is_responsive=False
             )
-        slow, learners = self._teaching.get((leader.process, seat.term), (SlowLearners(), ()))
+        slow, learners = self._teaching.get((leader.process, quorum_role.term), (SlowLearners(), ()))
         members = slow.marked(members, learners, BEHIND_MAX, now)
-        step = next_step(seat.voters, leader.node_id, members, (), self.policy, BEHIND_MAX)
-        self._teaching[leader.process, seat.term] = slow, tuple(step.learners)
-        seat.set_learners(step.learners)
+        step = next_step(quorum_role.voters, leader.node_id, members, (), self.policy, BEHIND_MAX)
+        self._teaching[leader.process, quorum_role.term] = slow, tuple(step.learners)
+        quorum_role.set_learners(step.learners)
         for other in self.voters.values():
             if self._reaches(leader, other) and other.process is not None:
-                is_wanted = other.node_id in seat.voters or other.node_id in step.learners
+                is_wanted = other.node_id in quorum_role.voters or other.node_id in step.learners
                 self.loop.spawn(other.process, _tell(other.quorum, is_wanted))
         if step.transfers_leadership:
-            seat.transfer_leadership()
+            quorum_role.transfer_leadership()
         elif step.voters is not None:
-            self.effects["change of the voters"] += (await seat.change_voters(step.voters, 2.0)).outcome.name == "OK"
+            self.effects["change of the voters"] += (
+                await quorum_role.change_voters(step.voters, 2.0)
+            ).outcome.name == "OK"
 
 
-async def _barrier(seat: QuorumRole) -> int | None:
+async def _barrier(quorum_role: QuorumRole) -> int | None:
     try:
-        return await seat.read_barrier(2.0)
+        return await quorum_role.read_barrier(2.0)
     except QuorumUnavailable:
         return None
 
 
-async def _tell(seat: QuorumRole, is_wanted: bool) -> None:
-    seat.wanted(is_wanted)
+async def _tell(quorum_role: QuorumRole, is_wanted: bool) -> None:
+    quorum_role.wanted(is_wanted)

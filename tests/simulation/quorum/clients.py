@@ -17,7 +17,7 @@ from ottla.raft.membership.quorum import MetadataQuorum, Proposal, ProposalStatu
 
 from .machine import Command, Kind, Result
 from .voter import Voter
-from .world import QuorumWorld, chance_of
+from .world import QuorumWorld, rng_for
 
 T = TypeVar("T")
 
@@ -35,8 +35,8 @@ class Clients:
         self.world = world
         self.answered: Counter[int] = Counter()
         self.outcomes: Counter[str] = Counter()
-        self._ledger = world.ledger
-        self._rng = chance_of(world, "clients")
+        self._checker = world.checker
+        self._rng = rng_for(world, "clients")
         self._floor = 1  # the latest effect of any request that was answered
         self._last_values: Counter[int] = Counter()
         self._values = 0
@@ -65,7 +65,7 @@ class Clients:
         self._over = True
         done, pending = await asyncio.wait(self._tasks, timeout=10)
         if pending:
-            self._ledger.breaks(f"{len(pending)} clients still wait for an answer: {self.world.describe()}")
+            self._checker.breaks(f"{len(pending)} clients still wait for an answer: {self.world.describe()}")
         for task in done:
             task.result()
 
@@ -149,34 +149,34 @@ class Clients:
         self.outcomes["FAILED " + ("APPLY_RAISED" if raised else response.reason)] += 1
         if raised:
             return True
-        self._ledger.failed.add(command.name)
-        if command.name in self._ledger.attempts:
-            self._ledger.breaks(f"{command} was applied, and then reported FAILED: {response.reason}")
+        self._checker.failed.add(command.name)
+        if command.name in self._checker.attempts:
+            self._checker.breaks(f"{command} was applied, and then reported FAILED: {response.reason}")
         return False
 
     def _was_acknowledged(self, command: Command, response: Proposal, floor: int) -> None:
-        ledger = self._ledger
+        checker = self._checker
         index, data = response.index, response.result
-        if index is None or data is None or ledger.commands.get(index) != msgspec.msgpack.encode(command):
-            ledger.breaks(f"{command} was acknowledged at {index}, which holds {ledger.commands.get(index or 0)!r}")
+        if index is None or data is None or checker.commands.get(index) != msgspec.msgpack.encode(command):
+            checker.breaks(f"{command} was acknowledged at {index}, which holds {checker.commands.get(index or 0)!r}")
             return
         result = msgspec.msgpack.decode(data, type=Result)
-        if data != ledger.results.get(index) or result.index != ledger.effects.get(command.request):
-            ledger.breaks(f"{command} was told {result}, its effect was at {ledger.effects.get(command.request)}")
+        if data != checker.results.get(index) or result.index != checker.effects.get(command.request):
+            checker.breaks(f"{command} was told {result}, its effect was at {checker.effects.get(command.request)}")
         if result.index <= floor:
-            ledger.breaks(f"{command} had its effect at {result.index}, and began after {floor} was answered")
-        if result.held != ledger.value_at(command.key, result.index - 1):
-            ledger.breaks(f"{command} found {result.held} at {result.index}")
+            checker.breaks(f"{command} had its effect at {result.index}, and began after {floor} was answered")
+        if result.held != checker.value_at(command.key, result.index - 1):
+            checker.breaks(f"{command} found {result.held} at {result.index}")
         if result.done != (command.kind == "write" or result.held == command.expected):
-            ledger.breaks(f"{command} was told {result}")
+            checker.breaks(f"{command} was told {result}")
         self._floor = max(self._floor, result.index)
         self.outcomes["repeated request answered from memory"] += result.index != index
 
     def _was_read(self, key: int, value: int | None, at: int, floor: int) -> None:
         if at < floor:
-            self._ledger.breaks(f"a read saw the state at {at} after {floor} was answered")
-        if value != self._ledger.value_at(key, at):
-            self._ledger.breaks(f"a read at {at} saw {value}, not {self._ledger.value_at(key, at)}")
+            self._checker.breaks(f"a read saw the state at {at} after {floor} was answered")
+        if value != self._checker.value_at(key, at):
+            self._checker.breaks(f"a read at {at} saw {value}, not {self._checker.value_at(key, at)}")
         self.outcomes["read behind a barrier"] += 1
         self._floor = max(self._floor, at)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from ..network import Pair
 from .voter import Voter
-from .world import QuorumWorld, chance_of
+from .world import QuorumWorld, rng_for
 
 
 class Faults:
@@ -14,7 +14,7 @@ class Faults:
 
     def __init__(self, world: QuorumWorld) -> None:
         self._world = world
-        self._rng = chance_of(world, "nemesis")
+        self._rng = rng_for(world, "nemesis")
         self._watched: list[tuple[str, Callable[[], int], int]] = []
 
     def _watch(self, kind: str, count: Callable[[], int]) -> None:

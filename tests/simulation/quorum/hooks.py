@@ -12,7 +12,7 @@ from unittest import mock
 from ottla.raft.consensus import (
     engine as engine_module,
     snapshot as snapshot_module,
-    snapshot_manager as keeper_module,
+    snapshot_manager as snapshot_manager_module,
     transport as transport_module,
 )
 from ottla.raft.consensus.barrier import BarrierTransport
@@ -29,7 +29,7 @@ from ottla.raft.consensus.wal_segments import Segments, WalFull
 
 from ..loop import PROCESS
 from ..network import host_of
-from .safety_checker import Ledger
+from .safety_checker import SafetyChecker
 
 Around = Callable[..., Any]
 
@@ -39,7 +39,7 @@ def _host() -> str:
 
 
 @contextmanager
-def watched(ledger: Ledger) -> Iterator[None]:
+def watched(checker: SafetyChecker) -> Iterator[None]:
     """Report all wrapped calls to ``transactional_io`` within the block."""
     with ExitStack() as stack:
 
@@ -47,21 +47,21 @@ def watched(ledger: Ledger) -> Iterator[None]:
             original = getattr(owner, name)
             stack.enter_context(mock.patch.object(owner, name, make(original)))
 
-        _watch_logs(ledger, around)
-        _watch_promises(ledger, around)
-        _watch_roles(ledger, around)
-        _watch_mechanisms(ledger, around)
-        _watch_snapshots(ledger, around)
+        _watch_logs(checker, around)
+        _watch_promises(checker, around)
+        _watch_roles(checker, around)
+        _watch_mechanisms(checker, around)
+        _watch_snapshots(checker, around)
         yield
 
 
-def _watch_logs(ledger: Ledger, around: Callable[..., None]) -> None:
+def _watch_logs(checker: SafetyChecker, around: Callable[..., None]) -> None:
     def open_log(original: Around) -> Any:
         def opened(*arguments: Any, **keywords: Any) -> WriteAheadLog:
             wal: WriteAheadLog = original(*arguments, **keywords)
-            ledger.counts["restarted with a log"] += wal.last_index > 1
+            checker.counts["restarted with a log"] += wal.last_index > 1
             snapshot = arguments[2] if len(arguments) > 2 else None
-            ledger.opened(_host(), wal, None if snapshot is None else ledger.snapshots.get(snapshot.index))
+            checker.opened(_host(), wal, None if snapshot is None else checker.snapshots.get(snapshot.index))
             return wal
 
         return opened
@@ -69,21 +69,21 @@ def _watch_logs(ledger: Ledger, around: Callable[..., None]) -> None:
     def write(original: Around) -> Around:
         def wrote(wal: WriteAheadLog, record: Any) -> None:
             original(wal, record)
-            ledger.wrote(_host(), record)
+            checker.wrote(_host(), record)
 
         return wrote
 
     def reset(original: Around) -> Around:
         def was_reset(wal: WriteAheadLog, place: Any) -> None:
             original(wal, place)
-            ledger.wrote(_host(), Reset(*place))
+            checker.wrote(_host(), Reset(*place))
 
         return was_reset
 
     def sync(original: Around) -> Around:
         def synced(wal: WriteAheadLog) -> None:
             original(wal)
-            ledger.synced(_host())
+            checker.synced(_host())
 
         return synced
 
@@ -91,7 +91,7 @@ def _watch_logs(ledger: Ledger, around: Callable[..., None]) -> None:
         def recovered(files: Segments, segment: Any, remember: Any) -> None:
             size = segment.file.size()
             original(files, segment, remember)
-            ledger.counts["torn tail trimmed"] += segment.file.size() < size
+            checker.counts["torn tail trimmed"] += segment.file.size() < size
 
         return recovered
 
@@ -102,12 +102,12 @@ def _watch_logs(ledger: Ledger, around: Callable[..., None]) -> None:
     around(Segments, "_recover_one", recover_one)
 
 
-def _watch_promises(ledger: Ledger, around: Callable[..., None]) -> None:
+def _watch_promises(checker: SafetyChecker, around: Callable[..., None]) -> None:
     def deliver(original: Around) -> Around:
         def delivered(transport: RaftTransport, node: Any, message: Any) -> bool:
             left: bool = original(transport, node, message)
             if left:
-                ledger.sent(_host(), transport._local.node_id, node.id, message)
+                checker.sent(_host(), transport._local.node_id, node.id, message)
             return left
 
         return delivered
@@ -117,7 +117,7 @@ def _watch_promises(ledger: Ledger, around: Callable[..., None]) -> None:
             for held in barrier._held:
                 if held.position <= synced:
                     stale = held.message.term != term
-                    ledger.counts["promise dropped by a new term" if stale else "promise released by a sync"] += 1
+                    checker.counts["promise dropped by a new term" if stale else "promise released by a sync"] += 1
             original(barrier, synced, term)
 
         return released
@@ -125,7 +125,7 @@ def _watch_promises(ledger: Ledger, around: Callable[..., None]) -> None:
     def read_snapshot(original: Around) -> Around:
         def was_read(data: bytes, cluster_id: str) -> Any:
             found = original(data, cluster_id)
-            ledger.snapshots[found.id.index] = found.meta.voter_record
+            checker.snapshots[found.id.index] = found.meta.voter_record
             return found
 
         return was_read
@@ -135,10 +135,10 @@ def _watch_promises(ledger: Ledger, around: Callable[..., None]) -> None:
             try:
                 message = original(data, expected)
             except MalformedMessage:
-                ledger.counts["sequence guard ended a connection"] += 1
+                checker.counts["sequence guard ended a connection"] += 1
                 raise
             if int.from_bytes(data[:8], "big") != expected:
-                ledger.breaks(f"{_host()} took frame {int.from_bytes(data[:8], 'big')} where {expected} belongs")
+                checker.breaks(f"{_host()} took frame {int.from_bytes(data[:8], 'big')} where {expected} belongs")
             return message
 
         return decoded
@@ -147,17 +147,17 @@ def _watch_promises(ledger: Ledger, around: Callable[..., None]) -> None:
     around(BarrierTransport, "release", release)
     around(transport_module, "_decode_frame", decode_frame)
     around(snapshot_module, "decode_snapshot", read_snapshot)
-    around(keeper_module, "decode_snapshot", read_snapshot)
+    around(snapshot_manager_module, "decode_snapshot", read_snapshot)
 
 
-def _watch_roles(ledger: Ledger, around: Callable[..., None]) -> None:
+def _watch_roles(checker: SafetyChecker, around: Callable[..., None]) -> None:
     def set_role(original: Around) -> Around:
         def role_set(core: PySyncObjCore, role: int) -> None:
             was = core.is_leader
             original(core, role)
-            ledger.has_role(_host(), role == Role.LEADER)
+            checker.has_role(_host(), role == Role.LEADER)
             if role == Role.LEADER and not was:
-                ledger.leads(PROCESS.get(), _host(), core.selfNode.id, core.term)
+                checker.leads(PROCESS.get(), _host(), core.selfNode.id, core.term)
 
         return role_set
 
@@ -166,9 +166,9 @@ def _watch_roles(ledger: Ledger, around: Callable[..., None]) -> None:
             before = core.commit_index
             original(core, index)
             if index > before:
-                ledger.commits(_host(), before, index, core.term)
+                checker.commits(_host(), before, index, core.term)
             elif index < before:
-                ledger.breaks(f"{PROCESS.get()} took its commit index back from {before} to {index}")
+                checker.breaks(f"{PROCESS.get()} took its commit index back from {before} to {index}")
 
         return committed
 
@@ -176,13 +176,13 @@ def _watch_roles(ledger: Ledger, around: Callable[..., None]) -> None:
     around(PySyncObjCore, "_commit", commit)
 
 
-def _counted(ledger: Ledger, name: str, when: Callable[..., bool]) -> Callable[[Around], Around]:
+def _counted(checker: SafetyChecker, name: str, when: Callable[..., bool]) -> Callable[[Around], Around]:
     """Count the calls for which ``when(*arguments)`` is true before."""
 
     def make(original: Around) -> Around:
         def call(*arguments: Any, **keywords: Any) -> Any:
             if when(*arguments):
-                ledger.counts[name] += 1
+                checker.counts[name] += 1
             return original(*arguments, **keywords)
 
         return call
@@ -190,14 +190,14 @@ def _counted(ledger: Ledger, name: str, when: Callable[..., bool]) -> Callable[[
     return make
 
 
-def _watch_mechanisms(ledger: Ledger, around: Callable[..., None]) -> None:
+def _watch_mechanisms(checker: SafetyChecker, around: Callable[..., None]) -> None:
     def decide(original: Around) -> Around:
         def decided(log: Any, prev_index: int, prev_term: int, entries: Any) -> Any:
             decision = original(log, prev_index, prev_term, entries)
             if isinstance(decision, AcceptEntries) and len(decision.append) < len(entries):
-                ledger.counts["repeated entries kept (D1)"] += 1
+                checker.counts["repeated entries kept (D1)"] += 1
                 if decision.truncate_from is None and log.last_index > decision.matched:
-                    ledger.counts["tail after repeated entries kept (D1)"] += 1
+                    checker.counts["tail after repeated entries kept (D1)"] += 1
             return decision
 
         return decided
@@ -206,7 +206,7 @@ def _watch_mechanisms(ledger: Ledger, around: Callable[..., None]) -> None:
         def checked(core: SafeSyncObj, now: float) -> None:
             led = core.is_leader
             original(core, now)
-            ledger.counts["stepped down without a quorum (D12)"] += led and not core.is_leader
+            checker.counts["stepped down without a quorum (D12)"] += led and not core.is_leader
 
         return checked
 
@@ -215,7 +215,7 @@ def _watch_mechanisms(ledger: Ledger, around: Callable[..., None]) -> None:
             try:
                 end: int = original(files, *arguments)
             except WalFull:
-                ledger.counts[f"log full on a {ledger.role_of(_host())}"] += 1
+                checker.counts[f"log full on a {checker.role_of(_host())}"] += 1
                 raise
             return end
 
@@ -232,14 +232,14 @@ def _watch_mechanisms(ledger: Ledger, around: Callable[..., None]) -> None:
         (Progress, "rejected", "leader backed off after a conflict (D13)", lambda *_: True),
     ]
     for owner, method, name, when in count:
-        around(owner, method, _counted(ledger, name, when))
+        around(owner, method, _counted(checker, name, when))
 
 
 def _again(core: Any, node: Any, message: Any) -> bool:
     return message.term == core.term and core._is_candidate and node in core._votes
 
 
-def _watch_snapshots(ledger: Ledger, around: Callable[..., None]) -> None:
+def _watch_snapshots(checker: SafetyChecker, around: Callable[..., None]) -> None:
     count = [
         (Compaction, "snapshot_taken", "snapshot made durable", lambda *_: True),
         (Compaction, "_offer_snapshot", "snapshot offered", lambda *_: True),
@@ -252,4 +252,4 @@ def _watch_snapshots(ledger: Ledger, around: Callable[..., None]) -> None:
         ),
     ]
     for owner, method, name, when in count:
-        around(owner, method, _counted(ledger, name, when))
+        around(owner, method, _counted(checker, name, when))

@@ -188,7 +188,7 @@ class Nemesis(Faults):
         if voter is None:
             return
         full_on = [f"log full on a {role}" for role in ("leader", "follower")]
-        self._watch("full disk", lambda: sum(self._world.ledger.counts[name] for name in full_on))
+        self._watch("full disk", lambda: sum(self._world.checker.counts[name] for name in full_on))
         voter.storage.capacity = voter.storage.used_bytes() + self._rng.randrange(WAL_HEADROOM_BYTES)
         await self._wait(0.5, 3)
 
@@ -225,7 +225,7 @@ class Nemesis(Faults):
         others = [host for host in self._some_order() if host != leader]
         near, far = others[: len(others) // 2 - 1], others[len(others) // 2 - 1 :]
         self._world.echoing.add(leader)
-        self._world.echo_chance = 0.5
+        self._world.echo_probability = 0.5
         self._cut("majority and minority", {p for a in far for b in (leader, *near) for p in both(a, b)})
         await self._until(lambda: any(voter.host in far for voter in self._world.leaders()), 4)
         self._tell()

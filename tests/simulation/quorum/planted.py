@@ -147,7 +147,7 @@ def _count_after_telling(core: Any) -> None:
         core._SyncObj__raftLastApplied += 1
 
 
-def _anybody_is_told(core: Any) -> None:
+def _anybody_is_served(core: Any) -> None:
     """Give every proposer that waits for an index the result there, even that of another command."""
     while core.applied_index < core.commit_index:
         command, index, term = core._wal.entry(core.applied_index + 1)
@@ -157,11 +157,11 @@ def _anybody_is_told(core: Any) -> None:
             _notify(done, outcome)
 
 
-def _lost_is_failed(applied: Applied, *, told: Any = proposals.proposal_of) -> Any:
+def _lost_is_failed(applied: Applied, *, reported: Any = proposals.proposal_of) -> Any:
     """Report a command FAILED if a snapshot has replaced it."""
     if applied.error == FAIL_REASON.LEADER_CHANGED:
         return proposals.failed("LEADER_CHANGED")
-    return told(applied)
+    return reported(applied)
 
 
 async def _gave_up_is_failed(
@@ -202,7 +202,8 @@ def _patched(target: Any, name: str, replacement: Any) -> Iterator[None]:
 
 
 class Bug(NamedTuple):
-    """``caught_by`` is the first seed (of 60 s) that finds it, as the last hunt recorded, or None if none has yet.
+    """``caught_by`` is the first seed (of 60 s) that finds it, as the last seed search recorded, or None if none has
+    yet.
 
     Bugs with ``changing`` do harm only if voters change. Their seeds are of 30 s.
     """
@@ -236,7 +237,7 @@ BUGS: dict[str, Bug] = {
     "truncate_in_memory": Bug(lambda: _patched(WriteAheadLog, "deleteEntriesFrom", _truncate_in_memory), 0),
     "frame_out_of_turn": Bug(lambda: _patched(transport, "_decode_frame", _frame_out_of_turn), 0),
     "count_after_telling": Bug(lambda: _patched(PySyncObjCore, "_apply_committed", _count_after_telling), 6),
-    "anybody_is_told": Bug(lambda: _patched(PySyncObjCore, "_apply_committed", _anybody_is_told), 0),
+    "anybody_is_told": Bug(lambda: _patched(PySyncObjCore, "_apply_committed", _anybody_is_served), 0),
     "lost_is_failed": Bug(lambda: mock.patch("ottla.raft.consensus.proposals.proposal_of", _lost_is_failed), None),
     "gave_up_is_failed": Bug(lambda: _patched(MetadataQuorum, "propose", _gave_up_is_failed), 2),
     "moved_voters_not_found": Bug(lambda: _patched(MetadataQuorum, "found", lambda quorum, voters: None), 4, True),

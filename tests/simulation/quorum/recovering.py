@@ -17,13 +17,13 @@ from .changing import IDENTITY, REPLACE_S, ChangingWorld
 from .clients import Clients
 from .machine import Machine
 from .voter import Voter
-from .world import chance_of
+from .world import rng_for
 
 ATTEMPTS = 5
 THREE_VOTERS_S = 20.0
 
 
-class Heir:
+class RecoveredRegisters:
     """The registers, as a recovery uses them (unsafe_recovery.py)."""
 
     def __init__(self, world: ChangingWorld, tag: str) -> None:
@@ -40,13 +40,13 @@ class Heir:
 
     def renumbered(self, index: int) -> Captured:
         self._machine.renumber(index)
-        self._world.ledgers.expect(self._tag, index, self._machine.registers)
+        self._world.checkers.expect(self._tag, index, self._machine.registers)
         return self._machine.capture()
 
 
 async def lose_majority(world: ChangingWorld, clients: Clients) -> None:
     """Let most of the voters disappear, recover the quorum, and let them return at any time."""
-    rng = chance_of(world, "loss of a majority")
+    rng = rng_for(world, "loss of a majority")
     world.policy, world.wants_three = VoterPolicy(3, REPLACE_S), True
     await world.until(lambda: _ready(world) is not None, "three voters", THREE_VOTERS_S)
     world.wants_three = False
@@ -103,12 +103,14 @@ async def _begin(world: ChangingWorld, voter: Voter, tag: str) -> None:
     endpoint = world.endpoint_of(voter)
 
     def begin() -> None:
-        world.ledgers.is_recovering = True
+        world.checkers.is_recovering = True
         try:
             directory = LockedDirectory(IDENTITY.parent, storage, identity)
-            unsafe_recovery.begin_generation(directory, identity.generation, endpoint, Heir(world, tag), tag)
+            unsafe_recovery.begin_generation(
+                directory, identity.generation, endpoint, RecoveredRegisters(world, tag), tag
+            )
         finally:
-            world.ledgers.is_recovering = False
+            world.checkers.is_recovering = False
 
     with contextlib.suppress(WalDamaged):
         await world.loop.run_in_executor(None, begin)

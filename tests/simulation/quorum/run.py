@@ -1,9 +1,9 @@
-"""Hunt by hand: ``python -m tests.simulation.quorum.run --seeds 0:2000 --time 60 --jobs 2``.
+"""Search seeds by hand: ``python -m tests.simulation.quorum.run --seeds 0:2000 --time 60 --jobs 2``.
 
 A failure prints its seed, the cause, and the command that repeats it. ``--trace FILE`` writes the log lines of all
 voters, on virtual time, and every fault, of the last seed. In the end it prints how often each kind of fault changed
 something, each mechanism worked, and each answer was given. In 200 seeds or more, a zero makes the run INVALID.
-``--selftest`` plants each bug of planted.py and hunts it. PYTHONHASHSEED does not matter.
+``--selftest`` plants each bug of planted.py and searches for it. PYTHONHASHSEED does not matter.
 """
 
 import argparse
@@ -165,7 +165,7 @@ def main() -> int:
     """Return 0 if all promises were kept and everything was exercised."""
     arguments = _arguments()
     if arguments.selftest:
-        return _hunt_all(arguments)
+        return _search_all(arguments)
     first, _, last = arguments.seeds.partition(":")
     seeds = range(int(first), int(last) if last else int(first) + 1)
     total, began = Total(), time.monotonic()
@@ -222,14 +222,14 @@ def _conclude(total: Total, wall_s: float, *, changing: bool) -> int:
     return 1 if total.failed or total.invalid or missing else 0
 
 
-def _hunt_all(arguments: argparse.Namespace) -> int:
+def _search_all(arguments: argparse.Namespace) -> int:
     wanted = arguments.plant.split(",") if arguments.plant else list(BUGS)
-    free = [name for name in wanted if not _hunt(name, arguments)]
+    free = [name for name in wanted if not _search(name, arguments)]
     print(f"{len(wanted) - len(free)} of {len(wanted)} planted bugs caught" + (f"; free: {free}" if free else ""))
     return 1 if free else 0
 
 
-def _hunt(name: str, arguments: argparse.Namespace) -> bool:
+def _search(name: str, arguments: argparse.Namespace) -> bool:
     """Run seeds until a few have found the bug, and return whether any has."""
     began, catches, last, reason = time.monotonic(), [], 0, ""
     changing = arguments.changing or BUGS[name].changing

@@ -1,7 +1,7 @@
 """Compares every step of every voter with the promises of Raft, as it happens.
 
 The world's hooks (hooks.py) report every record that a log gets, every sync that returns, every promise that is sent,
-every change of role and commit index and every applied command. No voter gets anything back from the ledger. The first
+every change of role and commit index and every applied command. No voter gets anything back from the checker. The first
 broken promise ends the run.
 """
 
@@ -37,7 +37,7 @@ class Log:
         self.voters.truncated(last + 1)
 
 
-class Ledger:
+class SafetyChecker:
     """``broken`` has the broken promises. ``counts`` says how often each mechanism worked.
 
     Host ``vN`` is node N. ``founders`` are the nodes that vote until a record in a log says otherwise.
@@ -69,7 +69,7 @@ class Ledger:
     def breaks(self, text: str) -> None:
         self.broken.append(text)
 
-    # --- logs --------------------------------------------------------------------------------------------------------
+    # --- logs ---------------------------------------------------------------------------------------------------------
 
     def opened(self, host: str, wal: WriteAheadLog, snapshot: VoterRecord | None) -> None:
         """Note a log that a start has recovered and made durable."""
@@ -142,7 +142,7 @@ class Ledger:
         log = self.logs[host]
         log.durable, log.durable_vote = log.last, log.vote
 
-    # --- promises ----------------------------------------------------------------------------------------------------
+    # --- promises -----------------------------------------------------------------------------------------------------
 
     def sent(self, host: str, node_id: int, to_id: int, message: RaftMessage) -> None:
         """Check a sent message.
@@ -170,7 +170,7 @@ class Ledger:
         if log.durable_vote[0] <= term and log.durable_vote != (term, voted_for):
             self.breaks(f"{host} voted for {voted_for} in term {term}, durable is {log.durable_vote}")
 
-    # --- leaders and commits -----------------------------------------------------------------------------------------
+    # --- leaders and commits ------------------------------------------------------------------------------------------
 
     def leads(self, process: str, host: str, node_id: int, term: int) -> None:
         """Check a new leader: it is the only one of its term, was elected by a majority, and has all committed entries.
@@ -225,7 +225,7 @@ class Ledger:
         """Return whether these are a majority of the newest voters in the host's own log."""
         return self.logs[host].voters.newest.voters.is_majority([int(other[1:]) for other in others])
 
-    # --- states ------------------------------------------------------------------------------------------------------
+    # --- states -------------------------------------------------------------------------------------------------------
 
     def applies(self, process: str, index: int, term: int, data: bytes) -> None:
         """Check that a command is the only one at its index, and is committed."""

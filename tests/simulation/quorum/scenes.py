@@ -19,7 +19,7 @@ REGAINING_S = 5.0
 
 
 class ChangingNemesis(Nemesis):
-    """A nemesis with the faults that only nodes with seats survive."""
+    """A nemesis with the faults that only nodes with quorum roles survive."""
 
     _world: ChangingWorld
 
@@ -55,7 +55,7 @@ class ChangingNemesis(Nemesis):
     async def _end_in_change(self) -> None:
         """End the leader or another node, or cut it off, when a record of the voters is appended but not committed."""
         world = self._world
-        world.wish_anew()
+        world.change_voter_policy()
         await self._until(lambda: any(map(_is_changing, world.leaders())), SETTLING_S, step_s=0.002)
         leader = next(filter(_is_changing, world.leaders()), None)
         if leader is not None:
@@ -68,19 +68,21 @@ class ChangingNemesis(Nemesis):
                 self._finish(host)
         await self._wait(0.2, 3)
 
-    # --- disks -------------------------------------------------------------------------------------------------------
+    # --- disks --------------------------------------------------------------------------------------------------------
 
     def _whole_leader(self) -> Voter | None:
         """Return the leader if it has at least three voters, and all of them have its committed record of them."""
         for leader in self._world.serving():
-            seat = leader.quorum
-            if seat.is_active and len(seat.voters) >= 3 and not _is_changing(leader):
+            quorum_role = leader.quorum
+            if quorum_role.is_active and len(quorum_role.voters) >= 3 and not _is_changing(leader):
                 lacking = [
-                    seat.behind(n) if seat.is_responsive(n) else None for n in seat.voters if n != leader.node_id
+                    quorum_role.behind(n) if quorum_role.is_responsive(n) else None
+                    for n in quorum_role.voters
+                    if n != leader.node_id
                 ]
-                since = seat.last_index - seat.position.voters.index
+                since = quorum_role.last_index - quorum_role.position.voters.index
                 # An answer may be from a voter that has since lost its disk, or has gone back.
-                voters = [self._world.voters.get(f"v{n}") for n in seat.voters]
+                voters = [self._world.voters.get(f"v{n}") for n in quorum_role.voters]
                 all_run = all(voter is not None and voter.up and voter.quorum.takes_part for voter in voters)
                 if all_run and all(count is not None and count <= since for count in lacking):
                     return leader
@@ -118,25 +120,29 @@ class ChangingNemesis(Nemesis):
         leader = await self._settle()
         if leader is None or leader is voter or voter.node_id not in leader.quorum.voters:
             return
-        seat, term = leader.quorum, leader.quorum.term
-        acknowledged = seat.last_index - seat.behind(voter.node_id)
+        quorum_role, term = leader.quorum, leader.quorum.term
+        acknowledged = quorum_role.last_index - quorum_role.behind(voter.node_id)
         world.kill(voter.host)
         await asyncio.sleep(0.5)  # all other voters get the entries that it has acknowledged
-        if not seat.is_leader or seat.term != term:
+        if not quorum_role.is_leader or quorum_role.term != term:
             return  # only the leader that got the acknowledgements can notice that they are forgotten
         voter.storage = copy
-        world.ledger.forget(voter.host)
+        world.checker.forget(voter.host)
         world.effects["old copy of a disk"] += 1
         world.start(voter.host)
-        last, noticed_by = seat.last_index, world.loop.now + NOTICING_S
+        last, noticed_by = quorum_role.last_index, world.loop.now + NOTICING_S
 
         def is_over() -> bool:
-            if voter.node_id not in seat.voters:
+            if voter.node_id not in quorum_role.voters:
                 return True  # it was removed while it was down, so its log counts nowhere
             forgets = voter.up and voter.quorum.takes_part and voter.quorum.last_index < acknowledged
-            if forgets and world.loop.now > noticed_by and seat.is_leader:
+            if forgets and world.loop.now > noticed_by and quorum_role.is_leader:
                 raise Violation(f"{voter.host} takes part without entry {acknowledged}, which it has acknowledged")
-            return seat.term != term or not seat.is_leader or (voter.up and voter.quorum.applied_index >= last)
+            return (
+                quorum_role.term != term
+                or not quorum_role.is_leader
+                or (voter.up and voter.quorum.applied_index >= last)
+            )
 
         await self._until(is_over, REGAINING_S)
         if not is_over():

@@ -1,4 +1,4 @@
-"""One run of a simulated quorum in a world of its own, with a ledger and the faults of a nemesis."""
+"""One run of a simulated quorum in a world of its own, with a checker and the faults of a nemesis."""
 
 import gc
 import traceback
@@ -14,14 +14,14 @@ from ottla.raft.consensus.transport import RaftTransport, Received
 from ..loop import PROCESS, SimulatedLoop
 from ..network import host_of
 from ..patches import simulated_world
-from ..world import Outcome, Violation, _bury, _let_go_of_frames
+from ..world import Outcome, Violation, _dispose, _let_go_of_frames
 from .hooks import watched
-from .world import QuorumWorld, chance_of
+from .world import QuorumWorld, rng_for
 
 CHECK_EVERY_S = 0.02
-ECHO_VOTE_CHANCE = 0.7
+ECHO_VOTE_PROBABILITY = 0.7
 ECHO_S = 1.5
-RAISING_CHANCE = 0.02
+RAISING_PROBABILITY = 0.02
 
 Story = Callable[[QuorumWorld], Awaitable[Any]]
 
@@ -39,7 +39,7 @@ def simulate(
         with ExitStack() as stack:
             stack.enter_context(simulated_world(loop, seed, world.skew_of))
             stack.enter_context(injections(world))
-            stack.enter_context(watched(world.ledger))
+            stack.enter_context(watched(world.checker))
             loop.every(CHECK_EVERY_S, lambda: _stop_when_broken(world))
             try:
                 result = loop.run_until_complete(loop.spawn("", story(world)))
@@ -52,7 +52,7 @@ def simulate(
                 error = Violation(f"unheard: {loop.problems[:5]}")
             digest, now = loop.trace.digest, loop.now
             world.let_go()
-            _bury(loop)
+            _dispose(loop)
     finally:
         if collecting:
             gc.enable()
@@ -60,14 +60,14 @@ def simulate(
 
 
 def _stop_when_broken(world: QuorumWorld) -> None:
-    if world.ledger.broken:
-        raise Violation(world.ledger.broken[0])
+    if world.checker.broken:
+        raise Violation(world.checker.broken[0])
 
 
 @contextmanager
 def injections(world: QuorumWorld) -> Iterator[None]:
     """Deliver messages again later, as if the transport had no guards, and let callbacks raise errors, during a run."""
-    rng = chance_of(world, "injections")
+    rng = rng_for(world, "injections")
     take, propose = RaftTransport.take_events, PySyncObjCore.propose
 
     def take_events(transport: RaftTransport) -> Any:
@@ -75,14 +75,16 @@ def injections(world: QuorumWorld) -> Iterator[None]:
         if world.echoing and host_of(PROCESS.get()) in world.echoing:
             for event in events:
                 vote = isinstance(event, Received) and isinstance(event.message, ResponseVote)
-                if isinstance(event, Received) and rng.random() < (ECHO_VOTE_CHANCE if vote else world.echo_chance):
+                if isinstance(event, Received) and rng.random() < (
+                    ECHO_VOTE_PROBABILITY if vote else world.echo_probability
+                ):
                     world.effects["message heard twice"] += 1
                     delay_s = rng.uniform(0, ECHO_S * rng.choice((0.01, 1, 3)))
                     world.loop.call_later(delay_s, transport._happened, event)
         return events
 
     def proposed(core: Any, command: bytes, done: Any, *, no_op: bool = False) -> None:
-        if world.raising and rng.random() < RAISING_CHANCE:
+        if world.raising and rng.random() < RAISING_PROBABILITY:
             propose(core, command, lambda outcome: _raise_after(world, done, outcome), no_op=no_op)
         else:
             propose(core, command, done, no_op=no_op)

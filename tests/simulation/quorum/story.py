@@ -75,7 +75,7 @@ def run_seed(seed: int, virtual_s: float = 60.0, *, trace: bool = False, changin
         acknowledged=sum(clients[0].answered.values()),
         resumed_s=sum(resumed),
         faults=world.effects,
-        mechanisms=world.ledger.counts,
+        mechanisms=world.checker.counts,
         outcomes=clients[0].outcomes,
         lines=outcome.loop.trace.tail(20_000) if trace else outcome.loop.trace.tail(60) if text else "",
     )
@@ -115,8 +115,8 @@ def _has_few_answers(clients: Clients, virtual_s: float) -> bool:
 
 
 def _check_end(world: QuorumWorld, clients: Clients, virtual_s: float) -> None:
-    for index in world.ledger.effects.values():  # an effect is on every voter, because their states are equal
-        if world.ledger.committed_last < index:
-            world.ledger.breaks(f"entry {index} had an effect and is not committed")
+    for index in world.checker.effects.values():  # an effect is on every voter, because their states are equal
+        if world.checker.committed_last < index:
+            world.checker.breaks(f"entry {index} had an effect and is not committed")
     if _has_few_answers(clients, virtual_s) or not +world.effects:
         raise InvalidRun(f"{sum(clients.answered.values())} answers, faults {dict(world.effects)}")

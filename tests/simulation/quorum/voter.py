@@ -41,7 +41,7 @@ class Voter:
     clock: HostClock
     incarnation: int = 0
     process: str | None = None
-    quorum: Any = None  # a MetadataQuorum, or a Seat where voters change
+    quorum: Any = None  # a MetadataQuorum, or a QuorumRole where voters change
     machine: Machine = field(default_factory=Machine)
     runner: web.AppRunner | None = None
     disk_may_fail: bool = False  # a failing sync was arranged

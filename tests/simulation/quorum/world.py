@@ -28,12 +28,12 @@ from ..loop import SimulatedLoop
 from ..network import Pair, host_of
 from ..world import Violation, seeded
 from .machine import Command, Machine
-from .safety_checker import Ledger
+from .safety_checker import SafetyChecker
 from .voter import HostClock, Voter
 
 PORT = 7080
 CLUSTER = "simulated"
-ECHO_CHANCE = 0.05
+ECHO_PROBABILITY = 0.05
 SETTINGS = QuorumSettings(propose_timeout_s=2.0, compaction=CompactionSettings(entries=60, kept=10))
 
 
@@ -45,7 +45,7 @@ class QuorumWorld:
         self.seed = seed
         self.effects: Counter[str] = Counter()
         self.echoing: set[str] = set()  # hosts whose voters hear messages again, later
-        self.echo_chance = ECHO_CHANCE
+        self.echo_probability = ECHO_PROBABILITY
         self.raising = False  # callbacks of proposals may raise
         rng = seeded(seed, "hosts")
         self.voters = {
@@ -59,7 +59,7 @@ class QuorumWorld:
         }
         self._endpoints = {number: self._endpoint(number, f"10.0.0.{number}") for number in range(1, size + 1)}
         self.founders = VoterSet({number: each for number, each in self._endpoints.items() if number <= founders})
-        self.ledger = Ledger(list(self.voters), self.founders)
+        self.checker = SafetyChecker(list(self.voters), self.founders)
         for voter in self.voters.values():
             loop.network.hosts[f"10.0.0.{voter.node_id}"] = voter.host
 
@@ -131,7 +131,7 @@ class QuorumWorld:
             self._ended_by_itself(voter, process, reason)
 
     async def _open(self, voter: Voter, process: str, failed: "asyncio.Future[BaseException]") -> None:
-        voter.machine = machine = Machine(lambda index, digest: self.ledger.holds_state(process, index, digest))
+        voter.machine = machine = Machine(lambda index, digest: self.checker.holds_state(process, index, digest))
         identity = PeerIdentity(
             node_id=voter.node_id,
             cluster_id=self._cluster_name(voter),
@@ -180,22 +180,22 @@ class QuorumWorld:
         return quorum
 
     def _apply(self, process: str, machine: Machine, index: int, term: int, data: bytes) -> bytes:
-        ledger = self.ledger
-        first = index not in ledger.commands
-        ledger.applies(process, index, term, data)
+        checker = self.checker
+        first = index not in checker.commands
+        checker.applies(process, index, term, data)
         result, effective = None, False
         try:
             result, effective = machine.apply(index, data)
             return result
         finally:
-            ledger.applied(process, index, machine.digest, result)
+            checker.applied(process, index, machine.digest, result)
             if first:
                 self._first_applied(index, data, result, effective)
 
     def _first_applied(self, index: int, data: bytes, result: bytes | None, effective: bool) -> None:
         command = msgspec.msgpack.decode(data, type=Command)
         done = effective and result is not None and bool(msgspec.msgpack.decode(result)[1])
-        self.ledger.first_applied(index, command, effective, done)
+        self.checker.first_applied(index, command, effective, done)
 
     def _ended_by_itself(self, voter: Voter, process: str, reason: BaseException) -> None:
         """Check that a voter ended by itself only because of its disk, which was full at the start, or fails."""
@@ -204,11 +204,11 @@ class QuorumWorld:
         if number == errno.EIO and voter.disk_may_fail:
             self.effects["failing disk"] += 1
             # The next start may be without a reboot of the host. Then the page cache treats its unsynced data as clean.
-            self._die(voter, power=chance_of(self, f"failing disk {process}").random() < 0.4)
+            self._die(voter, power=rng_for(self, f"failing disk {process}").random() < 0.4)
         elif number == errno.ENOSPC or isinstance(reason, WalFull):
             self._die(voter, power=False)
         else:
-            self.ledger.breaks(f"{process} ended by itself: {reason!r} {reason.__cause__ or ''}")
+            self.checker.breaks(f"{process} ended by itself: {reason!r} {reason.__cause__ or ''}")
             self._die(voter, power=False)
 
     def _went_dark(self, voter: Voter, process: str) -> None:
@@ -231,7 +231,7 @@ class QuorumWorld:
             voter.storage = voter.storage.kill()
         voter.storage.capacity = capacity
         voter.process = voter.quorum = voter.runner = None
-        self.ledger.has_role(voter.host, False)
+        self.checker.has_role(voter.host, False)
 
     def kill(self, host: str) -> bool:
         """End a voter as kill -9 does: its memory is lost, the page cache is not. Returns whether anything ran."""
@@ -295,7 +295,7 @@ class QuorumWorld:
         self.loop.network.heal()
         self.loop.slow_disks.clear()
         self.echoing.clear()
-        self.echo_chance = ECHO_CHANCE
+        self.echo_probability = ECHO_PROBABILITY
         self.raising = False
         for voter in self.voters.values():
             voter.storage.capacity = None
@@ -346,6 +346,6 @@ class QuorumWorld:
         return "; ".join(parts)
 
 
-def chance_of(world: QuorumWorld, purpose: str) -> Random:
+def rng_for(world: QuorumWorld, purpose: str) -> Random:
     """Return a generator of its own for each purpose."""
     return seeded(world.seed, purpose)

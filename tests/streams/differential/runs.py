@@ -24,7 +24,7 @@ class Way:
     arrival: str
     batch: int
     workers: int
-    pauses: float  # the chance of a pause before a record, and that of a crash
+    pauses: float  # the probability of a pause before a record, and that of a crash
     crashes: float
     seed: int
 

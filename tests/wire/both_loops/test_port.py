@@ -66,10 +66,10 @@ class Served(AsyncExitStack):
         return reader, writer
 
 
-async def echoes(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, said: bytes = b"hello") -> bool:
-    writer.write(said)
+async def echoes(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, output: bytes = b"hello") -> bool:
+    writer.write(output)
     async with asyncio.timeout(TIME_S):
-        return await reader.readexactly(len(said)) == said
+        return await reader.readexactly(len(output)) == output
 
 
 async def until(true: Callable[[], object]) -> None:

@@ -85,14 +85,14 @@ def test_a_search_continues_where_it_stopped(servers: LocalCluster) -> None:
 
 
 def test_what_cannot_be_searched_is_refused(servers: LocalCluster) -> None:
-    for query, said in (
+    for query, output in (
         ("find=", "find has 0 characters"),
         ("find=a%20%22b", "cannot be read from"),
         ("find=a&more=9:1", "not from an answer"),
         ("find=a&limit=0", "use 1 to 500"),
     ):
         status, reason = refused(servers, f"/v1/topics/orders/search?{query}")
-        assert (status, said in reason) == (400, True), reason
+        assert (status, output in reason) == (400, True), reason
     assert refused(servers, "/v1/topics/nothing/search?find=a")[0] == 404
 
 

@@ -5,7 +5,7 @@ from typing import Any
 from ottla.broker.api import batch_validator
 from ottla.broker.api.batch_validator import TransactionVerifier
 from ottla.broker.coordinator.runtime import CoordinatorContext, DeferredResponses
-from ottla.broker.coordinator.transaction import add_partitions, coordinator as hosted, shard as table
+from ottla.broker.coordinator.transaction import add_partitions, coordinator as coordinator_module, shard as table
 from ottla.broker.coordinator.transaction.coordinator import TransactionCoordinator, TransactionCoordinatorContext
 from ottla.broker.coordinator.transaction.records import NO_PRODUCER, TransactionMetadata, TransactionState
 from ottla.broker.errors import ApiError
@@ -56,7 +56,9 @@ def _drops_what_was_decided(known: TransactionMetadata | None, *rest: Any, init:
     return init(known, *rest)
 
 
-def _leaves_out_the_next_id(transaction: TransactionMetadata, *, encode: Any = hosted.encode_value) -> bytes:
+def _leaves_out_the_next_id(
+    transaction: TransactionMetadata, *, encode: Any = coordinator_module.encode_value
+) -> bytes:
     return encode(transaction._replace(next_producer_id=NO_PRODUCER))
 
 
@@ -140,7 +142,7 @@ TXN_COORDINATOR: dict[str, Bug] = {
         "Jepsen on Bufstream 0.1.0",
     ),
     "next_id_not_written": Bug(
-        put(hosted, "encode_value", _leaves_out_the_next_id),
+        put(coordinator_module, "encode_value", _leaves_out_the_next_id),
         "A new coordinator knows the producer id that replaces one without epochs",
         "KAFKA-20310",
     ),
