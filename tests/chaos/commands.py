@@ -87,20 +87,20 @@ def _run_really(seeds: range, config: Config, out: Path) -> int:
     return failed
 
 
-def _tell(reported: SeedReport, config: Config, out: Path) -> None:
-    verdict = {True: "ok", False: "FAIL"}.get(reported.valid, str(reported.valid))  # type: ignore[call-overload]
-    calm = " calm" if reported.calm else ""
-    speed = reported.virtual_s / max(reported.cpu_s, 1e-9)
+def _tell(report: SeedReport, config: Config, out: Path) -> None:
+    verdict = {True: "ok", False: "FAIL"}.get(report.valid, str(report.valid))  # type: ignore[call-overload]
+    calm = " calm" if report.calm else ""
+    speed = report.virtual_s / max(report.cpu_s, 1e-9)
     print(
-        f"{verdict:4} seed {reported.seed}{calm} trace {reported.digest} {reported.virtual_s:.0f} s at {speed:.0f} s/s, "
-        f"{reported.acked} acknowledged, {sum(reported.effects.values())} faults",
+        f"{verdict:4} seed {report.seed}{calm} trace {report.digest} {report.virtual_s:.0f} s at {speed:.0f} s/s, "
+        f"{report.acked} acknowledged, {sum(report.effects.values())} faults",
         flush=True,
     )
-    if reported.valid is not True:
-        directory = directory_of(out, config, reported.seed, calm=reported.calm)
-        without_faults = f" --acts {directory / ACTS_FILE}" if reported.calm else ""
-        print(f"     {'; '.join(reported.because)[:600]}")
-        print(f"     again: {replay_command(reported.seed, config)}{without_faults}")
+    if report.valid is not True:
+        directory = directory_of(out, config, report.seed, calm=report.calm)
+        without_faults = f" --acts {directory / ACTS_FILE}" if report.calm else ""
+        print(f"     {'; '.join(report.because)[:600]}")
+        print(f"     again: {replay_command(report.seed, config)}{without_faults}")
         print(f"     written down in {directory}", flush=True)
 
 

@@ -29,15 +29,23 @@ QUEUE_SEARCHES: dict[str, SeedSearch] = {
     "update_deleted_too_soon": SeedSearch("kill,rolling", workload="jobs"),
 }
 QUEUE_TESTS: dict[str, str] = {
-    "repeat_is_lost_lock": "tests/broker/share/test_in_flight_state.py::test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not",
+    "repeat_is_lost_lock": (
+        "tests/broker/share/test_in_flight_state.py::test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not"
+    ),
     "window_by_offsets": "tests/client/queues/test_edges.py::test_a_hanging_job_stops_no_other",
     "no_wake_at_ack": "tests/client/queues/test_edges.py::test_an_acknowledgement_frees_a_slot_for_a_worker_that_waits",
     "batch_dies_together": "tests/broker/share/test_in_flight_state.py::"
     "test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone",
     "limit_only_at_release": "tests/broker/share/test_histories.py::limit_only_at_release",
-    "state_survives_truncation": "tests/broker/share/test_in_flight_state.py::test_records_that_replaced_others_are_new_jobs",
-    "state_by_name": "tests/broker/share/test_share_coordinator.py::test_a_topic_that_was_made_again_has_progress_of_its_own",
-    "state_epoch_ignored": "tests/broker/share/test_share_coordinator.py::test_a_late_write_does_not_touch_reinitialized_state",
+    "state_survives_truncation": (
+        "tests/broker/share/test_in_flight_state.py::test_records_that_replaced_others_are_new_jobs"
+    ),
+    "state_by_name": (
+        "tests/broker/share/test_share_coordinator.py::test_a_topic_that_was_made_again_has_progress_of_its_own"
+    ),
+    "state_epoch_ignored": (
+        "tests/broker/share/test_share_coordinator.py::test_a_late_write_does_not_touch_reinitialized_state"
+    ),
     "state_compacted": "tests/broker/share/test_histories.py::state_compacted",
     "latest_at_first_fetch": "tests/client/queues/test_edges.py::"
     "test_a_group_that_begins_with_the_latest_record_gets_all_later_ones",

@@ -19,7 +19,7 @@ GROUPS, JOBS, MAILS = TopicId("G" * 21 + "A"), TopicId("J" * 21 + "A"), TopicId(
 
 
 class StoredProgress:
-    """Stores progress as Persister demands. ``problem`` is the error of a share coordinator whose outcome is uncertain."""
+    """Stores progress as Persister demands. ``problem`` is the error of a write whose outcome is uncertain."""
 
     def __init__(self) -> None:
         self.stored: dict[SharePartitionKey, tuple[int, ShareStartPosition]] = {}
