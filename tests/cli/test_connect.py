@@ -102,7 +102,7 @@ def offsets(name: str, servers: LocalCluster, *options: str) -> int:
     return run(["connect", "offsets", name, *options, "--servers", ",".join(servers)])
 
 
-def test_a_source_that_was_reset_begins_anew(
+def test_a_source_that_was_reset_starts_from_scratch(
     servers: LocalCluster, configuration: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = CONFIGURATION.format(directory=configuration.parent).replace("lines", "again")
@@ -150,7 +150,7 @@ def test_the_settings_of_connectors_are_listed(
     assert "there is no connector none. There are dlt-sink" in capsys.readouterr().err
 
 
-def test_a_system_that_does_not_answer_is_explained(
+def test_a_system_that_does_not_respond_is_explained(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.syspath_prepend(tmp_path)

@@ -12,7 +12,7 @@ RESERVE = 1 << 50  # more than any disk has
 
 
 @pytest.mark.ottla_cluster(num_partitions=1, disk_reserve_bytes=RESERVE)
-def test_it_is_told(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_it_is_reported(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:
     servers = ("--servers", ",".join(ottla_cluster))
     assert run(["topic", "create", "t", *servers]) == 0
     capfd.readouterr()

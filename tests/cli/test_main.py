@@ -87,7 +87,7 @@ def test_a_wrong_command_line_is_exit_code_2(arguments: list[str], capsys: pytes
         ("topic ls --zzz", "Try: ottla topic ls --help"),
     ],
 )
-def test_who_types_another_tools_word_is_told_ours(typed: str, hint: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_command_of_another_tool_suggests_ours(typed: str, hint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(typed.split()) == 2
     assert capsys.readouterr().err.endswith(f" {hint}\n")
 
@@ -103,12 +103,12 @@ def test_who_types_another_tools_word_is_told_ours(typed: str, hint: str, capsys
         ("config get a", "OTTLA-USAGE: No such command 'get'. Try: ottla config ls"),
     ],
 )
-def test_wrong_arguments_are_named_in_plain_words(typed: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_wrong_arguments_are_named_in_plain_language(typed: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(typed.split()) == 2
     assert said in capsys.readouterr().err
 
 
-def test_the_words_of_other_tools_mean_commands_that_there_are() -> None:
+def test_the_synonyms_of_other_tools_map_to_existing_commands() -> None:
     top = typer.main.get_command(make_app()).commands  # type: ignore[attr-defined]
     below = [set(group.commands) for group in top.values() if hasattr(group, "commands")]
     assert set(COMMAND_ALIASES) <= set(top).union(*below)
@@ -197,7 +197,7 @@ def test_a_reader_that_has_had_enough_is_no_failure(monkeypatch: pytest.MonkeyPa
     assert run(["consume", "t"]) == 0
 
 
-def test_a_directory_that_cannot_be_made_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_directory_that_cannot_be_created_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "file").write_text("")
     assert run(["dev", "--data", str(tmp_path / "file" / "x")]) == 1
     error = capsys.readouterr().err
@@ -234,6 +234,6 @@ def test_a_bad_file_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str])
         (ConnectFailed([("b:1", "b:1: this cluster accepts only TLS from other machines")]), "ottla login b:1"),
     ],
 )
-def test_advice_is_in_the_words_of_the_command_line(error: OttlaError, advice: str | None) -> None:
+def test_advice_uses_the_terms_of_the_command_line(error: OttlaError, advice: str | None) -> None:
     given = advise(error, "a:1")
     assert given is None if advice is None else given is not None and advice in given

@@ -78,7 +78,7 @@ def test_what_a_leaderless_partition_has_is_named_as_missing(
 
 
 @limited
-async def test_the_nodes_say_which_coordinators_are_missing(servers: LocalCluster) -> None:
+async def test_the_nodes_report_which_coordinators_are_missing(servers: LocalCluster) -> None:
     async with connect(servers.servers[:2]) as client:  # a user need not see the internal topics for this
         assert (await client.admin.list_transactions()).unanswered == {
             3: "there is no leader of __transaction_state-0."

@@ -104,6 +104,6 @@ def test_a_node_may_be_named_as_tables_show_it(shown: Shown) -> None:
         ("bench produce -t t --size 1k", "'1k' is not a size such as 1000 or 64KiB"),
     ],
 )
-def test_other_amounts_are_refused_in_words(words: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_other_amounts_are_refused_with_a_message(words: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(words.split()) == 2
     assert said in capsys.readouterr().err

@@ -132,7 +132,7 @@ async def dead(client, name):
 
 
 @limited
-async def test_a_topic_that_is_recreated_while_a_sink_runs_is_read_anew(client, name):
+async def test_a_topic_that_is_recreated_while_a_sink_runs_is_read_from_the_start(client, name):
     sink = Appending()
     await send(client, name, b"a", b"b")
     async with running(client, of(name, sink)) as (task, until):
@@ -469,7 +469,7 @@ async def test_a_record_that_the_producer_refuses_is_a_dead_letter(client, name)
 
 
 @limited
-async def test_a_retry_applies_the_transforms_that_a_letter_has_not_passed(client, name):
+async def test_a_retry_applies_the_transforms_that_a_dead_letter_has_not_passed(client, name):
     def check(record):
         return record if record.value == "end" else 1 / 0
 
@@ -516,7 +516,7 @@ async def test_a_retry_finds_a_newer_row_by_the_identity_of_the_sink(client, nam
 
 @limited
 @pytest.mark.parametrize(("fields", "result"), [((), (1, {})), (None, (0, {b"bad": "NO_IDENTITY"}))])
-async def test_a_keyless_letter_is_retried_unless_a_later_record_may_be_its_row(client, name, fields, result):
+async def test_a_keyless_dead_letter_is_retried_unless_a_later_record_may_be_its_row(client, name, fields, result):
     sink = Appending()
     sink.identity_fields = lambda record: fields
     await send(client, name, b"bad", b"later")
@@ -528,7 +528,7 @@ async def test_a_keyless_letter_is_retried_unless_a_later_record_may_be_its_row(
 
 
 @limited
-async def test_a_retry_writes_a_letter_by_the_newest_schema(client, name):
+async def test_a_retry_writes_a_dead_letter_by_the_newest_schema(client, name):
     async def register(topic, kind, value):
         async with client.producer(value=ottla.Avro(kind)) as producer:
             await producer.send(topic, value)

@@ -46,7 +46,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.slow
-async def test_an_incremental_resource_goes_on_where_it_was(directory: Path) -> None:
+async def test_an_incremental_resource_continues_where_it_was(directory: Path) -> None:
     offset_store = MemoryOffsetStore()
 
     async def read(name: str) -> list[Any]:

@@ -107,7 +107,7 @@ def test_a_numeric_may_have_more_digits_than_python_converts(decimals):
 
 
 @pytest.mark.parametrize(("decimals", "encoded"), [("precise", "BNI="), ("string", "1234"), ("double", 1234.0)])
-def test_a_tombstone_says_how_its_decimal_key_is_written(decimals, encoded):
+def test_a_tombstone_declares_the_encoding_of_its_decimal_key(decimals, encoded):
     _, tombstone = sent({"id": ("numeric(9,0)", numeric(9, 0))}, ("d", {"id": "1234"}, None), decimals)
     assert (json.loads(tombstone.key), tombstone.value) == ({"id": encoded}, None)
     assert row_record(tombstone).key == b'{"id":1234}'

@@ -241,7 +241,7 @@ async def test_a_doubtful_file_is_named_and_the_others_are_read(data, doubt, tmp
         await read_source(strict)
 
 
-def test_a_sample_says_what_was_guessed(tmp_path):
+def test_a_sample_reports_what_was_inferred(tmp_path):
     (tmp_path / "a.csv").write_text("Title\nid;name\n1;Ann\n")
     made = source(tmp_path)
     made.open()
@@ -353,7 +353,7 @@ async def test_replaced_files_are_compared_by_content(tmp_path):
     assert await new() == [edge, "tue", edge, "more"]
 
 
-async def test_positions_of_the_first_release_go_on(tmp_path):
+async def test_positions_of_the_first_release_continue(tmp_path):
     path, new = tmp_path / "a.csv", Restarts(tmp_path)
     path.write_text("a;b\n1;2\n3;4\n")
     head = hashlib.blake2b(b"a;b\n1;2\n", digest_size=8).hexdigest()

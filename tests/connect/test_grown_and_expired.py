@@ -34,7 +34,7 @@ async def grow(client, topic, count):
 
 
 @limited
-async def test_a_letter_has_its_own_time_and_a_retry_that_of_the_record(client, name):
+async def test_a_dead_letter_has_its_own_time_and_a_retry_that_of_the_record(client, name):
     old_ms = int(time.time() - 6 * 86_400) * 1000
     async with client.producer() as producer:
         await producer.send(name, b"bad", b"k", timestamp_ms=old_ms)
@@ -48,7 +48,7 @@ async def test_a_letter_has_its_own_time_and_a_retry_that_of_the_record(client, 
 
 
 @limited
-async def test_two_letters_of_a_keyless_record_are_retried_once(client, name):
+async def test_two_dead_letters_of_a_keyless_record_are_retried_once(client, name):
     await send(client, name, b"bad")
     await refuse(client, name, b"bad")
     await refuse(client, name, b"bad")

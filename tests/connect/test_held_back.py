@@ -7,7 +7,7 @@ import pytest
 from ottla.cli.connect.connectors import report_retained
 
 
-def test_a_stopped_source_says_what_it_holds_back(url: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_stopped_source_reports_what_it_holds_back(url: str, capsys: pytest.CaptureFixture[str]) -> None:
     psycopg: Any = pytest.importorskip("psycopg")
     settings = {"name": "shop", "connector.class": "postgres-source", "url": url, "tables": "gone", "slot": "held"}
     with psycopg.connect(url, autocommit=True) as database:

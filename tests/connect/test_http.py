@@ -58,7 +58,7 @@ async def site() -> AsyncIterator[tuple[str, Site]]:
 
 
 @limited
-async def test_a_request_is_answered_once_its_record_is_stored(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_request_gets_its_response_once_its_record_is_stored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOOK", "t0ken")
     address = f"127.0.0.1:{free_ports(1)[0]}"
     settings = {"topic": "hooks", "listen": address, "path": "/in", "key": "order.id", "token": "${env:HOOK}"}
@@ -121,7 +121,7 @@ async def test_pages_of_a_url_are_read_once(site: tuple[str, Site]) -> None:
 
 
 @limited
-async def test_an_answer_without_a_cursor_is_written_when_it_changes(site: tuple[str, Site]) -> None:
+async def test_a_response_without_a_cursor_is_written_when_it_changes(site: tuple[str, Site]) -> None:
     settings = {"url": f"{site[0]}/orders?after=0", "topic": "t", "items": "data.orders", "every_s": 0}
     assert len(await check_source(lambda: configured(HttpPollSource, settings), every=20)) == 2
 

@@ -179,7 +179,7 @@ async def test_a_page_that_includes_its_cursor_repeats_no_item(server: Server) -
     assert [key for _, key, _ in found] == [b"a", b"b", b"c"]
 
 
-async def test_a_position_that_is_a_cursor_alone_goes_on(server: Server) -> None:
+async def test_a_position_that_is_a_cursor_alone_continues(server: Server) -> None:
     server.responses["/?from=2"] = [{"id": 2}, {"id": 3}]
     server.responses["/?from=3"] = [{"id": 3}]
     settings = {"url": f"{server.origin}/?from={{cursor}}", "topic": "t", "cursor": "-1.id", "key": "id"}

@@ -104,7 +104,7 @@ def read_some(servers: str, count: int) -> None:
 
 @limited
 @pytest.mark.real_system
-async def test_a_group_goes_on_with_its_next_record(kafka: str, ottla_cluster: LocalCluster, tmp_path: Path) -> None:
+async def test_a_group_continues_with_its_next_record(kafka: str, ottla_cluster: LocalCluster, tmp_path: Path) -> None:
     await asyncio.to_thread(fill, kafka)
     await asyncio.to_thread(read_some, kafka, 5)
     file = tmp_path / "mirror.toml"
@@ -146,7 +146,7 @@ async def test_a_group_goes_on_with_its_next_record(kafka: str, ottla_cluster: L
 
 
 @limited
-async def test_a_cluster_that_does_not_answer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_cluster_that_does_not_respond_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the cluster would seem to have no topics and no groups."""
     from ottla.connect.connectors.kafka import KafkaSource
     from ottla.connect.connectors.kafka.cutover import groups_of

@@ -173,7 +173,7 @@ async def test_records_are_not_yielded_if_their_topic_has_another_id_by_then(kaf
 
 
 @limited
-async def test_a_position_of_an_earlier_release_goes_on(kafka):
+async def test_a_position_of_an_earlier_release_continues(kafka):
     kafka.create("released", 2)
     kafka.send("released", [b"a", b"b"])
     kafka.send("released", [b"gone", b"c"], 1)

@@ -48,7 +48,7 @@ async def retry(client, name, source=None):
 
 
 @limited
-async def test_the_letters_of_a_source_are_in_one_partition_and_the_newest_is_retried(client, name):
+async def test_the_dead_letters_of_a_source_are_in_one_partition_and_the_newest_is_retried(client, name):
     await client.admin.create_topic(f"dlq.connect-{name}", partitions=8)
     records = [Record(name, f"v{n}", f"k{n}", timestamp_ms=1000 - n) for n in range(6)]
     source = yielding(name, records, lambda record: record if record.value == "end" else 1 / 0)
@@ -62,7 +62,7 @@ async def test_the_letters_of_a_source_are_in_one_partition_and_the_newest_is_re
 
 @limited
 @pytest.mark.parametrize(("later_ms", "more", "values"), [(1, (), [b"new"]), (0, (), []), (1, ((OWN_TIME, b"1"),), [])])
-async def test_letters_of_earlier_releases_are_ordered_by_time_or_skipped(client, name, later_ms, more, values):
+async def test_dead_letters_of_earlier_releases_are_ordered_by_time_or_skipped(client, name, later_ms, more, values):
     topic, now_ms = f"dlq.connect-{name}", time.time_ns() // 1_000_000
     await client.admin.create_topic(topic, partitions=2)
     await client.admin.create_topic(name, partitions=1)
@@ -131,13 +131,13 @@ async def test_a_source_and_a_retry_need_no_describe_configs(client, name, denie
 
 
 @limited
-async def test_a_large_letter_stops_a_sink_that_may_not_raise_the_limit(client, name, denied):
+async def test_a_large_dead_letter_stops_a_sink_that_may_not_raise_the_limit(client, name, denied):
     with pytest.raises(ConfigError, match="too many for"):
         await write_dead_letters(client, name, [Bad(Record(name, b"x" * 2_000_000, offset=0), "refused")])
 
 
 @limited
-async def test_a_sink_that_may_not_write_letters_stops(client, name, monkeypatch):
+async def test_a_sink_that_may_not_write_dead_letters_stops(client, name, monkeypatch):
     async def refuse(*arguments, **more):
         raise NotAuthorized(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "User:u may not write topic:t")
 

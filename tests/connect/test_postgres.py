@@ -334,7 +334,7 @@ async def test_a_slot_that_has_lost_changes_is_no_silent_gap(url: str, database:
 
 
 @limited
-async def test_each_part_of_a_transaction_says_how_far_it_is(
+async def test_each_part_of_a_transaction_records_its_position(
     url: str, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Parts may be stored in different transactions. One without a position would come again after a crash."""

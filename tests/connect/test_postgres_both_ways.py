@@ -133,7 +133,7 @@ async def test_a_row_that_somebody_has_locked_is_no_dead_letter(url: str, databa
 
 
 @limited
-async def test_a_removed_source_leaves_no_slot_and_a_stopped_one_says_what_it_holds_back(
+async def test_a_removed_source_leaves_no_slot_and_a_stopped_one_reports_what_it_holds_back(
     url: str, database: Any
 ) -> None:
     await database.execute(f"CREATE TABLE things ({COLUMNS}); INSERT INTO things VALUES (1)")

@@ -203,7 +203,7 @@ async def test_a_row_that_a_batch_changes_twice_does_not_end_the_use_of_copy(url
 
 
 @limited
-async def test_a_transaction_goes_on_in_its_middle(url: str, database: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_transaction_continues_in_its_middle(url: str, database: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.connect.connectors.postgres.stream.RECORDS", 20)
     await database.execute("CREATE TABLE things (id int PRIMARY KEY)")
     position, keys, stops = None, list[str](), 0

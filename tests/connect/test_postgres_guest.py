@@ -369,7 +369,7 @@ async def test_a_migration_during_the_start_after_a_reset_is_no_failure(url, dat
 @pytest.mark.real_system
 @pytest.mark.parametrize("is_behind", [False, True])
 @limited
-async def test_a_failover_goes_on_only_if_the_new_primary_has_all_that_was_read(is_behind):
+async def test_a_failover_continues_only_if_the_new_primary_has_all_that_was_read(is_behind):
     with server() as primary:
         async with session(primary.url) as database:
             await database.execute(THINGS)
@@ -633,7 +633,7 @@ async def test_a_new_partition_repeats_no_row_and_an_attached_one_only_its_own(u
 
 
 @limited
-async def test_headers_name_the_key_the_types_and_what_values_cannot_say(url, database):
+async def test_headers_name_the_key_the_types_and_what_values_cannot_express(url, database):
     await database.execute("CREATE DOMAIN doc AS jsonb; CREATE DOMAIN flag AS bool; CREATE DOMAIN number AS int")
     await database.execute(
         "CREATE TABLE things (a int, b inet, doc doc, flag flag, n number, price numeric(5,2), body text, "

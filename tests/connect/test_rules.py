@@ -393,7 +393,7 @@ async def test_check_source_finds_a_source_that_never_catches_up(monkeypatch):
         await testing.read_source(Scripted())
 
 
-async def test_check_sink_accounts_for_dead_letters_at_every_moment():
+async def test_check_sink_accounts_for_dead_letters_at_all_times():
     sink, records = Exact(), list(batch(b"a", b"bad", b"poison", b"b", b"c"))
     found = await check_sink(lambda: sink, records, sink.take, batch=5, dead_letters=records[1:3])
     assert found == [b"a", b"b", b"c"]
@@ -485,7 +485,7 @@ async def test_the_lag_of_a_silent_origin_counts_from_its_last_response(valid_s,
         assert (state.lag_s(task._sample()), state.waiting) == (0, "")
 
 
-async def test_the_parts_of_a_record_have_places_of_their_own():
+async def test_the_parts_of_a_record_have_positions_of_their_own():
     class Placing(Listing):
         async def write(self, batch):
             self.events += [str(record.coordinates) for record in batch]

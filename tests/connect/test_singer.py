@@ -62,7 +62,7 @@ def tap(command: str, **config: Any) -> SingerTap:
 
 
 @limited
-async def test_a_tap_goes_on_where_it_was(commands: tuple[str, str]) -> None:
+async def test_a_tap_continues_where_it_was(commands: tuple[str, str]) -> None:
     offset_store = MemoryOffsetStore()
     assert await read_source(tap(commands[0], until=2), offset_store) == [
         ("people", b"%d" % n, b'{"id":%d}' % n) for n in (0, 1)
@@ -71,7 +71,7 @@ async def test_a_tap_goes_on_where_it_was(commands: tuple[str, str]) -> None:
 
 
 @limited
-async def test_a_tap_that_fails_says_why(commands: tuple[str, str]) -> None:
+async def test_a_tap_that_fails_reports_why(commands: tuple[str, str]) -> None:
     with pytest.raises(RuntimeError, match="the program ended with 1: the login is wrong"):
         await read_source(tap(commands[0], until=1, problem="the login is wrong"))
     for command in ("no-such-tap", ""):

@@ -55,7 +55,7 @@ async def test_a_killed_source_loses_and_repeats_nothing(file: str) -> None:
 
 
 @limited
-async def test_a_growing_column_shows_changes_also_those_of_the_same_moment(file: str) -> None:
+async def test_a_growing_column_shows_changes_also_those_with_the_same_timestamp(file: str) -> None:
     settings = {"file": file, "tables": "people", "column": "at"}
     run(file, "INSERT INTO people (id, name, at) VALUES (1, 'a', 1), (2, 'b', 1), (9, 'no time', NULL)")
     offset_store = MemoryOffsetStore()
@@ -191,7 +191,7 @@ def test_equal_rows_and_a_change_that_is_undone_are_read(file: str, caplog: pyte
     assert "is NULL are not read" in caplog.text
 
 
-def test_released_positions_go_on(file: str) -> None:
+def test_released_positions_continue(file: str) -> None:
     assert Reader(file, position=2).after(OUTBOX + notes(*"abc")) == ["c"]
     digest = hashlib.blake2b(b'{"id":2,"note":"b"}', digest_size=8).hexdigest()
     assert Reader(file, "id", {"value": 2, "seen": [digest]}).after("") == ["c"]

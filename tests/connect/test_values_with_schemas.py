@@ -70,7 +70,7 @@ async def test_a_source_writes_avro_and_buries_what_does_not_fit(servers: LocalC
 
 
 @limited
-async def test_a_newer_schema_is_looked_for_when_a_record_does_not_fit(servers: LocalCluster) -> None:
+async def test_a_newer_schema_is_looked_up_when_a_record_does_not_fit(servers: LocalCluster) -> None:
     wide = Record("growing", {"number": 1, "note": "tea"})
     async with ottla.connect(servers) as client:
         await register(client, "growing", NUMBER)

@@ -284,7 +284,7 @@ def test_every_screen_is_accessible(browser: Browser, messages: list[str], serve
     context.close()
 
 
-def test_the_page_says_that_its_node_does_not_answer(browser: Browser) -> None:
+def test_the_page_shows_that_its_node_does_not_respond(browser: Browser) -> None:
     with cluster(nodes=1) as alone:
         page = open_page(browser, [])
         page.goto(url(alone, "overview"))
@@ -295,7 +295,7 @@ def test_the_page_says_that_its_node_does_not_answer(browser: Browser) -> None:
         page.close()
 
 
-def test_nodes_of_one_machine_say_so(browser: Browser) -> None:
+def test_nodes_of_one_machine_are_marked(browser: Browser) -> None:
     with cluster(nodes=2, machine="db1") as together:
         page = open_page(browser, [])
         page.goto(url(together, "nodes"))

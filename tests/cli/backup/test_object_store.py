@@ -185,6 +185,6 @@ def test_keys_come_from_a_file(content: str, tmp_path: Path, monkeypatch: pytest
     assert (given["access_key_id"], given["secret_access_key"], given["region"]) == ("a", "b=", "here")
 
 
-def test_other_places_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
+def test_other_locations_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["backup", "ls", "gs://backups"]) == 2
     assert "neither a directory nor s3://" in capsys.readouterr().err

@@ -139,7 +139,7 @@ class Stopped(Exception):
     """Somebody has pressed Ctrl-C."""
 
 
-def test_an_interrupted_restore_goes_on(
+def test_an_interrupted_restore_continues(
     backup: tuple[Path, LocalCluster], shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The restore is stopped after each of its steps, one after the other."""
@@ -316,7 +316,7 @@ def test_old_nodes_and_clients_are_refused(backup: tuple[Path, LocalCluster], sh
         assert asyncio.run(ask()) is ErrorCode.UNKNOWN_TOPIC_ID
 
 
-def test_a_restore_says_what_differs_in_the_new_cluster(shell: Shell, tmp_path: Path) -> None:
+def test_a_restore_reports_what_differs_in_the_new_cluster(shell: Shell, tmp_path: Path) -> None:
     """It has fewer machines than replicas although it has two nodes, and it is open."""
     secret = tmp_path / "cluster.key"
     secret.write_text("0123456789abcdef0123456789abcdef")

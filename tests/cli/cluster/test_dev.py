@@ -176,7 +176,9 @@ def test_closing_the_terminal_drains_a_single_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_says_how_to_start_them(tmp_path: Path) -> None:
+def test_a_stopped_cluster_is_verified_and_a_node_that_waits_for_others_explains_how_to_start_them(
+    tmp_path: Path,
+) -> None:
     data = ("--data", str(tmp_path))
     with wiped(tmp_path):
         assert ottla("dev", "-n", "3", "--base-http", "0", "--detach", *data).returncode == 0

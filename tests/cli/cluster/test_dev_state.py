@@ -68,7 +68,7 @@ def test_one_node_forms_alone() -> None:
     assert new_state([7001]).join is None
 
 
-def test_what_is_not_there_is_said(tmp_path: Path) -> None:
+def test_what_is_missing_is_reported(tmp_path: Path) -> None:
     assert read_state(tmp_path) is None
     with pytest.raises(NotFound):
         require_state(tmp_path)
@@ -108,7 +108,7 @@ def test_wipe_removes_only_what_is_ours(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["mine"]
 
 
-def test_a_node_that_ends_at_once_says_why(tmp_path: Path) -> None:
+def test_a_node_that_exits_at_once_reports_why(tmp_path: Path) -> None:
     write_state(tmp_path, prepare(tmp_path, 1, 7380))
     nodes = DevNodes(tmp_path)
     nodes.log_path(1).parent.mkdir()

@@ -96,7 +96,7 @@ def test_a_node_whose_address_another_one_has_is_to_be_removed() -> None:
     assert "None of the quorum's 3 voters may fail." in said(found, WARNING)
 
 
-def test_partitions_without_leader_and_short_of_replicas_are_told_apart() -> None:
+def test_leaderless_and_under_replicated_partitions_are_distinguished() -> None:
     assert "t-0 has no leader" in said(examine(three(), (topic((), leader=None),), {}), ERROR)
     found = examine(three(), (topic((1,), (1, 2), (1, 2, 3)),), {})
     assert "t-0 has fewer in-sync replicas" in said(found, ERROR)
@@ -115,7 +115,7 @@ def test_partitions_without_leader_and_short_of_replicas_are_told_apart() -> Non
     ],
     ids=["healthy", "advice", "a node is gone", "a node is silent", "a replica is missing"],
 )
-def test_the_exit_code_says_whether_something_is_wrong(
+def test_the_exit_code_shows_whether_something_is_wrong(
     nodes: tuple[NodeDescription, ...], topics: tuple[TopicMetadata, ...], code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(doctor, "with_client", lambda servers, work: examine(three(*nodes), topics, {}))
@@ -141,7 +141,7 @@ def test_the_quorum_without_leader_and_of_even_size() -> None:
     assert "4 voters" in said(examine(three(node(1, voters=four)), (), {}), ADVICE)
 
 
-def test_nodes_that_send_kafka_clients_to_one_and_the_same_place_are_named() -> None:
+def test_nodes_that_advertise_the_same_kafka_address_are_named() -> None:
     found = examine(three(node(1, kafka_host="::1"), node(3, kafka_host="::1")), (), {})
     assert "n1, n3 all send Kafka clients to [::1]:9092." in said(found, ERROR)
     apart = examine(three(node(1, kafka_host="k2", kafka_port=9093), node(3, kafka_port=None, kafka_host="k2")), (), {})

@@ -35,7 +35,7 @@ def shown(capfd: pytest.CaptureFixture[str], *command: str) -> str:
     return capfd.readouterr().out
 
 
-def test_its_figures_are_not_those_of_the_lost_node(divided: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_its_metrics_are_not_those_of_the_lost_node(divided: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:
     others = ("--servers", ",".join(divided.servers[1:]), "-o", "json")
     status = json.loads(shown(capfd, "status", *others))
     assert status["spare_voters"] == 0
@@ -46,7 +46,7 @@ def test_its_figures_are_not_those_of_the_lost_node(divided: LocalCluster, capfd
     assert [(row["node"], row["answers"]) for row in voters] == [(1, False), (2, True), (3, True)]
 
 
-def test_the_doctor_says_how_the_node_comes_back(divided: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_doctor_explains_how_the_node_comes_back(divided: LocalCluster, capfd: pytest.CaptureFixture[str]) -> None:
     first, *others = divided.servers
     assert run(["doctor", "--servers", ",".join(others), "-o", "json"]) == 1
     found = [each for each in json.loads(capfd.readouterr().out) if first in each["what"]]

@@ -9,7 +9,7 @@ def test_a_healthy_cluster_has_no_problems() -> None:
     assert describe_all(three(), ())["problems"] == []
 
 
-def test_figures_without_a_quorum_leader_are_called_old() -> None:
+def test_metrics_without_a_quorum_leader_are_marked_stale() -> None:
     (problem,) = describe_all(three(leader=None), ())["problems"]
     assert "may be out of date" in problem
 

@@ -57,7 +57,7 @@ def test_a_page_of_metrics_is_read() -> None:
     assert read_metrics("<html>no metrics") == NodeCounters()
 
 
-def test_rates_are_what_happened_between_two_looks() -> None:
+def test_rates_are_computed_from_two_samples() -> None:
     now = look(12.0, ends=300, lag=1, figures=NodeCounters(1.5, 2e6, 300.0, 50.0, 0.0, 9.0))
     document = compare(BEFORE, now)
     (node,) = document["nodes"]

@@ -52,7 +52,7 @@ def test_prometheus_accepts_the_files(tmp_path: Path, capfd: pytest.CaptureFixtu
     assert "exists already" in capfd.readouterr().err
 
 
-def test_the_dashboard_asks_for_figures_that_exist() -> None:
+def test_the_dashboard_queries_metrics_that_exist() -> None:
     board = json.loads(dashboard())
     queries = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
     assert len(queries) == 19

@@ -52,7 +52,7 @@ def shell(servers: LocalCluster, capsys: pytest.CaptureFixture[str]) -> Iterator
             client.admin.delete_group(group.group_id)
 
 
-def test_places_are_understood_or_named() -> None:
+def test_positions_are_parsed_or_named_in_an_error() -> None:
     assert parse_targets(["orders:1:7", "orders:2:0"]) == {("orders", 1): 7, ("orders", 2): 0}
     assert parse_targets(["start"]) == "earliest"
     assert parse_targets(["end"]) == "latest"
@@ -73,7 +73,7 @@ def test_places_are_understood_or_named() -> None:
 
 
 @pytest.mark.parametrize("act", ["--dry-run", "-y"])
-def test_a_dry_run_of_seek_says_what_the_act_would(shell: Shell, act: str) -> None:
+def test_a_dry_run_of_seek_reports_what_the_real_one_would(shell: Shell, act: str) -> None:
     assert shell(f"group seek {GROUP} --to orders:0:2 -y")[0] == EXIT_DONE
     for to, code, said in (
         ("orders:0:700", EXIT_FAILED, "OTTLA-OFFSET-OUT-OF-RANGE: orders-0 has offsets 0 to 5, not 700. "),

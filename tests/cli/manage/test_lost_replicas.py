@@ -54,7 +54,7 @@ def serve(monkeypatch: pytest.MonkeyPatch, known: TopicMetadata) -> list[str]:
     return steps
 
 
-def test_it_says_that_the_move_will_wait(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+def test_it_reports_that_the_move_will_wait(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     serve(monkeypatch, LOST)
     assert run(["node", "decommission", "3", "--dry-run"]) == 0
     assert "Warning: t-0 has no leader, so nothing can be copied" in capfd.readouterr().err

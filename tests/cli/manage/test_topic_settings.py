@@ -13,7 +13,7 @@ from ottla.client.testing import LocalCluster
 from ...compatibility.topic_configs import kafka_topic_configs
 
 
-def test_all_settings_are_listed_and_those_that_are_fixed_say_so(
+def test_all_settings_are_listed_and_fixed_ones_are_marked(
     ottla_cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     servers = ("--servers", ",".join(ottla_cluster))

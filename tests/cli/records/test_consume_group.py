@@ -33,7 +33,7 @@ def test_a_limit_ends_behind_the_last_commit(
 
 
 @pytest.mark.ottla_cluster(num_partitions=1)
-def test_a_member_without_partitions_says_why_it_waits(ottla_cluster: LocalCluster) -> None:
+def test_a_member_without_partitions_reports_why_it_waits(ottla_cluster: LocalCluster) -> None:
     command = [sys.executable, "-m", "ottla.cli.main", "consume", "t", "-g", "g", "-f", "--servers", *ottla_cluster]
     with sync.connect(ottla_cluster) as client, client.producer() as producer:
         producer.send("t", b"one")

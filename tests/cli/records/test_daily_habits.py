@@ -24,7 +24,7 @@ def test_a_whole_file_is_one_record_to_the_last_byte(servers: LocalCluster, tmp_
     assert stored(servers, "files") == [(b"k", content) for content in (*contents, b"\0\r\n")]
 
 
-def test_what_cannot_be_sent_as_a_file_is_said(servers: LocalCluster, tmp_path: Path) -> None:
+def test_what_cannot_be_sent_as_a_file_is_reported(servers: LocalCluster, tmp_path: Path) -> None:
     (tmp_path / "large.bin").write_bytes(b"x" * 2_000_000)
     large = ottla(servers, "produce", "files", "--file", str(tmp_path / "large.bin"))
     assert (large.returncode, large.stderr.count(b"large.bin: a record of ")) == (1, 1)

@@ -154,6 +154,6 @@ def test_numbers_as_spreadsheets_and_data_frames_write_them(line: bytes) -> None
         (b'{"value": {"base64": "?"}}', "value: '.' is not base64"),
     ],
 )
-def test_what_is_wrong_with_a_line_is_said(line: bytes, said: str) -> None:
+def test_what_is_wrong_with_a_line_is_reported(line: bytes, said: str) -> None:
     with pytest.raises(BadInputRecord, match=said):
         parse_json_record(line)

@@ -54,7 +54,7 @@ def test_two_files_are_compared_without_a_cluster(tmp_path: Path, capfd: pytest.
     assert run(["schema", "check", str(new), str(new)]) == 0
 
 
-def test_files_say_what_kind_of_schema_they_have(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_schema_type_is_detected_from_the_file(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     old, new, avro = tmp_path / "old.json", tmp_path / "new.json", tmp_path / "avro.json"
     old.write_text('{"type": "object", "additionalProperties": false}')
     new.write_text('{"type": "object"}')

@@ -79,7 +79,7 @@ def test_a_connector_from_its_file_to_its_end(
     assert worker.ask("GET", "/connectors") == []
 
 
-def test_a_source_goes_on_in_a_worker_where_run_has_stopped(
+def test_a_source_continues_in_a_worker_where_run_has_stopped(
     servers: LocalCluster, home: Path, worker: RunningWorker
 ) -> None:
     path = configuration(home, "moved", topic="moved")
@@ -134,7 +134,7 @@ def test_a_stuck_connector_delays_no_other_one_and_a_killed_one_starts_again(
     until(lambda: not Path(f"/proc/{stuck}").exists(), worker.said)
 
 
-def test_a_sink_says_that_it_waits_for_its_topic(
+def test_a_sink_reports_that_it_waits_for_its_topic(
     servers: LocalCluster, home: Path, worker: RunningWorker, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = home / "early.toml"
@@ -149,7 +149,7 @@ def test_a_sink_says_that_it_waits_for_its_topic(
     assert ottla(servers, "rm", "early", "--yes") == 0
 
 
-def test_a_task_runs_in_another_python_and_begins_anew_when_it_needs_too_much_memory(
+def test_a_task_runs_in_another_python_and_restarts_when_it_needs_too_much_memory(
     servers: LocalCluster, home: Path, worker: RunningWorker
 ) -> None:
     path = configuration(home, "elsewhere", topic="elsewhere")

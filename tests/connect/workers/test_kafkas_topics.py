@@ -72,7 +72,7 @@ def test_kafkas_topics_are_understood() -> None:
 
 
 @pytest.mark.processes
-def test_a_worker_goes_on_where_kafka_connect_has_stopped(tmp_path: Path) -> None:
+def test_a_worker_continues_where_kafka_connect_has_stopped(tmp_path: Path) -> None:
     (tmp_path / "in.txt").write_text("one\ntwo\nthree\nfour\nfive\n")
     with cluster(num_partitions=1) as servers, sync.connect(servers.servers) as client:
         for topic, records, partitions in (("old-configs", CONFIGS[:3], 1), ("old-offsets", OFFSETS[:1], 25)):

@@ -50,7 +50,7 @@ def settings(body: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("number", range(len(STORY)), ids=lambda number: f"{number}-{STORY[number].name}")
-def test_an_answer_is_that_of_kafka_connect(number: int, told: list[Any]) -> None:
+def test_a_response_matches_that_of_kafka_connect(number: int, told: list[Any]) -> None:
     theirs, ours, path = RECORDED["answers"][number], told[number], STORY[number].path
     assert theirs["request"] == STORY[number].name
     if theirs["status"] == 500:  # mistakes in a request are no errors of the server

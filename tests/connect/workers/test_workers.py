@@ -40,7 +40,7 @@ def is_alive(pid: int) -> bool:
     return True
 
 
-def test_the_tasks_of_a_killed_worker_go_on_elsewhere_and_no_other_one_restarts(
+def test_the_tasks_of_a_killed_worker_continue_elsewhere_and_no_other_one_restarts(
     servers: LocalCluster, tmp_path: Path
 ) -> None:
     names = ("a", "b", "c", "d")

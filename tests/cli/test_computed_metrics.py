@@ -47,7 +47,7 @@ def test_a_voter_that_nobody_named_counts_too() -> None:
     assert [row["state"] for row in health["nodes"]] == ["ready", "unreachable", "ready"]
 
 
-def test_before_forming_there_are_only_the_named_nodes() -> None:
+def test_before_bootstrap_there_are_only_the_named_nodes() -> None:
     forming = {"state": "forming", "version": "x"}
     health = observe(
         [("a", 1), ("z", 9)], lambda host, port: forming if host == "a" else None, lambda host, port: False
@@ -92,7 +92,7 @@ def test_status_shows_every_kafka_address(capsys: pytest.CaptureFixture[str]) ->
 
 
 @pytest.mark.parametrize(("answers", "lost"), [(5, [5]), (1, []), (None, [])])
-def test_a_voter_is_lost_only_where_another_node_answers_in_its_place(answers: int | None, lost: list[int]) -> None:
+def test_a_voter_is_lost_only_if_another_node_responds_at_its_address(answers: int | None, lost: list[int]) -> None:
     voters = ((1, "a", 1), (2, "b", 2))
     there, told = (
         None
@@ -240,7 +240,7 @@ def test_the_voters_are_listed_with_what_they_lack() -> None:
     assert spare_voters(replace(cluster, nodes=nodes[:1])) < 0
 
 
-def test_a_voter_whose_place_another_node_has_takes_no_part() -> None:
+def test_a_voter_whose_address_another_node_has_takes_no_part() -> None:
     voters = ((1, "a", 1), (2, "b", 2), (3, "c", 3))
     told = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 20, 20, voters, 2, 3, 1, 2, 1.25)  # type: ignore[arg-type]
     other, second = structs.replace(told, node_id=4), structs.replace(told, node_id=2)

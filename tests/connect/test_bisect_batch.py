@@ -88,7 +88,7 @@ async def test_a_destination_that_comes_back_meanwhile_makes_no_dead_letters(
     assert written == list(range(done))
 
 
-async def test_a_malformed_record_says_nothing_against_those_before_it() -> None:
+async def test_a_malformed_record_does_not_affect_those_before_it() -> None:
     async def write(part: Batch) -> None:
         for record in part:
             if record.value == 5:  # the connector recognizes this one without the destination

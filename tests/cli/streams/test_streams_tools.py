@@ -99,7 +99,7 @@ async def test_dead_letters_go_through_the_corrected_step_again(
 
 
 @limited
-async def test_a_reset_application_begins_anew(servers: LocalCluster, program: Path, tmp_path: Path) -> None:
+async def test_a_reset_application_starts_from_scratch(servers: LocalCluster, program: Path, tmp_path: Path) -> None:
     address = ["--servers", ",".join(servers)]
 
     def reset(*options: str) -> int:

@@ -42,7 +42,7 @@ async def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
         await DirectoryLocation(place).write("data/a", [b""])
 
 
-async def test_a_place_that_cannot_be_written_is_named(tmp_path: Path) -> None:
+async def test_a_location_that_cannot_be_written_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     place = DirectoryLocation(tmp_path / "file")
     for call in (place.write("data/a", [b""]), place.sizes("data/"), place.remove("data/a")):

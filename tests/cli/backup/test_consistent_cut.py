@@ -41,7 +41,7 @@ async def test_a_committed_transaction_counts_where_its_marker_is_missing() -> N
     assert ending == {ENDING}
 
 
-async def test_a_marker_that_arrives_meanwhile_needs_another_moment() -> None:
+async def test_a_marker_that_arrives_meanwhile_needs_another_cut() -> None:
     """The producer may have begun its next transaction before all logs were described."""
     logs, ending = await choose((ENDING,), (), (), (), ())
     assert len(logs[PLACE].uncommitted) == 3
