@@ -89,9 +89,9 @@ class UndecodableRecord(OttlaError):
 
     code = "OTTLA-UNDECODABLE-RECORD"
 
-    def __init__(self, topic: str, partition: int, offset: int, what: str, reason: BaseException) -> None:
+    def __init__(self, topic: str, partition: int, offset: int, what: str, why: BaseException) -> None:
         super().__init__(
-            f"{topic}-{partition}: the {what} at offset {offset} cannot be decoded: {reason}.",
+            f"{topic}-{partition}: the {what} at offset {offset} cannot be decoded: {why}.",
             hint='Seek past it, or give on_error="skip".',
         )
         self.topic = topic

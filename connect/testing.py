@@ -63,6 +63,10 @@ class MemoryOffsetStore:
         return [(record.topic, encoded(record.key), encoded(record.value)) for record in self.records]
 
 
+MemoryLedger = MemoryOffsetStore
+"""The former name."""
+
+
 class MemorySourceOutputs:
     """The ``SourceOutputs`` of one transaction of a ``MemoryOffsetStore``."""
 

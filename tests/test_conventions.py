@@ -15,8 +15,8 @@ RETIRED = re.compile(
     r"doors?|keepers?|hosted|hosting|hungry|handfuls?|bury|buried|crews?|rosters?|upkeep|desk|entrance|visitors|"
     r"seats?|wish|heir|ledger|patience|insist|chance|told|said|usual"
 )
-RELEASED = {"chance", "door", "ledger"}
-"""The arguments ``chance=`` of ``connect`` and ``ledger=`` of ``read_source``, and the field ``door`` of a node."""
+RELEASED = {"chance", "door", "ledger", "MemoryLedger"}
+"""``chance=`` of ``connect``, ``ledger=`` of ``read_source`` and its type, and the field ``door`` of a node."""
 
 TWINS = {
     *("Admin", "Client", "Consumer", "GroupConsumer", "Job", "Producer", "Queue", "Transaction"),  # the blocking SDK

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from ottla.log.model import TopicId
-from ottla.protocol.primitives import INT64, Cursor, topic_id_of, uvarint
+from ottla.protocol.primitives import INT64, Cursor, Malformed, topic_id_of, uvarint
 
 T = TypeVar("T")
 _INT8 = struct.Struct(">b")
@@ -87,13 +87,20 @@ class RecordCursor(Cursor):
         return int(self.fields(INT64)[0])
 
     def nullable_text(self) -> str | None:
-        return self.string(flexible=False)
+        """Read a string, or None for null. In a request any negative length is null; here only -1 is."""
+        if (size := self.int16()) == -1:
+            return None
+        try:
+            return str(self.raw(size), "utf-8")
+        except UnicodeDecodeError as error:
+            raise Malformed(f"a string is not UTF-8: {error.reason}") from error
 
     def text(self) -> str:
-        return self.string(flexible=False) or ""
+        return self.nullable_text() or ""
 
     def octets(self) -> bytes:
-        return bytes(self.bytes_(flexible=False) or b"")
+        size = self.int32()
+        return b"" if size == -1 else self.take(size)
 
     def nullable_compact(self) -> str | None:
         return self.string(flexible=True)

@@ -1,4 +1,4 @@
-"""Makes a certificate in a short process: python -m ottla.broker.tls.issue, with an CertificateRequest on standard
+"""Makes a certificate in a short process: python -m ottla.broker.tls.issue, with a CertificateRequest on standard
 input.
 
 So a node that runs never loads ``cryptography``.

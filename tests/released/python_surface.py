@@ -46,7 +46,7 @@ OF_THE_ENGINES = {
     *("is_changed", "is_transactional", "load", "node", "of", "packed", "prefetch", "resources", "roll_back"),
     *("schedules", "spec", "specs", "types", "unpacked", "view"),
 }
-"""The same for the classes of ConnectionPool and Connect."""
+"""The same for the classes of Streams and Connect."""
 MADE_BY_PROGRAMS = {
     *("ConsumerOptions", "ConsumerRecord", "GroupOptions", "OttlaError", "OutgoingRecord", "ProducerOptions"),
     *("App", "Bad", "Collect", "Count", "Distinct", "First", "Last", "Max", "Mean", "Min", "Position", "Record"),
@@ -273,7 +273,7 @@ def _results(path: str, hint: Any, within: tuple[type, ...]) -> Iterator[tuple[s
 
 
 def _methods(path: str, kind: Any, within: tuple[type, ...]) -> Iterator[tuple[str, Entry]]:
-    """Yield the methods of an object that a call of ConnectionPool returns, as in ``stream.window(...).agg(...)``."""
+    """Yield the methods of an object that a call of Streams returns, as in ``stream.window(...).agg(...)``."""
     if not getattr(kind, "__module__", "").startswith("ottla.streams.") or kind in (*_importable(), *within):
         return
     for name in sorted(_member_names(kind)):

@@ -29,6 +29,7 @@ from ottla.broker.coordinator.group.records import (
     encode_key,
     encode_value,
 )
+from ottla.broker.coordinator.record_format import RecordCursor
 from ottla.broker.coordinator.runtime import partition_of
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.primitives import Malformed
@@ -158,3 +159,10 @@ def test_a_group_is_in_the_partition_that_java_computes(group: str, hashed: int 
     """Java uses ``String.hashCode``. The third group is the string whose hash is the smallest int."""
     assert partition_of(group, 2**31) == (0 if hashed is None else hashed)
     assert 0 <= partition_of(group, 6) < 6
+
+
+@pytest.mark.parametrize(("read", "size"), [(RecordCursor.text, 2), (RecordCursor.octets, 4)])
+def test_only_a_length_of_minus_one_is_null(read, size):
+    assert not read(RecordCursor((-1).to_bytes(size, signed=True)))
+    with pytest.raises(Malformed):
+        read(RecordCursor((-2).to_bytes(size, signed=True)))

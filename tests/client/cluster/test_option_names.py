@@ -5,12 +5,13 @@ from typing import Any
 import pytest
 
 from ottla.cli.records.queue_jobs import _environment
-from ottla.client import Retry, connect, sync
+from ottla.client import Retry, UndecodableRecord, connect, sync
 from ottla.client.cluster.option_names import OURS, SERVERS
 from ottla.client.errors import ConfigError
 from ottla.client.queue.job import JobFields, Lock
 from ottla.client.rebalancing import Move
 from ottla.client.records import ConsumerRecord
+from ottla.connect.testing import MemoryLedger, MemoryOffsetStore
 from ottla.log.environment.randomness import SystemRandomSource
 
 from ...nobody import NOBODY
@@ -104,5 +105,7 @@ def test_former_names_have_the_values_of_the_current_ones() -> None:
     move = Move(("orders", 1), (), ())
     assert move.topic_partition == move.place == ("orders", 1)
     assert str(Retry(reason="busy")) == str(Retry(why="busy")) == str(Retry("busy")) == "busy"
+    assert "broken" in str(UndecodableRecord("orders", 0, 7, "value", why=ValueError("broken")))
+    assert MemoryLedger is MemoryOffsetStore
     with pytest.raises(TypeError, match="two reasons"):
         Retry("busy", reason="late")
