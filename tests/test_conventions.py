@@ -18,6 +18,9 @@ RETIRED = re.compile(
 RELEASED = {"chance", "door", "ledger", "MemoryLedger"}
 """``chance=`` of ``connect``, ``ledger=`` of ``read_source`` and its type, and the field ``door`` of a node."""
 
+NAMED_BY_KAFKA = {"broker/kafka/codec/requests.py", "broker/kafka/codec/responses.py"}
+"""Their classes are named after Kafka's requests, and are used with the name of their module."""
+
 TWINS = {
     *("Admin", "Client", "Consumer", "GroupConsumer", "Job", "Producer", "Queue", "Transaction"),  # the blocking SDK
     *("AclEntry", "AclFilter", "QuotaChange", "QuotasAltered", "UserChange", "UsersAltered"),  # sent, and stored
@@ -57,7 +60,7 @@ def test_the_source_has_no_import_cycle_no_retired_word_and_no_class_name_twice(
             if any(RETIRED.fullmatch(word.lower()) for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+", identifier)):
                 retired.add(f"{path}: {identifier}")
         for node in tree.body:
-            if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
+            if isinstance(node, ast.ClassDef) and not node.name.startswith("_") and str(path) not in NAMED_BY_KAFKA:
                 classes[node.name].append(str(path))
     graph = {
         name: {each if each in imports else each.rpartition(".")[0] for each in found} & imports.keys()

@@ -67,7 +67,7 @@ async def _send_request(
 
 
 def _read_cluster_id(response: bytes) -> str:
-    """Read the cluster id from a SchemaMetadata response.
+    """Read the cluster id from a Metadata response.
 
     | correlation id: i32 | throttle: i32 | brokers: array of | id: i32 | host | port: i32 | rack | | cluster id |
     """

@@ -5,7 +5,7 @@ product they would become observers soon.
 
 Many cuts of the network are aimed: they come at the moment of a change, and separate the nodes so that both sides have
 a majority by the knowledge of some node there. If the rules for changes are right, the sides still decide the same.
-PerElement tick and each change is also judged at once (watched_voters.py).
+Each tick and each change is also judged at once (watched_voters.py).
 """
 
 import itertools
