@@ -169,7 +169,7 @@ def is_machine_name(text: str) -> bool:
 
 _ERROR_LOCATION = re.compile(r"line ([0-9]+), column [0-9]+")
 _BARE_VALUE = re.compile(r"\s*[^=#]+=\s*[^\s\"'\[{]")
-_IN_QUOTES = 'Write text in straight quotes, such as "off" or "30s", and true and false in small letters.'
+_IN_QUOTES = 'Write text in straight quotes, such as "off" or "30s", and true and false in lower case.'
 _NAME_IN_NAME = (
     "A name is set twice, or begins a longer one. Write the longer one in quotes: \"kafka.advertise\" = 'HOST'."
 )

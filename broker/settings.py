@@ -43,7 +43,9 @@ def parse_advertised(text: str, port: int, setting: str) -> tuple[str, int]:
     else:
         host, port = parse_address(text, setting)
         if port == 0:
-            raise ConfigError(f"{setting} is {text!r}, and nobody can connect to port 0.", hint="Name the real port.")
+            raise ConfigError(
+                f"{setting} is {text!r}, and clients cannot connect to port 0.", hint="Name the real port."
+            )
     if len(host) > HOST_MAX:
         raise ConfigError(f"{setting} has a host of {len(host)} characters.", hint=f"Use at most {HOST_MAX}.")
     return host, port

@@ -77,7 +77,7 @@ def _add_nodes(app: typer.Typer) -> None:
     )(_health)
     app.command(
         "status",
-        help="Show nodes, quorum, disk space and partitions in trouble.",
+        help="Show nodes, quorum, disk space and unhealthy partitions.",
         epilog=examples("ottla status", "ottla status -o json"),
     )(_status)
     app.command(
@@ -142,7 +142,7 @@ def _add_records(app: typer.Typer) -> None:
     )(produce_command)
     app.command(
         "consume",
-        help="Print the records of topics up to their present end. With -f, also wait for more.",
+        help="Print the records of topics up to their current end. With -f, also wait for more.",
         epilog=examples("ottla consume greetings -f", "ottla consume greetings --from @-1h -o '%T %k %v'"),
     )(consume_command)
     app.add_typer(streams_app(), name="streams")
@@ -191,7 +191,9 @@ def _start(
     ] = None,
     processes: Annotated[
         int | None,
-        typer.Option(metavar="N", min=1, help="Number of nodes to run, to use as many cores. Ports count up."),
+        typer.Option(
+            metavar="N", min=1, help="Number of node processes, to use that many cores. Ports are consecutive."
+        ),
     ] = None,
     secret_file: Annotated[
         str | None,
@@ -248,11 +250,11 @@ def _health(
     servers: Servers = DEFAULT_SERVERS,
     watch: Watch = False,
     exit_when_healthy: Annotated[
-        bool, typer.Option("--exit-when-healthy", help="With -w: end as soon as the cluster is healthy.")
+        bool, typer.Option("--exit-when-healthy", help="With -w: exit as soon as the cluster is healthy.")
     ] = False,
     timeout: Annotated[
         float | None,
-        typer.Option(metavar="S", parser=seconds, help="With -w: end after S seconds at the latest, or 5m."),
+        typer.Option(metavar="S", parser=seconds, help="With -w: timeout in seconds, or a duration such as 5m."),
     ] = None,
     output: OutputOption = Output.table,
 ) -> int:
@@ -264,7 +266,7 @@ def _health(
 def _doctor(
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
-    strict: Annotated[bool, typer.Option("--strict", help="End with exit code 1 after a warning, too.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", help="Also exit with code 1 after a warning.")] = False,
 ) -> int:
     from .cluster.doctor import show_doctor
 
@@ -281,10 +283,16 @@ def _top(
     servers: Servers = DEFAULT_SERVERS,
     interval: Annotated[
         float,
-        typer.Option("-i", "--interval", metavar="S", parser=interval, help="Seconds between two updates, or 1m."),
+        typer.Option(
+            "-i",
+            "--interval",
+            metavar="S",
+            parser=interval,
+            help="Refresh interval in seconds, or a duration such as 1m.",
+        ),
     ] = 2.0,
     iterations: Annotated[
-        int | None, typer.Option("-n", "--iterations", min=1, metavar="N", help="End after N updates.")
+        int | None, typer.Option("-n", "--iterations", min=1, metavar="N", help="Exit after N updates.")
     ] = None,
     output: OutputOption = Output.table,
 ) -> None:

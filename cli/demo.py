@@ -213,7 +213,7 @@ class _Demo:
         self._victim = int(leader)
         self._killed_s = self._clock.monotonic()
         self._cluster.kill(self._victim)
-        _report(f"  kill -9 n{self._victim}, the leader of partition {VICTIM_PARTITION}, while the stream goes on")
+        _report(f"  kill -9 n{self._victim}, the leader of partition {VICTIM_PARTITION}, while the stream continues")
 
     def _note_failover(self, future: "RecordFuture") -> None:
         if not future.cancelled() and future.exception() is None:

@@ -109,7 +109,7 @@ def confirm(question: str, yes: bool) -> None:
     except (EOFError, typer.Abort) as error:
         if isinstance(error.__context__, KeyboardInterrupt):
             raise
-        talk("\nNothing changed, because nobody answered. Use -y to go on without the question.")
+        talk("\nNothing changed, because there was no confirmation. Use -y to skip the prompt.")
         raise typer.Exit(EXIT_FAILED) from error
     if not agreed:
         talk("Nothing changed.")

@@ -33,9 +33,9 @@ T = TypeVar("T")
 TLS_HINTS = {
     "another CA than": "Log in, which gets the cluster's CA: ottla login {server}. Or name the file: --ca FILE",
     "for other names than": "Use a name that `ottla cert show` lists, or add this one to the node's tls.names.",
-    "may refuse the client certificate": "Make another one: ottla cert client USER --secret-file FILE",
+    "may refuse the client certificate": "Create another one: ottla cert client USER --secret-file FILE",
     "accepts only TLS": "Log in once: ottla login {server}. Or name the file of the cluster's CA: --ca FILE",
-    "answers no TLS": "Leave --ca out, or let the cluster answer TLS: ottla secure",
+    "answers no TLS": "Leave --ca out, or enable TLS: ottla secure",
 }
 """By a part of the reason why a node was not reached."""
 SUPER_USER_HINT = "Log in as a super user, or add --secret-file FILE."

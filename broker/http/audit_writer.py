@@ -85,4 +85,4 @@ class AuditWriter:
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield the gauges for `/metrics`."""
-        yield "ottla_audit_dropped", "Lines of the audit log that were dropped", float(self._audit.dropped)
+        yield "ottla_audit_dropped", "Audit log lines dropped", float(self._audit.dropped)

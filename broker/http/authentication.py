@@ -55,7 +55,7 @@ def refuse_other_pages(request: web.Request) -> web.Response | None:
         is_own = site in ("same-origin", "none")
     if is_own:
         return None
-    detail = "a web page of another address sent this request"
+    detail = "a web page of another origin sent this request"
     return problem(403, "OTTLA-FOREIGN-PAGE", detail, hint="Send it from a program, or use the node's own console.")
 
 
@@ -276,12 +276,14 @@ class AuthMiddleware:
             sent = msgspec.json.decode(body, type=_Login)
         except (BodyTooLarge, TimeoutError) as error:
             response = problem(
-                400, "OTTLA-INVALID-REQUEST", f"the body is no login: {str(error) or 'it came too slowly'}"
+                400, "OTTLA-INVALID-REQUEST", f"the body is not a valid login: {str(error) or 'reading it timed out'}"
             )
             response.force_close()
             return response
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            return problem(400, "OTTLA-INVALID-REQUEST", f"the body is no login: {error}", hint="See docs/http.md.")
+            return problem(
+                400, "OTTLA-INVALID-REQUEST", f"the body is not a valid login: {error}", hint="See docs/http.md."
+            )
         try:
             if sent.last:
                 proved = await self._logins.prove(sent.first, sent.made_ms, sent.last, request.remote or "")

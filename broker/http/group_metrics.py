@@ -221,7 +221,7 @@ class GroupMetrics:
         )
         lag = GaugeMetricFamily(
             "kafka_consumergroup_lag_sum",
-            "Records of a topic that a consumer group has not read yet",
+            "Lag of a consumer group in a topic, in records",
             labels=["consumergroup", "topic"],
         )
         for group_id, metrics in self.offsets().items():

@@ -37,7 +37,7 @@ from .sdk_handlers import SdkHandlers
 
 REQUEST_TIMEOUT_S = 5.0
 
-NOT_QUERIED = f"it was not asked, since nodes tell each other their figures from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
+NOT_QUERIED = f"it was not queried, which needs feature level {NODE_REQUESTS_LEVEL}: ottla upgrade finalize"
 
 
 class KafkaMetrics:
@@ -95,7 +95,7 @@ class KafkaMetrics:
         response = await self._sdk.send_or_explain(BrokerId(broker), request, REQUEST_TIMEOUT_S)
         if isinstance(response, KafkaMetricsResponse | str):
             return response
-        return response.message if isinstance(response, ErrorResponse) else "it has answered something else"
+        return response.message if isinstance(response, ErrorResponse) else "it sent an unexpected response"
 
     def _sums(self, page: MetricsPage) -> Steps:
         """Add the figures that the console needs. With thousands of partitions, all others take too long."""

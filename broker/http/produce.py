@@ -165,15 +165,15 @@ class TransactionBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class TopicRecord(NamedTuple):
-    """A record with its topic. ``place`` is where the body has it, for messages."""
+    """A record with its topic. ``location`` is its position in the body, for error messages."""
 
-    place: str
+    location: str
     topic: str
     record: Outgoing
 
 
 def read_transaction(body: bytes) -> list[TopicRecord]:
-    """Read all records. Raises ValueError, which names the place of the first mistake."""
+    """Read all records. Raises ValueError, which names the location of the first mistake."""
     found = list(islice(documents(read_text(body)), 2))
     if len(found) != 1:
         raise ValueError("it must be one object")
@@ -181,10 +181,10 @@ def read_transaction(body: bytes) -> list[TopicRecord]:
         records = msgspec.json.decode(found[0].text, type=TransactionBody).records
     except (msgspec.MsgspecError, RecursionError) as error:
         raise ValueError(describe_decode_error(error)) from error
-    return [_placed(f"records[{number}]", record) for number, record in enumerate(records)]
+    return [_topic_record(f"records[{number}]", record) for number, record in enumerate(records)]
 
 
-def _placed(index: str, body: RecordBody) -> TopicRecord:
+def _topic_record(index: str, body: RecordBody) -> TopicRecord:
     reason = "topic is missing" if body.topic is None else topic_name_error(body.topic)
     if body.topic in INTERNAL_TOPICS:
         reason = f"{body.topic} is an internal topic"
@@ -248,7 +248,7 @@ class TransactionWriter:
                 results = await asyncio.gather(*sending, return_exceptions=True)
                 if (failed := _first_failure(results)) is not None:
                     number, error = failed
-                    refused = f"{records[number].place}: "
+                    refused = f"{records[number].location}: "
                     raise error
                 return [result for result in results if isinstance(result, RecordMetadata)]
         except OttlaError as error:

@@ -100,13 +100,13 @@ async def name_error(name: str, source: str, nodes: NodeNames, *, is_admin: bool
     if name in LOOPBACK:
         return None
     if not _is_address(name) and not _HOST.fullmatch(name):
-        return "it is no host name"
+        return "it is not a host name"
     if name in nodes.names or f"*.{name.partition('.')[2]}" in nodes.names:
         return "it is the name of a node"
     if source in nodes.silent:
         return "it may be the name of a node that does not answer"
     if not is_admin and source not in await addresses_of(name):
-        return f"it does not lead to {source}, and the user may not alter the cluster"
+        return f"it does not resolve to {source}, and the user may not alter the cluster"
     return None
 
 
@@ -131,7 +131,7 @@ class WorkerCertificates:
             async with asyncio.timeout(BODY_S):
                 wanted = msgspec.json.decode(await read_body(request.content, BODY_BYTES_MAX), type=_Wanted)
         except (BodyTooLarge, TimeoutError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            reason = f"the body is no request for a certificate: {str(error) or 'it came too slowly'}"
+            reason = f"the body is not a certificate request: {str(error) or 'reading it timed out'}"
             return problem(400, "OTTLA-INVALID-REQUEST", reason, hint="See docs/http.md.")
         if (refusal := _refusal(caller, wanted.group)) is not None:
             return refusal

@@ -90,16 +90,16 @@ class Metrics:
         sent.add_metric(["consumer"], self.bytes_to_consumers)
         sent.add_metric(["replica"], self.bytes_to_replicas)
         yield sent
-        taken = HistogramMetricFamily("ottla_request_seconds", "Time to answer a request", labels=["api"])
+        taken = HistogramMetricFamily("ottla_request_seconds", "Request latency", labels=["api"])
         for api, seconds in self._request_seconds.items():
             seconds.add_to(taken, api)
         yield taken
         yield from self.by_request.collect()
-        syncs = HistogramMetricFamily("ottla_fsync_seconds", "Time to sync a log to its disk", labels=["log"])
+        syncs = HistogramMetricFamily("ottla_fsync_seconds", "Latency of a log's fsync", labels=["log"])
         self.quorum_syncs.add_to(syncs, "quorum")
         self.partition_syncs.add_to(syncs, "partitions")
         yield syncs
-        lag = HistogramMetricFamily("ottla_loop_lag_seconds", "Delay of a timer that is due every five seconds")
+        lag = HistogramMetricFamily("ottla_loop_lag_seconds", "Event loop lag, sampled every five seconds")
         self.loop_lag.add_to(lag)
         yield lag
         for source in self._sources:
@@ -145,15 +145,19 @@ class ClusterCollector:
         view = self._view()
         yield GaugeMetricFamily("ottla_quorum_voters", "Voters of the metadata quorum", len(view.voters))
         yield GaugeMetricFamily("ottla_quorum_spare", "Voters that may still fail", spare_voters(view))
-        silent = GaugeMetricFamily("ottla_node_silent", "1 if the quorum does not hear this node", labels=["id"])
+        silent = GaugeMetricFamily(
+            "ottla_node_silent", "1 if the quorum gets no heartbeats from this node", labels=["id"]
+        )
         for number, broker in view.image.brokers.items() if view.has_leader else ():
             silent.add_metric([str(number)], float(broker.fenced))
         yield silent
         build = GaugeMetricFamily("ottla_build_info", "The release of this node", labels=["version"])
         build.add_metric([self._version], 1)
         yield build
-        yield GaugeMetricFamily("ottla_release_level", "Highest level that this node's release knows", NEWEST)
-        yield GaugeMetricFamily("ottla_cluster_level", "Level that the cluster uses", level_to_use(view.image))
+        yield GaugeMetricFamily(
+            "ottla_release_level", "Highest feature level that this node's release supports", NEWEST
+        )
+        yield GaugeMetricFamily("ottla_cluster_level", "Feature level of the cluster", level_to_use(view.image))
 
 
 # --- running out ------------------------------------------------------------------------------------------------------
@@ -188,7 +192,7 @@ class ExpiryCollector:
         left_s = None if expires_ms is None else (expires_ms - self._clock.now_ms()) / 1000
         yield GaugeMetricFamily("ottla_tls_expires_seconds", "Time until this node's certificate expires", left_s)
         free = min(_free_ratios(self._directories()), default=None)
-        yield GaugeMetricFamily("ottla_disk_free_ratio", "Free part of the fullest disk, from 0 to 1", free)
+        yield GaugeMetricFamily("ottla_disk_free_ratio", "Free fraction of the fullest disk, from 0 to 1", free)
         yield self._of_tokens()
 
     def _of_tokens(self) -> Metric:

@@ -508,7 +508,7 @@ class RequestMetrics:
         for error, count in self.errors().items():
             errors.add_metric([error], count)
         labels = ["protocol", "api"]
-        by_api = CounterMetricFamily("ottla_api_errors", "The same errors, by request", labels=[*labels, "error"])
+        by_api = CounterMetricFamily("ottla_api_errors", "Errors, by request type", labels=[*labels, "error"])
         slow = CounterMetricFamily("ottla_slow_requests", "Requests that took request.slow.ms or more", labels=labels)
         phases = HistogramMetricFamily(
             "ottla_request_phase_seconds", "Time of a request in each phase", labels=[*labels, "phase"]

@@ -113,7 +113,7 @@ class OwnCertificate:
         try:
             issue(self._order, self._mark)
         except NotIssued as error:
-            raise BadCertificate(f"this node cannot make a certificate: {error}.") from error
+            raise BadCertificate(f"this node cannot issue a certificate: {error}.") from error
         return load(self._files, self._clients)
 
     def has_update(self, now: LoadedCertificate | None) -> bool:
@@ -232,7 +232,7 @@ class Certificates:
             try:
                 await self._load()
             except BadCertificate as error:
-                kept = "The node goes on with the certificate that it has." if self.now else "The node answers no TLS."
+                kept = "The node keeps its current certificate." if self.now else "The node does not accept TLS."
                 log.error("tls.refused", problem=self.problem, hint=error.hint, then=kept)
 
 

@@ -69,7 +69,9 @@ def _compiled(pattern: str) -> Any:
     try:
         return re2.compile(pattern, options)
     except re2.error as error:
-        raise ConfigError(f"ssl.principal.mapping.rules: {pattern!r} is no RE2 regular expression: {error}.") from error
+        raise ConfigError(
+            f"ssl.principal.mapping.rules: {pattern!r} is not an RE2 regular expression: {error}."
+        ) from error
 
 
 def apply_rules(rules: tuple[PrincipalMappingRule, ...], name: str) -> str:

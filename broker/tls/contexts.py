@@ -97,7 +97,7 @@ def _server(files: CertificateFiles) -> ServerContext:
 def _explain_error(error: ssl.SSLError, files: CertificateFiles) -> str:
     if error.reason == "KEY_VALUES_MISMATCH":
         return f"the key in {files.key or files.certificate} does not belong to the certificate."
-    return f"{files.certificate} and its key cannot be read: {error.reason or 'they are no PEM files'}."
+    return f"{files.certificate} and its key cannot be read: {error.reason or 'they are not PEM files'}."
 
 
 def client_context(ca: Path | None) -> ssl.SSLContext:
@@ -128,4 +128,4 @@ def _shown(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject:
             return client_side
         with suppress(ssl.SSLWantReadError):
             server_side.do_handshake()
-    raise ssl.SSLError("the handshake does not end")
+    raise ssl.SSLError("the handshake does not complete")

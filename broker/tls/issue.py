@@ -15,7 +15,7 @@ import msgspec
 
 CA_FILE, NODE_FILE = "ca.pem", "node.pem"
 TIMEOUT_S = 60.0
-BAD_KEY = "the public key is none of the curve P-256 as PEM"
+BAD_KEY = "the public key is not a P-256 key in PEM format"
 
 
 class CertificateRequest(msgspec.Struct, frozen=True):

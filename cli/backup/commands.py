@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 Where = Annotated[
     str, typer.Argument(metavar="DIR", help="Directory with the backups, or s3://BUCKET/PREFIX of an object store.")
 ]
-Endpoint = Annotated[str, typer.Option(metavar="URL", help="Address of the object store. Default: Amazon's")]
+Endpoint = Annotated[str, typer.Option(metavar="URL", help="Endpoint of the object store. Default: Amazon S3")]
 Region = Annotated[str, typer.Option(metavar="NAME", help="Region of the bucket.")]
 KeyFile = Annotated[
     Path | None,
@@ -28,43 +28,42 @@ KeyFile = Annotated[
 Topics = Annotated[
     str | None, typer.Option("--topic", metavar="RE", help="Only topics whose whole name matches. Default: all")
 ]
-Name = Annotated[str | None, typer.Option("--backup", metavar="NAME", help="One of those that `ls` shows.")]
+Name = Annotated[str | None, typer.Option("--backup", metavar="NAME", help="Name of a backup, as `ls` shows it.")]
 Secret = Annotated[
     Path | None,
-    typer.Option("--secret-file", metavar="FILE", help="The cluster's secret, in place of a login as a super user."),
+    typer.Option("--secret-file", metavar="FILE", help="The cluster's secret, instead of a login as a super user."),
 ]
 
 
 def backup_app() -> typer.Typer:
     """Build the command group `ottla backup`."""
     app = typer.Typer(
-        help="Copy a running cluster, and restore it.",
+        help="Back up a running cluster, and restore it.",
         epilog=examples("ottla backup create /backups/ottla", "ottla backup ls /backups/ottla"),
         no_args_is_help=True,
         rich_markup_mode=None,
     )
     app.command(
         "create",
-        help="Copy topics, progress of groups, settings and users. What earlier backups in DIR have is not copied "
-        "again.",
+        help="Back up topics, group offsets, queue state, settings and users. Data in DIR is not copied again.",
         epilog=examples("ottla backup create /backups/ottla", "ottla backup create /backups/ottla --rate 20MB"),
     )(_create)
     app.command("ls", help="List the backups in a directory.", epilog=examples("ottla backup ls /backups/ottla"))(_ls)
     app.command(
         "verify",
-        help="Read all files, and name those that are damaged, missing or strange. The exit code is then 1.",
+        help="Read all files, and report damaged, missing or unexpected ones. The exit code is then 1.",
         epilog=examples("ottla backup verify /backups/ottla"),
     )(_verify)
     app.command(
         "restore",
-        help="Restore a backup into a new cluster, or beside existing topics. After an interruption, type it again.",
+        help="Restore a backup into a new cluster, or beside existing topics. If interrupted, run it again.",
         epilog=examples(
             "ottla backup restore /backups/ottla", "ottla backup restore /backups/ottla --topic orders --as old."
         ),
     )(_restore)
     app.command(
         "rm",
-        help="Remove old backups, and the files that no other one has. Do not make a backup there meanwhile.",
+        help="Remove old backups, and files that no other one uses. Do not create a backup there meanwhile.",
         epilog=examples("ottla backup rm /backups/ottla --keep 30"),
     )(_rm)
     return app
@@ -112,7 +111,9 @@ def _create(
     ] = False,
     rate: Annotated[
         int | None,
-        typer.Option(metavar="SIZE", parser=size_in_bytes, help="Read at most so many bytes a second, such as 20MB."),
+        typer.Option(
+            metavar="SIZE", parser=size_in_bytes, help="Limit reads to this many bytes per second, such as 20MB."
+        ),
     ] = None,
     endpoint: Endpoint = "",
     region: Region = "",
@@ -132,12 +133,12 @@ def _restore(
     where: Where,
     topic: Topics = None,
     prefix: Annotated[
-        str, typer.Option("--as", metavar="PREFIX.", help="Text before the names of restored topics and groups.")
+        str, typer.Option("--as", metavar="PREFIX.", help="Prefix for the names of restored topics and groups.")
     ] = "",
     name: Name = None,
     configs: Annotated[
         list[str] | None,
-        typer.Option("-c", "--config", metavar="KEY=VALUE", help="Another setting for all topics; may be repeated."),
+        typer.Option("-c", "--config", metavar="KEY=VALUE", help="Override a setting of all topics; may be repeated."),
     ] = None,
     endpoint: Endpoint = "",
     region: Region = "",
@@ -168,7 +169,7 @@ def _ls(
     from .show import list_backups
 
     if "://" not in where and not os.path.lexists(where):
-        raise NotFound(f"there is no directory {where}.", hint=f"Make a backup: ottla backup create {where}")
+        raise NotFound(f"there is no directory {where}.", hint=f"Create a backup: ottla backup create {where}")
     run_async(list_backups(_location(where, endpoint, region, key_file), output))
 
 

@@ -14,7 +14,6 @@ import msgspec
 
 from ottla.client.errors import OttlaError
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
-from ottla.raft.consensus.snapshot import SnapshotDamaged, decode_snapshot
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.image_codec import UnreadableImage, decode_image
 
@@ -116,7 +115,7 @@ def decode_backup(name: str, data: bytes) -> Backup:
     """Return the backup with this name. Raises BackupDamaged."""
     where = f"{BACKUPS}{name}{SUFFIX}"
     if hashlib.sha256(data).hexdigest()[:_DIGITS] != name.rpartition("-")[2]:
-        raise BackupDamaged(f"{where} is damaged: its content does not fit its name.")
+        raise BackupDamaged(f"{where} is damaged: its content does not match its checksum.")
     try:
         backup = msgspec.json.decode(data, type=Backup)
     except msgspec.MsgspecError as error:
@@ -126,7 +125,7 @@ def decode_backup(name: str, data: bytes) -> Backup:
     for topic in backup.topics:
         for log in topic.logs:
             if (problem := _completeness_error(log)) is not None:
-                raise BackupDamaged(f"{where} describes no whole log of {topic.name}-{log.partition}: {problem}.")
+                raise BackupDamaged(f"{where} describes an incomplete log of {topic.name}-{log.partition}: {problem}.")
     return backup
 
 
@@ -154,9 +153,14 @@ def name_in(file: str) -> str | None:
 
 def image_in(snapshot: bytes, cluster_id: str) -> MetadataImage:
     """Return the metadata in a snapshot of this cluster. Raises BackupDamaged."""
+    # Late, because it loads structlog, which `ottla backup ls` does not need.
+    from ottla.raft.consensus.snapshot import SnapshotDamaged, decode_snapshot
+
     try:
         return decode_image(decode_snapshot(snapshot, cluster_id).state)
     except SnapshotDamaged as damage:
         raise BackupDamaged(f"the metadata cannot be read: {damage.message}.") from damage
     except UnreadableImage as error:
-        raise BackupDamaged(f"the metadata cannot be read: {error}.", hint="Use the release that made it.") from error
+        raise BackupDamaged(
+            f"the metadata cannot be read: {error}.", hint="Use the release that created it."
+        ) from error

@@ -1,4 +1,26 @@
-"""`ottla backup create`: copies a running cluster."""
+"""`ottla backup create`: copies a running cluster, up to one consistent cut of all its logs.
+
+Kafka has no counterpart. The closest one is PostgreSQL's online base backup: clients continue while the data is copied.
+A backup has these steps:
+
+1. Read a snapshot of the metadata. It decides which topics are copied.
+2. Choose the cut (``RetentionHold.choose``). All nodes postpone transaction commits, while the leaders report the
+   extent of each log: first of the topics with group offsets and queue state, then of the others. The attempt is
+   repeated if a node's hold had a gap, or a transaction coordinator has moved. The time limits are ``COMMITS_MS``.
+3. Copy the internal topics, and those that compaction may have left gaps in. Meanwhile the nodes start no compaction,
+   and delete no queue state. This hold is a lease that is renewed, so it expires if the command dies. If a node has
+   lost it, the backup starts again from step 1, up to ``ATTEMPTS`` times in all.
+4. Release the hold, and copy the other topics. Unchanged parts of earlier backups are reused (log_copier.py).
+5. Make all files durable, and then write the manifest.
+
+Invariants:
+
+* A transaction is committed in all of its partitions in the backup, or in none. One whose markers were still being
+  written at the cut counts as committed (``ending``).
+* Group offsets are from just before the cut, so no group has consumed more than the backup contains.
+* A backup exists only once its manifest does, and all files that the manifest names are durable before it.
+* The hold does not stop retention or the deletion of topics. Records and topics lost that way are reported.
+"""
 
 import asyncio
 import hashlib
@@ -33,11 +55,7 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
 
 
-# --- moment -----------------------------------------------------------------------------------------------------------
-# Finds a moment at which the whole cluster is consistent, while clients go on.
-#
-# A transaction is in all of its partitions at that moment, or in none: for an instant, no transaction is committed. The
-# progress of groups is from just before, so that no group has read more than the backup has.
+# --- The consistent cut -----------------------------------------------------------------------------------------------
 
 COMMITS_MS = (1_000, 2_000, 4_000, 8_000, 8_000, 8_000)
 """For how long commits may be postponed, in one attempt after the other. A small cluster needs some milliseconds."""
@@ -91,7 +109,9 @@ class RetentionHold:
             with suppress(OttlaError):
                 await self._hold()
             await asyncio.sleep(PAUSE_S)
-        raise Interrupted(f"the nodes found no moment without a commit.{problem}", hint="See: ottla doctor")
+        raise Interrupted(
+            f"the nodes found no consistent cut between transaction commits.{problem}", hint="See: ottla doctor"
+        )
 
     async def _try_to_choose(
         self, commits_ms: int, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]
@@ -283,7 +303,7 @@ async def _check_deleted(nodes: Nodes, missing: Collection[Topic]) -> None:
         return
     _, image = await nodes.read_metadata()
     if existing := [topic.name for topic in missing if image.topic_by_id(topic.topic_id) is not None]:
-        message = f"no backup was made, because this user may not describe the topics {some_of(existing)}."
+        message = f"no backup was created, because this user may not describe the topics {some_of(existing)}."
         raise OttlaError(message, code=ErrorCode.TOPIC_AUTHORIZATION_FAILED.stable_code, hint=SUPER_USER_HINT)
 
 

@@ -94,7 +94,7 @@ class DirectoryLocation:
                 folder.mkdir(0o700, parents=True, exist_ok=True)
             except OSError as error:
                 reason = "Not a directory" if isinstance(error, FileExistsError) else error.strerror
-                message = f"the directory {folder} cannot be made: {reason}."
+                message = f"the directory {folder} cannot be created: {reason}."
                 raise OttlaError(message, code="OTTLA-UNREADABLE") from error
         temporary = path.with_name(f".{path.name}.{os.getpid()}.{next(self._numbers)}")
         temporary.unlink(missing_ok=True)  # of an earlier process
@@ -146,7 +146,7 @@ async def names_of(location: BackupLocation) -> list[str]:
 async def existing_names(location: BackupLocation) -> list[str]:
     """Return the same. Raises NotFound if there is none."""
     if not (names := await names_of(location)):
-        raise NotFound(f"{location} has no backup.", hint=f"Make one: ottla backup create {location}")
+        raise NotFound(f"{location} has no backup.", hint=f"Create one: ottla backup create {location}")
     return names
 
 
@@ -204,5 +204,5 @@ async def read_stored(location: BackupLocation, file: StoredFile) -> bytes:
     if len(data) != file.size:
         raise BackupDamaged(f"{location}/{file.name} is damaged: it has {len(data)} bytes instead of {file.size}.")
     if hashlib.sha256(data).hexdigest() != file.sha256:
-        raise BackupDamaged(f"{location}/{file.name} is damaged: its content does not fit its name.")
+        raise BackupDamaged(f"{location}/{file.name} is damaged: its content does not match its checksum.")
     return data

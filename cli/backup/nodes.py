@@ -71,7 +71,7 @@ class Nodes:
         if isinstance(message, ErrorResponse):
             raise _refusal(message)
         if not isinstance(message, kind):
-            raise RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"n{node} sent an unexpected answer.")
+            raise RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"n{node} sent an unexpected response.")
         return message, body
 
     async def send_to_any(self, request: BackupRequest, kind: type[ResponseT]) -> ResponseT:

@@ -95,7 +95,7 @@ async def restore_offsets(
                 raise OttlaError(
                     f"{prefix + group} has members, so its offsets cannot be restored.",
                     code="OTTLA-NON-EMPTY-GROUP",
-                    hint="Stop them, and type the command again: it goes on from here.",
+                    hint="Stop them, and run the command again: it resumes from here.",
                 )
             check_response(response.error, response.message)
             for result in response.partitions:

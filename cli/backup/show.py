@@ -101,7 +101,7 @@ async def _mark(location: BackupLocation, damaged: Collection[str], intact: set[
     if damaged:
         talk(
             f"Marked {counted(len(damaged), 'file')} as damaged. "
-            f"Make a new backup, which stores the records again: ottla backup create {location}"
+            f"Create a new backup, which stores the records again: ottla backup create {location}"
         )
 
 

@@ -274,12 +274,12 @@ def pause(directory: Path, number: int) -> None:
 
 
 def resume(directory: Path, number: int) -> None:
-    """Let a paused node run again."""
+    """Resume a paused node."""
     _signal(directory, number, signal.SIGCONT)
 
 
 def restart(directory: Path, number: int) -> None:
-    """Start a node again. If it runs, it is stopped gracefully first."""
+    """Restart a node. If it runs, it is stopped gracefully first."""
     cluster = _open(directory)
     node = cluster.state.node(number)
     send_signal(node.process, signal.SIGCONT)

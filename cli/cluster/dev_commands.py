@@ -24,10 +24,10 @@ def dev_app() -> typer.Typer:
     app.command(
         "pause", help="Freeze a node (SIGSTOP), so that it seems to hang.", epilog=examples("ottla dev pause 2")
     )(_pause)
-    app.command("resume", help="Let a paused node run again.", epilog=examples("ottla dev resume 2"))(_resume)
+    app.command("resume", help="Resume a paused node.", epilog=examples("ottla dev resume 2"))(_resume)
     app.command(
         "restart",
-        help="Start a node again. If it runs, it is stopped first.",
+        help="Restart a node. If it runs, it is stopped first.",
         epilog=examples("ottla dev restart 2"),
     )(_restart)
     return app
@@ -54,7 +54,7 @@ def _dev(
     logs: Annotated[bool, typer.Option("--logs", help="Also print the logs of the nodes.")] = False,
     connect: Annotated[bool, typer.Option("--connect", help="Also run a worker for connectors.")] = False,
     secure: Annotated[
-        bool, typer.Option("--secure", help="Serve only clients that log in, and answer TLS. Makes the user admin.")
+        bool, typer.Option("--secure", help="Require logins, and accept TLS. Creates the user admin.")
     ] = False,
 ) -> int | None:
     if context.invoked_subcommand is not None:

@@ -58,7 +58,9 @@ def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator
             yield CertificateProblem(False, what, f"Hide the file: chmod o-r {quote(file)}")
         if tls.expires_ms is None:
             if tls.problem:
-                yield CertificateProblem(tls.needed, f"{name} answers no TLS: {tls.problem}", "See docs/security.md.")
+                yield CertificateProblem(
+                    tls.needed, f"{name} does not accept TLS: {tls.problem}", "See docs/security.md."
+                )
             continue
         days = (tls.expires_ms - now_ms) // DAY_MS
         then = "Replace the files of tls.cert: the node notices it."
@@ -69,7 +71,7 @@ def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator
         elif days < SOON_DAYS:
             yield CertificateProblem(False, f"The certificate of {name} expires in {days} days.", then)
         elif tls.problem:
-            yield CertificateProblem(False, f"{name} goes on with an old certificate.", then)
+            yield CertificateProblem(False, f"{name} still uses an old certificate.", then)
 
 
 # --- queue findings ---------------------------------------------------------------------------------------------------
@@ -123,7 +125,7 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
     show = f"ottla queue show {visible(quote(queue.topic))} -g {visible(quote(queue.group))}"
     age_s = 0.0 if queue.oldest_ms is None else (now_ms - queue.oldest_ms) / 1000
     if queue.dying:
-        what = f"{counted(queue.dying, 'dead job')} of {name} cannot be written to the topic for dead letters."
+        what = f"{counted(queue.dying, 'dead job')} of {name} cannot be written to the dead-letter topic."
         yield True, what, f"Find out if that topic can be written: {show}"
     keeps_s = int(configs.get(RETENTION, "-1")) / 1000
     if 0 < keeps_s < age_s + DAY_S and not configs.get(RETENTION_GROUPS) and queue.waiting + queue.delayed:
@@ -134,7 +136,7 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
             f"Start more workers, or keep the jobs: ottla topic set {visible(queue.topic)} retention.ms=-1",
         )
     if queue.waiting and not queue.held and age_s > IDLE_S:
-        what = f"Nobody works off {name}: {counted(queue.waiting, 'job')} wait, one for {age_s / 3600:.0f} hours."
+        what = f"No worker consumes {name}: {counted(queue.waiting, 'job')} wait, one for {age_s / 3600:.0f} hours."
         yield False, what, f"Start a worker, or remove the group: ottla group rm {visible(quote(queue.group))}"
     if any(each.delayed >= DELAYED_MAX for each in queue.partitions):
         yield True, f"{name} has so many delayed jobs that later ones wait behind them.", "Use more partitions."
@@ -292,7 +294,7 @@ def _nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     for node in cluster.nodes:
         if node.other_cluster is not None:
             then = (
-                "The node there has lost its disk, and began a cluster of its own. Stop it, empty its data directory, "
+                "The node there has lost its disk, and bootstrapped a cluster of its own. Stop it, empty its data directory, "
                 f"and start it with --join {','.join(there)}"
             )
             yield DoctorFinding(ERROR, describe_stranger(node), then)
@@ -368,10 +370,10 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
         yield DoctorFinding(WARNING, problem, 'See "A lost disk" in docs/operations.md.')
     voters = voters_of(cluster)
     if len(voters) > 1 and len(voters) % 2 == 0:
-        what = f"The quorum has {len(voters)} voters, which survive no more failures than {len(voters) - 1}."
-        yield DoctorFinding(ADVICE, what, "Start one more node: it becomes a voter by itself.")
+        what = f"The quorum has {len(voters)} voters, which tolerate no more failures than {len(voters) - 1}."
+        yield DoctorFinding(ADVICE, what, "Start one more node: it becomes a voter automatically.")
     if len(voters) > 2 and spare_voters(cluster) <= 0:
-        then = "Start those that take no part, or a new node: it gets the vote of one that is silent for 5 min."
+        then = "Start the inactive voters, or a new node: it replaces a voter that is unreachable for 5 min."
         yield DoctorFinding(WARNING, f"None of the quorum's {len(voters)} voters may fail.", then)
 
 
@@ -401,7 +403,7 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         yield DoctorFinding(ERROR, f"{_few_have(starved)} fewer in-sync replicas than min.insync.replicas.", then)
     behind = [name for name, _, p in partitions if p.leader is not None and is_behind(p) and name not in starved]
     if behind:
-        then = "Start their nodes: replicas then catch up by themselves. To see which are missing: ottla partition ls"
+        then = "Start their nodes: replicas then catch up automatically. To see which are missing: ottla partition ls"
         yield DoctorFinding(WARNING, f"{_few_have(behind)} replicas that are not in sync (under-replicated).", then)
     drained = {node.endpoint.broker_id for node in cluster.nodes if node.endpoint.drained}
     moved = sum(
@@ -411,7 +413,9 @@ def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
     )
     if moved and moved * 4 > len(partitions) and not behind and not starved:
         what = f"The preferred replica does not lead {moved} of {counted(len(partitions), 'partition')}."
-        yield DoctorFinding(ADVICE, what, "It soon takes over by itself, or at once with: ottla partition elect TOPIC")
+        yield DoctorFinding(
+            ADVICE, what, "It soon takes over automatically, or at once with: ottla partition elect TOPIC"
+        )
 
 
 def _min_insync(topic: "TopicMetadata", partition: "PartitionMetadata") -> int:

@@ -42,11 +42,11 @@ async def _problem(host: str, port: int, cluster_id: str | None, tls: "ssl.SSLCo
                 return None
             found = _read_cluster_id(await _send_request(host, port, tls, METADATA, VERSION, _NO_TOPICS))
     except TimeoutError:
-        return "nothing answers there in time"
+        return "the connection times out"
     except OSError as error:
         return f"it cannot be reached from here ({error.strerror or error})"
     except (ValueError, struct.error, asyncio.IncompleteReadError):
-        return "what answers there does not speak Kafka's protocol"
+        return "the server there does not speak Kafka's protocol"
     return None if found == cluster_id else f"another cluster answers there ({found})"
 
 
@@ -60,7 +60,7 @@ async def _send_request(
         writer.write(struct.pack(">i", len(request)) + request)
         size = int.from_bytes(await reader.readexactly(4), "big")
         if not 8 <= size <= 1 << 20:
-            raise ValueError("no answer of this protocol")
+            raise ValueError("not a response of this protocol")
         return await reader.readexactly(size)
     finally:
         writer.close()
@@ -73,7 +73,7 @@ def _read_cluster_id(response: bytes) -> str:
     """
     correlation_id, _, brokers = struct.unpack_from(">iii", response)
     if correlation_id != 1 or not 0 <= brokers <= 10_000:
-        raise ValueError("no answer of this protocol")
+        raise ValueError("not a response of this protocol")
     position = 12
     for _ in range(brokers):
         position = _behind_string(response, position + 4) + 4

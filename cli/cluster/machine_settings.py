@@ -55,7 +55,7 @@ def all_settings(settings: Settings) -> list[Settings]:
     if shared is not None:
         raise ConfigError(
             f"two of the {settings.processes} processes would listen on port {shared}.",
-            hint="Each process uses the next port of every listener. Leave room between http, kafka and the others.",
+            hint="Each process uses the next port of every listener. Leave a gap between http, kafka and the others.",
         )
     return found
 
@@ -72,7 +72,7 @@ def check_left_behind(settings: Settings) -> None:
             raise OttlaError(
                 f"n{node} has partitions in {directory}, but it does not run with --processes {settings.processes}.",
                 code="OTTLA-NODE-AWAY",
-                hint=f"Start with --processes {number}, and type first: ottla node decommission {node} --watch",
+                hint=f"Start with --processes {number}, and first run: ottla node decommission {node} --watch",
             )
 
 

@@ -29,7 +29,7 @@ NODE_COLUMNS: tuple[str, ...] = (
     "version",
 )
 SPARE_COLUMNS = ("version", "holds", "rack", "log", "quorum", "leads", "free")
-HIDDEN_TOPICS = "This user may not see all topics, so the figures of topics and partitions are incomplete."
+HIDDEN_TOPICS = "This user may not see all topics, so the counts of topics and partitions are incomplete."
 REDRAW_S = 1.0
 CLEAR = "\x1b[H\x1b[2J"
 
@@ -94,7 +94,7 @@ def describe_all(
 
 def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     if cluster.quorum_leader is None:
-        yield "The quorum has no leader, so the figures of partitions may be out of date. For the remedy: ottla doctor"
+        yield "The quorum has no leader, so the partition counts may be out of date. For the remedy: ottla doctor"
     yield from lost_voters(cluster)
     for old, new in replaced_nodes(cluster).items():
         if old not in voters_of(cluster):

@@ -74,7 +74,7 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     then = "Start them, or finish the upgrade with --without if they are gone for good"
     yield UpgradeCheck("nodes", not silent, f"{', '.join(silent)} do not answer. {then}." if silent else "all answer")
     behind = sum(row["under_replicated"] + row["leaderless"] for row in map(summarize, topics))
-    then = "Wait until they are in sync, or ask: ottla doctor"
+    then = "Wait until they are in sync, or run: ottla doctor"
     trouble = f"{counted(behind, 'partition')} with replicas that are not in sync. {then}"
     yield UpgradeCheck("replicas", not behind, trouble if behind else "all are in sync")
     yield _quorum(len(voters_of(cluster)), len(voters_of(cluster)) - len(idle_voters(cluster)))
@@ -83,16 +83,16 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
         for number, response in responses.items()
         if (response.room_bytes or response.free_bytes) < BACKUP_BYTES
     ]
-    trouble = f"{', '.join(full)} have less than {BACKUP_BYTES >> 20} MiB of room for a copy. Free some disk space."
-    yield UpgradeCheck("backup", not full, trouble if full else "all nodes have room for a copy of the metadata")
+    trouble = f"{', '.join(full)} have less than {BACKUP_BYTES >> 20} MiB free for a copy. Free some disk space."
+    yield UpgradeCheck("backup", not full, trouble if full else "all nodes have space for a copy of the metadata")
 
 
 def _quorum(voters: int, responding: int) -> UpgradeCheck:
     spare = responding - (voters // 2 + 1)
     if spare > 0:
-        return UpgradeCheck("quorum", True, f"{responding} of {voters} voters answer, and {spare} may be away")
+        return UpgradeCheck("quorum", True, f"{responding} of {voters} voters answer, and {spare} may be down")
     then = "While one restarts, no topic or leader can change. Upgrade when that does no harm."
-    return UpgradeCheck("quorum", False, f"{responding} of {voters} voters answer, and none may be away. {then}")
+    return UpgradeCheck("quorum", False, f"{responding} of {voters} voters answer, and none may be down. {then}")
 
 
 def _names_in(file: bytes | None) -> set[str]:
@@ -148,7 +148,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
     if all(response.levels[1] > target for _, response in responses_of(cluster)):
-        talk(f"Levels rise one at a time. For level {target + 1}, type again: ottla upgrade finalize")
+        talk(f"Feature levels rise one at a time. For level {target + 1}, run again: ottla upgrade finalize")
 
 
 def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) -> None:
@@ -172,7 +172,7 @@ async def _carry_out(client: "Client", target: int, without: Sequence[int]) -> N
         if is_usable(await describe_cluster(client), target):
             return
         await asyncio.sleep(POLL_S)
-    talk("What it brings can be used when all nodes have sealed their data directories: ottla upgrade status")
+    talk("Its features can be used when all nodes have sealed their data directories: ottla upgrade status")
 
 
 def _named(numbers: Sequence[int]) -> str:

@@ -12,14 +12,14 @@ from ..output import Output
 def upgrade_app() -> typer.Typer:
     """Build the command group `ottla upgrade`."""
     app = typer.Typer(
-        help="Change the release of a running cluster, node by node.",
+        help="Do a rolling upgrade of a running cluster.",
         epilog=examples("ottla upgrade check", "ottla upgrade status"),
         no_args_is_help=True,
         rich_markup_mode=None,
     )
     app.command(
         "check",
-        help="With the new release: check that the nodes can change to it, and show in which order.",
+        help="With the new release: check that the nodes can be upgraded, and show in which order.",
         epilog=examples("ottla upgrade check", "ottla upgrade check --config /etc/ottla.toml"),
     )(_check)
     app.command(
@@ -29,7 +29,7 @@ def upgrade_app() -> typer.Typer:
     )(_status)
     app.command(
         "finalize",
-        help="Finish an upgrade: use what the new release brings, without a way back to the old one.",
+        help="Finish an upgrade: raise the feature level. The cluster cannot be downgraded afterwards.",
         epilog=examples("ottla upgrade finalize", "ottla upgrade finalize --without 4,5"),
     )(_finalize)
     return app
@@ -37,7 +37,7 @@ def upgrade_app() -> typer.Typer:
 
 def _finalize(
     without: Annotated[
-        str | None, typer.Option(metavar="N,...", help="Nodes that never come back. The cluster forgets them.")
+        str | None, typer.Option(metavar="N,...", help="Nodes that never come back. They are removed from the cluster.")
     ] = None,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,

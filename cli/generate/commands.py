@@ -33,34 +33,34 @@ def generate_app() -> typer.Typer:
     )
     app.command(
         "completion",
-        help="Print a script that lets the Tab key complete commands, options and their values. "
+        help="Print a shell completion script for commands, options and their values. "
         "For bash and zsh, add to ~/.bashrc or ~/.zshrc: source <(ottla generate completion bash). "
         "For fish, write it to ~/.config/fish/completions/ottla.fish.",
         epilog=examples("ottla generate completion bash", "ottla generate completion fish"),
     )(_completion)
     app.command(
         "systemd",
-        help="Print the settings of nodes on these machines, and a unit that lets systemd run them.",
+        help="Print the settings of nodes on these machines, and a systemd unit that runs them.",
         epilog=examples("ottla generate systemd --nodes a,b,c", "ottla generate systemd --nodes a,b,c --to deploy"),
     )(_systemd)
     app.command(
         "compose",
-        help="Print a file that lets Docker Compose run a cluster on one machine.",
+        help="Print a Docker Compose file that runs a cluster on one machine.",
         epilog=examples("ottla generate compose", "ottla generate compose --nodes 5"),
     )(_compose)
     app.command(
         "k8s",
-        help="Print a manifest that lets Kubernetes run a cluster.",
+        help="Print a Kubernetes manifest that runs a cluster.",
         epilog=examples("ottla generate k8s", "ottla generate k8s --image registry.example/ottla:1"),
     )(_k8s)
     app.command(
         "prometheus",
-        help="Print what lets Prometheus watch a cluster: its configuration, and alerts.",
+        help="Print a Prometheus scrape configuration and alerting rules for a cluster.",
         epilog=examples("ottla generate prometheus --nodes a,b,c", "ottla generate prometheus --nodes a --to DIR"),
     )(_prometheus)
     app.command(
         "grafana",
-        help="Print a dashboard for Grafana. It uses the figures that Prometheus has.",
+        help="Print a Grafana dashboard. It uses the metrics in Prometheus.",
         epilog=examples("ottla generate grafana"),
     )(_grafana)
     return app

@@ -32,7 +32,9 @@ def node_names(text: str, option: str = "--nodes") -> tuple[str, ...]:
         raise UsageProblem(f"{option} {text} is not 1 to {NODES_MAX} nodes.", hint="More can join the cluster later.")
     for name in names:
         if not _NAME.fullmatch(name):
-            raise UsageProblem(f"{option}: {name!r:.100} is no name of a machine.", hint=f"For example: {option} a,b,c")
+            raise UsageProblem(
+                f"{option}: {name!r:.100} is not a valid machine name.", hint=f"For example: {option} a,b,c"
+            )
     if len({name.lower() for name in names}) < len(names):
         raise UsageProblem(f"{option} {text} names a machine twice.", hint="Each node needs a machine of its own.")
     return names

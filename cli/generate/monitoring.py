@@ -19,7 +19,7 @@ scrape_configs:
     scrape_interval: 15s
     static_configs:
       - targets: [{targets}]
-  # the names of dashboards for Kafka, with figures of each partition
+  # per-partition metrics, under the names that Kafka dashboards use
   - job_name: kafka
     scrape_interval: 15s
     metrics_path: /metrics/kafka
@@ -158,11 +158,11 @@ def _phases(api: str) -> str:
 
 ROWS: dict[str, tuple[Panel, ...]] = {
     "Cluster": (
-        Panel("Nodes that run", 'sum(up{job="ottla"})', "nodes"),
-        Panel("Partitions without a leader", "max(ottla_partitions_leaderless)", "partitions"),
-        Panel("Partitions with replicas out of sync", "sum(ottla_partitions_under_replicated)", "partitions"),
+        Panel("Nodes up", 'sum(up{job="ottla"})', "nodes"),
+        Panel("Offline partitions", "max(ottla_partitions_leaderless)", "partitions"),
+        Panel("Under-replicated partitions", "sum(ottla_partitions_under_replicated)", "partitions"),
         Panel(
-            "Slowest produce requests (p99)",
+            "Produce p99",
             "histogram_quantile(0.99, "
             'sum by (le) (rate(ottla_request_seconds_bucket{api="produce"}[$__rate_interval])))',
             "p99",
@@ -179,23 +179,23 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel("Produce, mean time by phase", _phases("produce"), "{{phase}}", "s"),
         Panel("Fetch, mean time by phase", _phases("fetch"), "{{phase}}", "s"),
         Panel(
-            "Slowest syncs (p99)",
+            "Fsync p99",
             f"histogram_quantile(0.99, rate(ottla_fsync_seconds_bucket{{{OF_NODES}}}[$__rate_interval]))",
             "{{instance}} {{log}}",
             "s",
         ),
     ),
     "Nodes": (
-        Panel("Processor", f"rate(process_cpu_seconds_total{{{OF_NODES}}}[$__rate_interval])", unit="percentunit"),
+        Panel("CPU", f"rate(process_cpu_seconds_total{{{OF_NODES}}}[$__rate_interval])", unit="percentunit"),
         Panel("Memory", f"process_resident_memory_bytes{{{OF_NODES}}}", unit="bytes"),
-        Panel("Room on the fullest disk", f"ottla_disk_room_bytes{{{OF_NODES}}}", unit="bytes"),
-        Panel("Partitions led", f"ottla_partitions_led{{{OF_NODES}}}"),
+        Panel("Free space on the fullest disk", f"ottla_disk_room_bytes{{{OF_NODES}}}", unit="bytes"),
+        Panel("Leader count", f"ottla_partitions_led{{{OF_NODES}}}"),
     ),
     "Topics": (
-        Panel("Written", _traffic("bytesin"), "{{topic}}", "Bps"),
-        Panel("Read", _traffic("bytesout"), "{{topic}}", "Bps"),
-        Panel("Records written", _traffic("messagesin"), "{{topic}}", "wps"),
-        Panel("Size, all replicas", f"sum(kafka_log_log_size{{{OF_TOPICS}}}) by (topic)", "{{topic}}", "bytes"),
+        Panel("Bytes in", _traffic("bytesin"), "{{topic}}", "Bps"),
+        Panel("Bytes out", _traffic("bytesout"), "{{topic}}", "Bps"),
+        Panel("Records in", _traffic("messagesin"), "{{topic}}", "wps"),
+        Panel("Log size, all replicas", f"sum(kafka_log_log_size{{{OF_TOPICS}}}) by (topic)", "{{topic}}", "bytes"),
     ),
     "Consumer groups": (
         Panel(
@@ -204,7 +204,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "{{consumergroup}} {{topic}}",
         ),
         Panel(
-            "Records read",
+            "Records consumed",
             f"sum(rate(kafka_consumergroup_current_offset{{{OF_GROUPS}}}[$__rate_interval])) by (consumergroup, topic)",
             "{{consumergroup}} {{topic}}",
             "rps",

@@ -12,7 +12,7 @@ Node = Annotated[
     int | None,
     typer.Option("--node", metavar="N", parser=node_number, help="Only this node. Default: the whole cluster"),
 ]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Check the change, but do not make it.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Validate the change, but do not apply it.")]
 ConfigFile = Annotated[
     Path | None,
     typer.Option("--config", metavar="FILE", help="TOML file of settings. Default: ./ottla.toml, if it exists"),
@@ -39,7 +39,7 @@ def config_app() -> typer.Typer:
     )(_set)
     app.command(
         "unset",
-        help="Return settings of the running cluster, or of a node, to their defaults.",
+        help="Reset settings of the running cluster, or of a node, to their defaults.",
         epilog=examples("ottla config unset log.retention.ms"),
     )(_unset)
     app.command(

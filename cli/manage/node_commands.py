@@ -29,7 +29,7 @@ def node_app() -> typer.Typer:
     app.command("ls", help="List all nodes.", epilog=examples("ottla node ls"))(_ls)
     app.command(
         "drain",
-        help="Let other nodes lead the partitions of a node until undrain, also after restarts.",
+        help="Move partition leadership off a node until undrain, also across restarts.",
         epilog=examples("ottla node drain 2"),
     )(_drain)
     app.command(
@@ -44,7 +44,7 @@ def node_app() -> typer.Typer:
     )(_decommission)
     app.command(
         "replace",
-        help="Let another node take over all replicas of a node. If that is stopped, remove it from the cluster.",
+        help="Move all replicas of a node to another one. If the old node is stopped, remove it from the cluster.",
         epilog=examples("ottla node replace 2 --by 5 --watch"),
     )(_replace)
     return app

@@ -61,7 +61,7 @@ def _state(node: "NodeDescription", behind: int) -> str | None:
     endpoint = node.endpoint
     name = f"n{endpoint.broker_id}"
     if response_of(node) is None or endpoint.fenced or endpoint.draining:
-        return f"{name} is away"
+        return f"{name} is down"
     if behind:
         return f"{name} has {counted(behind, 'replica')} out of sync"
     return f"{name} is drained, and may be stopped soon" if endpoint.drained else None

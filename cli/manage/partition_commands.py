@@ -41,7 +41,7 @@ def partition_app() -> typer.Typer:
     )(_move)
     app.command(
         "elect",
-        help="Let the preferred replicas lead their partitions.",
+        help="Run a preferred leader election.",
         epilog=examples("ottla partition elect orders"),
     )(_elect)
     return app
@@ -113,7 +113,7 @@ def _elect(
         bool,
         typer.Option(
             "--unclean",
-            help="Let any live replica lead a partition without a leader. ACKNOWLEDGED RECORDS MAY BE LOST.",
+            help="Unclean election: any live replica may lead an offline partition. ACKNOWLEDGED RECORDS MAY BE LOST.",
         ),
     ] = False,
     leader: Annotated[

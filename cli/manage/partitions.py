@@ -261,7 +261,7 @@ def elect(
     if unclean:
         confirm(
             f"{names}: the new leader may lack acknowledged records. Those that only other replicas have will be LOST "
-            "for ever. Go on?",
+            "for ever. Continue?",
             yes,
         )
     changed = with_client(

@@ -7,7 +7,7 @@ import typer
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, Topic, Watch, Yes, examples, seconds
 from ..output import Output
 
-Group = Annotated[str, typer.Option("-g", "--group", help="Name of the group that works off the queue.")]
+Group = Annotated[str, typer.Option("-g", "--group", help="Name of the group that consumes the queue.")]
 
 
 def queue_app() -> typer.Typer:
@@ -19,7 +19,7 @@ def queue_app() -> typer.Typer:
         rich_markup_mode=None,
     )
     app.command(
-        "ls", help="List the queues: groups with the topics that they work off.", epilog=examples("ottla queue ls")
+        "ls", help="List the queues: groups with the topics that they consume.", epilog=examples("ottla queue ls")
     )(_ls)
     app.command(
         "show",
@@ -34,7 +34,7 @@ def queue_app() -> typer.Typer:
     app.command(
         "work",
         help="Run a Python function or a program for each job. A program has the value as its standard input. Exit "
-        "code 0: done. 65: given up, with the last line of output as the reason. Others: tried again later.",
+        "code 0: done. 65: rejected, with the last line of output as the reason. Others: retried later.",
         epilog=examples(
             "ottla queue work jobs -g workers -c 8 -- ./resize.sh",
             "ottla queue work jobs -g workers --processes 4 --timeout 5m tasks:resize",
@@ -42,20 +42,20 @@ def queue_app() -> typer.Typer:
     )(_work)
     app.command(
         "dead",
-        help="List the dead letters of a queue: jobs that were given up. --retry gives them back to the workers.",
+        help="List the dead letters of a queue: jobs that failed permanently. --retry redelivers them.",
         epilog=examples("ottla queue dead jobs -g workers --retry"),
     )(_dead)
     app.command(
         "set",
-        help="Change how jobs are handed out.",
+        help="Change how jobs are delivered.",
         epilog=examples("ottla queue set -g workers --attempts 3 --lock 2m --retry 5s,10m"),
     )(_set)
     app.command(
         "pause",
-        help="Hand out no jobs. Workers finish those that they have.",
+        help="Pause delivery. Workers finish their running jobs.",
         epilog=examples("ottla queue pause jobs -g workers"),
     )(_pause)
-    app.command("resume", help="Hand out jobs again.", epilog=examples("ottla queue resume jobs -g workers"))(_resume)
+    app.command("resume", help="Resume delivery.", epilog=examples("ottla queue resume jobs -g workers"))(_resume)
     return app
 
 
@@ -81,7 +81,9 @@ def _put(
     topic: Topic,
     delay: Annotated[
         float | None,
-        typer.Option("--delay", metavar="S", parser=seconds, help="No worker gets the jobs before S seconds, or 10m."),
+        typer.Option(
+            "--delay", metavar="S", parser=seconds, help="Delay delivery by S seconds, or a duration such as 10m."
+        ),
     ] = None,
     separator: Annotated[
         str | None, typer.Option("-k", "--key-separator", metavar="TEXT", help="Each line is KEY, TEXT and the value.")
@@ -108,14 +110,18 @@ def _work(
     ] = None,
     timeout: Annotated[
         float | None,
-        typer.Option(metavar="S", parser=seconds, help="A job fails after S seconds, or 5m. Its process is ended."),
+        typer.Option(
+            metavar="S",
+            parser=seconds,
+            help="Timeout of a job: S seconds, or a duration such as 5m. Its process is killed.",
+        ),
     ] = None,
-    rate: Annotated[float | None, typer.Option(metavar="N", help="Begin at most N jobs per second.")] = None,
+    rate: Annotated[float | None, typer.Option(metavar="N", help="Start at most N jobs per second.")] = None,
     grace: Annotated[
         float | None,
         typer.Option(metavar="S", parser=seconds, help="After SIGTERM, running jobs have S seconds (default: 25)."),
     ] = None,
-    limit: Annotated[int | None, typer.Option("-n", "--limit", min=1, metavar="N", help="End after N jobs.")] = None,
+    limit: Annotated[int | None, typer.Option("-n", "--limit", min=1, metavar="N", help="Exit after N jobs.")] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..records.queue_jobs import WorkOptions, work
@@ -129,7 +135,7 @@ def _dead(
     topic: Topic,
     group: Group,
     retry: Annotated[
-        bool, typer.Option("--retry", help="Give the jobs back to this group, with all attempts.")
+        bool, typer.Option("--retry", help="Redeliver the jobs to this group, with their attempts reset.")
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
@@ -146,18 +152,22 @@ def _dead(
 def _set(
     group: Group,
     attempts: Annotated[
-        int | None, typer.Option(min=1, max=1000, metavar="N", help="Give a job up after N attempts.")
+        int | None, typer.Option(min=1, max=1000, metavar="N", help="Dead-letter a job after N attempts.")
     ] = None,
     lock: Annotated[
         float | None,
-        typer.Option(metavar="S", parser=seconds, help="A worker that is silent for S seconds, or 2m, loses its job."),
+        typer.Option(
+            metavar="S",
+            parser=seconds,
+            help="Lock duration, such as 2m: a worker that is silent this long loses its job.",
+        ),
     ] = None,
     retry: Annotated[
         str | None,
-        typer.Option(metavar="S,S", help="Pause after a first failure, and the longest pause: 1s,10m."),
+        typer.Option(metavar="S,S", help="Initial and maximum retry backoff, such as 1s,10m."),
     ] = None,
     dead_letters: Annotated[
-        str | None, typer.Option(metavar="TOPIC", help="Topic for jobs that are given up. Its name begins with dlq.")
+        str | None, typer.Option(metavar="TOPIC", help="Dead-letter topic. Its name begins with dlq.")
     ] = None,
     start: Annotated[
         str | None,

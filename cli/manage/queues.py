@@ -153,7 +153,7 @@ def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
         return changed
 
     changed = with_client(servers, apply)
-    state = "paused" if paused else "handed out again"
+    state = "paused" if paused else "delivered again"
     talk(f"The jobs of {topic} are {state} for {group}." if changed else f"Nothing changed: they were {state} before.")
 
 
@@ -183,7 +183,7 @@ async def _read_dead_letters(client: "Client", topic: str, group: str) -> list[Q
     dead_letter_topic = configs.get(DEAD_LETTERS)
     if not dead_letter_topic:
         raise NotFound(
-            f"{group} has no topic for dead letters, so its failed jobs are dropped",
+            f"{group} has no dead-letter topic, so its failed jobs are dropped",
             hint=f"Name one: ottla queue set -g {group} --dead-letters dlq.{topic}",
         )
     if await _is_missing(client, dead_letter_topic):

@@ -30,7 +30,7 @@ def list_voters(servers: str, output: Output) -> None:
     cluster = with_client(servers, describe_cluster)
     show_rows(rows_of(cluster), COLUMNS, output)
     spare, idle = max(0, spare_voters(cluster)), ", ".join(f"n{number}" for number in idle_voters(cluster))
-    without = f" Without part in the quorum: {idle}." if idle else ""
+    without = f" Inactive voters: {idle}." if idle else ""
     talk(f"{counted(len(voters_of(cluster)), 'voter')}, {spare or 'none'} may fail.{without}")
 
 
@@ -123,7 +123,7 @@ def advice(survivors: "Mapping[str, Survivor]") -> str:
     responding = {each.node_id for each in survivors.values() if each.is_voter}
     silent = [f"n{number} ({address})" for number, address in sorted(voters.items()) if number not in responding]
     if 2 * len(silent) < len(voters):
-        return "A majority of the voters answers. They elect a leader by themselves: ottla health -w"
+        return "A majority of the voters answers. They elect a leader automatically: ottla health -w"
     return (
         f"Missing of {counted(len(voters), 'voter')}: {', '.join(silent)}.\n"
         "If their disks still exist, start these nodes instead: then nothing is lost.\n"
@@ -210,7 +210,7 @@ async def _begin(address: str, node: "Survivor", secret: bytes | None) -> None:
         except RecoveryRefused as refused:
             raise OttlaError(f"n{node.node_id} refused: {refused}.", code="OTTLA-RECOVERY-REFUSED") from refused
         except SurvivorUnreachable as problem:
-            hint = "Look whether it began a new quorum: ottla quorum recover"
+            hint = "Check whether it started a new quorum: ottla quorum recover"
             raise OttlaError(f"n{node.node_id}: {problem}.", code="OTTLA-RECOVERY-UNKNOWN", hint=hint) from problem
         for _ in range(round(LEAD_WAIT_S / POLL_S)):
             now = await _probe_node(session, address, secret)
@@ -221,6 +221,6 @@ async def _begin(address: str, node: "Survivor", secret: bytes | None) -> None:
             raise OttlaError(f"n{node.node_id} does not lead yet.", code="OTTLA-NOT-READY", hint="See its log.")
     talk(
         f"n{node.node_id} leads a new quorum. Partitions get their leaders within 30 s: ottla partition ls\n"
-        f"Now add nodes, which get votes by themselves: ottla start --join {address} ...\n"
+        f"Now add nodes, which become voters automatically: ottla start --join {address} ...\n"
         "Then remove each lost node: ottla node decommission N"
     )

@@ -17,10 +17,10 @@ def quorum_app() -> typer.Typer:
         no_args_is_help=True,
         rich_markup_mode=None,
     )
-    app.command("ls", help="List the voters, and say how many may fail.", epilog=examples("ottla quorum ls"))(_ls)
+    app.command("ls", help="List the voters, and show how many may fail.", epilog=examples("ottla quorum ls"))(_ls)
     app.command(
         "recover",
-        help="Show what is left after a majority of the voters was lost for good. With --from, begin a new quorum.",
+        help="Show the surviving nodes after a permanent loss of the majority. With --from, start a new quorum.",
         epilog=examples("ottla quorum recover", "ottla quorum recover --from 2 --secret-file cluster.key"),
     )(_recover)
     return app
@@ -37,7 +37,7 @@ def _recover(
     chosen: Annotated[
         int | None,
         typer.Option(
-            "--from", metavar="N", parser=node_number, help="Node that becomes the only voter, with what it has."
+            "--from", metavar="N", parser=node_number, help="Node that becomes the only voter, with its metadata."
         ),
     ] = None,
     cluster_id: Annotated[

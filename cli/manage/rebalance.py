@@ -55,7 +55,7 @@ def rebalance(servers: str, *, watch: bool, dry_run: bool, yes: bool, output: Ou
         )
         talk(f"{summary}. Nothing changed.")
         return
-    confirm(f"{summary}. Go on?", yes)
+    confirm(f"{summary}. Continue?", yes)
     with_client(servers, lambda client: execute_moves(client, moves, watch=watch))
 
 

@@ -93,7 +93,7 @@ def _set(
     pairs: Annotated[
         list[str], typer.Argument(metavar="KEY=VALUE...", help="New values. KEY= returns to the default.")
     ],
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Check the change, but do not make it.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Validate the change, but do not apply it.")] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..cluster.start import parse_pairs
@@ -128,11 +128,11 @@ def _trim(
 
     plan = plan_trim(servers, name, to, partitions or [])
     if not plan.records:
-        talk(f"{name} has no records before that place. Nothing to delete.")
+        talk(f"{name} has no records before that position. Nothing to delete.")
     elif dry_run:
         trim(servers, plan, dry_run=True)
     else:
-        confirm(f"Delete {counted(plan.records, 'record')} of {name} for good?", yes)
+        confirm(f"Delete {counted(plan.records, 'record')} of {name} permanently?", yes)
         trim(servers, plan)
     plan.show(output)
 

@@ -18,7 +18,7 @@ def transaction_app() -> typer.Typer:
     )
     app.command(
         "ls",
-        help="List the transactional ids with their present or last transactions.",
+        help="List the transactional ids with their current or last transactions.",
         epilog=examples("ottla txn ls", "ottla txn ls --open"),
     )(_ls)
     app.command(
@@ -28,7 +28,7 @@ def transaction_app() -> typer.Typer:
     )(_show)
     app.command(
         "abort",
-        help="Abort an open transaction whose producer does not end it. The producer cannot go on afterwards.",
+        help="Abort an open transaction whose producer does not end it. The producer is fenced.",
         epilog=examples("ottla txn abort bill-1", "ottla txn abort orders:3 --producer 4007"),
     )(_abort)
     return app

@@ -80,12 +80,12 @@ def produce_command(
         typer.Option(
             "--transaction",
             metavar="ID",
-            help="Let readers get all records together or none: send them in a transaction of this transactional id.",
+            help="Send all records atomically, in a transaction with this transactional id.",
         ),
     ] = None,
     by_schema: Annotated[
         bool,
-        typer.Option("--schema", help="Values are JSON. Write them by the topic's newest schema, such as in Avro."),
+        typer.Option("--schema", help="Values are JSON. Encode them with the topic's latest schema, such as Avro."),
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -161,7 +161,7 @@ def consume_command(
         bool, typer.Option("--raw", help="Print records with a schema as they are stored, not as JSON.")
     ] = False,
     skip_unreadable: Annotated[
-        bool, typer.Option("--skip-unreadable", help="Warn of batches that cannot be decoded, and read on.")
+        bool, typer.Option("--skip-unreadable", help="Skip batches that cannot be decoded, with a warning.")
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -209,9 +209,9 @@ def _bench_produce(
     batch_size: Annotated[int, typer.Option(parser=size_in_bytes, help="Size of a batch in bytes, or 1MiB.")] = 64
     << 10,
     compression: CodecOption = CompressionChoice.none,
-    in_flight: Annotated[int, typer.Option(min=1, max=5, help="Unanswered requests per node, at most.")] = 5,
+    in_flight: Annotated[int, typer.Option(min=1, max=5, help="Maximum of in-flight requests per node.")] = 5,
     rate: Annotated[
-        float | None, typer.Option(min=0.001, metavar="N", help="Send N records a second. Default: no limit")
+        float | None, typer.Option(min=0.001, metavar="N", help="Send N records per second. Default: no limit")
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -241,7 +241,7 @@ def _bench_end_to_end(
     topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to use. It is created if it is missing.")],
     size: Annotated[int, typer.Option(parser=size_in_bytes, help="Size of a record's value, from 8 bytes on.")] = 100,
     count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 5_000,
-    rate: Annotated[float, typer.Option(min=0.001, metavar="N", help="Send N records a second.")] = 1_000,
+    rate: Annotated[float, typer.Option(min=0.001, metavar="N", help="Send N records per second.")] = 1_000,
     acks: AcksOption = AcksChoice.all,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,

@@ -91,7 +91,7 @@ async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
         talk(
             f"Waiting for partitions of {group}. Other members have them, or one has ended without leaving the group: "
             "it counts until its session times out, usually after 45 s. "
-            "If the group has no coordinator, ottla doctor says why."
+            "If the group has no coordinator, ottla doctor shows why."
         )
 
 

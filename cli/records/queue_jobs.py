@@ -64,7 +64,7 @@ def work(servers: str, options: WorkOptions) -> int:
     name, is_program = options.program[0], shutil.which(options.program[0]) is not None
     if not is_program and not (len(options.program) == 1 and TARGET.fullmatch(name)):
         hint = "Name an executable program after --, such as ./resize.sh, or a Python function as module:function."
-        raise UsageProblem(f"{name} is no program", hint=hint)
+        raise UsageProblem(f"{name} is not a program", hint=hint)
     if options.processes is not None and is_program:
         raise UsageProblem("--processes is for Python functions.", hint="Each job of a program has a process. Use -c.")
     if options.processes is not None and options.concurrency not in (1, options.processes):

@@ -20,7 +20,7 @@ File = Annotated[
 
 Kind = Annotated[
     str,
-    typer.Option("--type", metavar="TYPE", help="AVRO, JSON or PROTOBUF. By default, .json and .proto say it."),
+    typer.Option("--type", metavar="TYPE", help="AVRO, JSON or PROTOBUF. Default: by the extension .json or .proto"),
 ]
 References = Annotated[
     list[str] | None,
@@ -47,22 +47,22 @@ def schema_app() -> typer.Typer:
     )(_add)
     app.command(
         "check",
-        help="Say what a schema would break for a subject, or for another file. Exits with 1 if it breaks something.",
+        help="Check a schema's compatibility with a subject or another file. Exits with 1 if it is incompatible.",
         epilog=examples("ottla schema check orders-value shop.models:Order", "ottla schema check old.avsc new.avsc"),
     )(_check)
     app.command(
         "set",
-        help="Change a setting, such as how a subject's versions must fit together.",
+        help="Change a setting, such as a subject's compatibility level.",
         epilog=examples("ottla schema set orders-value compatibility=FULL", "ottla schema set compatibility=NONE"),
     )(_set)
     app.command(
         "copy",
-        help="Take over the schemas of another registry, with their ids and settings. It can be repeated.",
+        help="Import the schemas of another registry, with their ids and settings. It can be repeated.",
         epilog=examples("ottla schema copy http://old:8081", "ottla schema copy http://old:8081 --dry-run"),
     )(_copy)
     app.command(
         "rm",
-        help="Delete a subject, or one version. It still decodes old records, unless it is deleted for good.",
+        help="Delete a subject, or one version. It still decodes old records, unless it is deleted permanently.",
         epilog=examples("ottla schema rm orders-value", "ottla schema rm orders-value -v 2 --for-good"),
     )(_rm)
     return app
@@ -70,7 +70,7 @@ def schema_app() -> typer.Typer:
 
 def _ls(
     pattern: Annotated[str, typer.Argument(metavar="[PATTERN]", help="Such as 'orders*'.")] = "*",
-    deleted: Annotated[bool, typer.Option("--deleted", help="Also what was deleted, but not for good.")] = False,
+    deleted: Annotated[bool, typer.Option("--deleted", help="Also list soft-deleted subjects.")] = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
@@ -153,7 +153,9 @@ def _copy(
 def _rm(
     subject: Subject,
     version: Annotated[str, typer.Option("-v", "--version", metavar="N", help="Only this version.")] = "",
-    for_good: Annotated[bool, typer.Option("--for-good", help="Old records cannot be decoded any more.")] = False,
+    for_good: Annotated[
+        bool, typer.Option("--for-good", help="Delete permanently: old records cannot be decoded any more.")
+    ] = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:

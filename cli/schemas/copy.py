@@ -106,7 +106,7 @@ SubjectVersion = tuple[str, int]
 def copy(servers: str, url: str, *, dry_run: bool) -> None:
     """Copy what is not here yet. Raises UsageProblem, or OttlaError if an id has another schema here."""
     if not url.startswith(("http://", "https://")):
-        raise UsageProblem(f"{url!r} is no address of a registry", hint="For example: http://old:8081")
+        raise UsageProblem(f"{url!r} is not a registry URL", hint="For example: http://old:8081")
 
     async def run(client: Client) -> str:
         theirs = await read(url)

@@ -39,7 +39,7 @@ def read(file: Path, kind: str) -> RegisteredSchema:
         raise UsageProblem(f"{file}: {error}", hint="Save it as UTF-8.") from error
     found = kind.upper() or _ENDINGS.get(file.suffix.lower(), "AVRO")
     if found not in KINDS:
-        raise UsageProblem(f"{kind} is no type of schemas", hint=f"Use {', '.join(KINDS[:-1])} or {KINDS[-1]}.")
+        raise UsageProblem(f"{kind} is not a schema type", hint=f"Use {', '.join(KINDS[:-1])} or {KINDS[-1]}.")
     return RegisteredSchema(found, SchemaText(text))
 
 

@@ -97,7 +97,7 @@ def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[
         # The comparison below prints what the schema breaks, line by line.
         with suppress(SchemaIncompatible), validating():
             _request(servers, "POST", "subjects", subject, "versions", body=body, validate_only=True)
-            talk(f"{file} fits {subject}.")
+            talk(f"{file} is compatible with {subject}.")
             return
         _compare(servers, subject, file, body)
         return
@@ -118,7 +118,7 @@ def _reference(text: str) -> dict[str, Any]:
     name, _, target = text.partition("=")
     subject, _, version = target.rpartition(":")
     if not name or not subject or not version.isascii() or not version.isdecimal():
-        raise UsageProblem(f"{text!r} is no reference", hint="For example: --ref shop.Money=money-value:1")
+        raise UsageProblem(f"{text!r} is not a reference", hint="For example: --ref shop.Money=money-value:1")
     return {"name": name, "subject": subject, "version": int(version[:10])}
 
 
@@ -143,7 +143,7 @@ def _report(found: list[str], old: str, file: Path) -> None:
         print(line)
     if found:
         raise typer.Exit(1)
-    talk(f"{file} fits {old}.")
+    talk(f"{file} is compatible with {old}.")
 
 
 def set_one(servers: str, words: list[str]) -> None:
@@ -165,7 +165,7 @@ def set_one(servers: str, words: list[str]) -> None:
 def remove(servers: str, subject: str, version: str, *, for_good: bool, yes: bool) -> None:
     """Delete a subject or a version, softly first if it is deleted for good. Raises NotFound."""
     what = f"version {version} of {subject}" if version else f"all versions of {subject}"
-    confirm(f"Delete {what}{' for good, so that old records cannot be decoded' if for_good else ''}?", yes)
+    confirm(f"Delete {what}{' permanently, so that old records cannot be decoded' if for_good else ''}?", yes)
     path = ("subjects", subject, *(("versions", version) if version else ()))
     try:
         _request(servers, "DELETE", *path)

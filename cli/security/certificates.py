@@ -84,8 +84,8 @@ def print_ca(servers: str, secret_file: Path | None) -> None:
         address = parse_servers(servers)[0]
         pem, has_tls = shown_by(address)
         if not has_tls:
-            hint = "Clusters answer TLS after: ottla secure"
-            raise OttlaError(f"{address} answers no TLS.", code="OTTLA-NO-CA", hint=hint)
+            hint = "To enable TLS: ottla secure"
+            raise OttlaError(f"{address} does not accept TLS.", code="OTTLA-NO-CA", hint=hint)
     if pem is None:
         hint = 'Clients use --ca system, or connect(..., ca="system").'
         raise OttlaError("the nodes' certificates come from a CA that machines trust.", code="OTTLA-NO-CA", hint=hint)
@@ -100,7 +100,7 @@ def print_client_certificate(user: str, secret_file: Path, expires_s: float) -> 
     from ottla.broker.tls.authority import client_certificate
 
     if certified_login(user) is None or len(user) > NAME_MAX:
-        raise OttlaError(f"no certificate can be made for the user {user!a}.", code="OTTLA-USAGE")
+        raise OttlaError(f"no certificate can be issued for the user {user!a}.", code="OTTLA-USAGE")
     issued = client_certificate(_authority(secret_file), user, datetime.now(UTC), timedelta(seconds=expires_s))
     sys.stdout.write(issued.decode())
 
@@ -136,5 +136,5 @@ def _row(node: int, tls: "TlsDescription | None", problem: str | None) -> dict[s
         "expires": None if expires is None else expires.isoformat(timespec="seconds").removesuffix("+00:00") + "Z",
         "names": list(tls.names),
         "fingerprint": tls.fingerprint,
-        "problem": tls.problem or ("" if expires else "answers no TLS: see ottla secure"),
+        "problem": tls.problem or ("" if expires else "no TLS: see ottla secure"),
     }

@@ -40,7 +40,7 @@ def acl_app() -> typer.Typer:
     )
     app.command(
         "grant",
-        help="Allow a user something, and print the entries for it.",
+        help="Grant a user permissions, and print the ACL entries.",
         epilog=examples(
             "ottla acl grant shop produce orders 'logs-*'",
             "ottla acl grant ci read,describe topic:orders",
@@ -162,7 +162,7 @@ SecretFile = Annotated[
     Path | None,
     typer.Option("--secret-file", metavar="FILE", help="Log in with the cluster's secret, which may do everything."),
 ]
-Generate = Annotated[bool, typer.Option("--generate", help="Make a password, and print it once.")]
+Generate = Annotated[bool, typer.Option("--generate", help="Generate a password, and print it once.")]
 
 
 def user_app() -> typer.Typer:
@@ -175,7 +175,7 @@ def user_app() -> typer.Typer:
     )
     app.command(
         "add",
-        help="Add a user. The command asks for the password, unless it is in a file or made.",
+        help="Add a user. The command asks for the password, unless it is in a file or generated.",
         epilog=examples("ottla user add billing", "ottla user add admin --super --generate"),
     )(_add_user)
     app.command("passwd", help="Change a user's password.", epilog=examples("ottla user passwd billing"))(_passwd)
@@ -248,7 +248,7 @@ def cert_app() -> typer.Typer:
     app.command("ca", help="Print the certificate of the cluster's CA.", epilog=examples("ottla cert ca"))(_ca)
     app.command(
         "client",
-        help="Make a certificate with which a client logs in. It needs the cluster's secret.",
+        help="Issue a client certificate for logging in. It needs the cluster's secret.",
         epilog=examples("ottla cert client billing --secret-file cluster.key"),
     )(_client)
     app.command("show", help="Show the certificate of each node.", epilog=examples("ottla cert show"))(
@@ -314,11 +314,9 @@ def login_command(
 # --- quota commands ---------------------------------------------------------------------------------------------------
 # The options of `ottla quota`.
 
-QuotaUser = Annotated[str | None, typer.Option("--user", metavar="NAME", help="For this user; '*' is each other one.")]
-Client = Annotated[
-    str | None, typer.Option("--client", metavar="ID", help="For this client id; '*' is each other one.")
-]
-Ip = Annotated[str | None, typer.Option("--ip", metavar="ADDRESS", help="For this address; '*' is each other one.")]
+QuotaUser = Annotated[str | None, typer.Option("--user", metavar="NAME", help="For this user; '*' sets the default.")]
+Client = Annotated[str | None, typer.Option("--client", metavar="ID", help="For this client id; '*' sets the default.")]
+Ip = Annotated[str | None, typer.Option("--ip", metavar="ADDRESS", help="For this address; '*' sets the default.")]
 
 
 def quota_app() -> typer.Typer:
@@ -331,8 +329,8 @@ def quota_app() -> typer.Typer:
     )
     app.command(
         "set",
-        help="Set limits: produce and consume in bytes a second, requests in per cent of a processor core, mutations "
-        "in partitions a second, and connections a second for an address.",
+        help="Set limits: produce and consume in bytes per second, requests in percent of a CPU core, mutations "
+        "in partitions per second, and connections per second for an address.",
         epilog=examples("ottla quota set --user ci produce=10MB", "ottla quota set --ip '*' connections=20"),
     )(_set)
     app.command(
@@ -381,7 +379,7 @@ def _list_quotas(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Outp
 def secure_app() -> typer.Typer:
     """Build the command group `ottla secure`. Without a subcommand it makes a super user."""
     app = typer.Typer(
-        help="Make the super user admin, and let clients try their logins (mode trial).",
+        help="Create the super user admin, and let clients try their logins (mode trial).",
         epilog=examples("ottla secure", "ottla secure on"),
         invoke_without_command=True,
         rich_markup_mode=None,
@@ -394,12 +392,10 @@ def secure_app() -> typer.Typer:
     )(_status)
     app.command(
         "forget",
-        help="Begin the list of clients that mode on would refuse anew.",
+        help="Clear the list of clients that mode on would refuse.",
         epilog=examples("ottla secure forget"),
     )(_forget)
-    app.command("on", help="Serve only clients that log in, as far as they may.", epilog=examples("ottla secure on"))(
-        _on
-    )
+    app.command("on", help="Require logins, and enforce permissions.", epilog=examples("ottla secure on"))(_on)
     app.command("trial", help="Serve all clients, and let them try logins.", epilog=examples("ottla secure trial"))(
         _trial
     )
@@ -474,7 +470,7 @@ def token_app() -> typer.Typer:
         rich_markup_mode=None,
     )
     app.command(
-        "add", help="Make a token for a user, and print it.", epilog=examples("ottla token add ci --expires 90d")
+        "add", help="Create a token for a user, and print it.", epilog=examples("ottla token add ci --expires 90d")
     )(_add_token)
     app.command("ls", help="List all tokens.", epilog=examples("ottla token ls"))(_list_tokens)
     app.command("rm", help="Remove a token.", epilog=examples("ottla token rm 59c79edb6661"))(_remove_token)

@@ -30,8 +30,8 @@ def log_in(
     with advised(server):
         ca, has_tls = shown_by(address)
     if not has_tls and address.host not in LOOPBACK:
-        hint = "Others could read the login. Let the cluster answer TLS: ottla secure"
-        raise OttlaError(f"{address} answers no TLS.", code="OTTLA-NO-TLS", hint=hint)
+        hint = "Others could read the login. Enable TLS: ottla secure"
+        raise OttlaError(f"{address} does not accept TLS.", code="OTTLA-NO-TLS", hint=hint)
     if ca is not None:
         ca = _trusted(fingerprints(ca), expected, yes=yes)
     trusted = None if not has_tls else ca or MACHINE

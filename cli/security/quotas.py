@@ -31,7 +31,7 @@ def set_quota(servers: str, entity: QuotaTarget, pairs: Sequence[str]) -> None:
     for pair in pairs:
         name, equals, value = pair.partition("=")
         if not equals:
-            raise UsageProblem(f"{pair!r} is no quota", hint="For example: produce=10MB")
+            raise UsageProblem(f"{pair!r} is not a quota", hint="For example: produce=10MB")
         limits[name.strip()] = _limit(name.strip(), value.strip())
     user, client_id, ip = entity
     with_client(servers, lambda client: client.admin.set_quota(limits, user=user, client=client_id, ip=ip))

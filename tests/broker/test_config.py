@@ -120,7 +120,7 @@ def test_where_kafka_clients_are_sent():
         ({"kafka": "0.0.0.0:9092"}, "is reachable from the network"),
         ({"kafka": "127.0.0.1:7080"}, "are both"),
         ({"kafka.advertise": "k:port"}, "not HOST:PORT"),
-        ({"kafka.advertise": "k:0"}, "nobody can connect to port 0"),
+        ({"kafka.advertise": "k:0"}, "clients cannot connect to port 0"),
         ({"kafka.advertise": "k" * 256}, "kafka.advertise has a host of 256 characters"),
     ],
 )
@@ -151,7 +151,7 @@ def test_a_second_kafka_listener_has_addresses_of_its_own():
         ({"listen": "0.0.0.0:9094"}, "Set kafka.external.advertise to"),
         ({"listen": "10.0.0.1:9094"}, "kafka.external.listen 10.0.0.1:9094 is reachable from the network"),
         ({"listen": "127.0.0.1:9094", "advertise": "k:port"}, "kafka.external.advertise is 'k:port', not HOST:PORT"),
-        ({"listen": "127.0.0.1:9094", "advertise": "k:0"}, "nobody can connect to port 0"),
+        ({"listen": "127.0.0.1:9094", "advertise": "k:0"}, "clients cannot connect to port 0"),
         ({"advertise": "k"}, "but kafka.external.listen is off"),
     ],
 )

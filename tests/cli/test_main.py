@@ -180,7 +180,7 @@ def test_help_loads_nothing_heavy() -> None:
 
 def test_no_answer_and_a_no_change_nothing(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     for typed, said in (
-        ("", "Use -y to go on without the question."),
+        ("", "Use -y to skip the prompt."),
         ("n\n", "Nothing changed."),
         ("\n", "Nothing changed."),
     ):

@@ -75,15 +75,15 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
     expect(page.locator("img")).to_have_count(0)
 
     page.get_by_role("link", name="Permissions", exact=True).click()
-    page.get_by_label("May this user").fill("shop")
-    page.get_by_label("with this resource?").fill("topic:orders")
-    page.get_by_role("button", name="Ask").click()
+    page.get_by_label("Principal").fill("shop")
+    page.get_by_label("Resource", exact=True).fill("topic:orders")
+    page.get_by_role("button", name="Test").click()
     expect(page.get_by_role("status")).to_contain_text("No. Nothing allows it.")
     page.get_by_role("button", name="Grant it").click()
     expect(page.get_by_role("dialog")).to_contain_text("ottla acl grant shop read topic:orders")
     submit(page, "Grant")
     expect(row(page, "topic:orders")).to_contain_text("shopread")
-    page.get_by_role("button", name="Ask").click()
+    page.get_by_role("button", name="Test").click()
     expect(page.get_by_role("status")).to_contain_text("Yes. shop may read: topic:orders.")
     row(page, "topic:orders").get_by_role("button", name="Remove").click()
     submit(page, "Remove")
@@ -91,7 +91,7 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
 
     page.get_by_role("link", name="Tokens", exact=True).click()
     page.get_by_role("button", name="New token").click()
-    submit(page, "Make", Programs_log_in_as="shop")
+    submit(page, "Create", Programs_log_in_as="shop")
     expect(page.get_by_role("dialog").locator("pre")).to_have_text(re.compile(r"^[\w-]{43}$"))
     page.get_by_role("button", name="Done").click()
     expect(row(page, "shop")).to_be_visible()
@@ -99,7 +99,7 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
     page.get_by_role("link", name="Quotas", exact=True).click()
     page.get_by_role("button", name="New quota").click()
     submit(page, "Set", Name="shop", At_most="10")
-    expect(row(page, "user shop")).to_contain_text("write 10.0 MB/s")
+    expect(row(page, "user shop")).to_contain_text("produce 10.0 MB/s")
 
 
 def test_the_clients_are_listed_and_found(page: Page, servers: LocalCluster) -> None:
@@ -124,7 +124,7 @@ def test_every_screen_is_accessible(browser: Browser, servers: LocalCluster, loo
     page = open_page(context, messages)
     for screen in SCREENS:
         page.goto(f"http://{next(iter(servers))}/#/{screen}")
-        name = "Their own metrics" if screen == "clients/metrics" else screen.rpartition("/")[2].capitalize()
+        name = "Client metrics" if screen == "clients/metrics" else screen.rpartition("/")[2].capitalize()
         expect(page.get_by_role("link", name=name, exact=True)).to_have_attribute("aria-current", "page")
         expect(page.get_by_text("Loading")).to_have_count(0)
         found = Axe().run(page).response["violations"]
@@ -150,7 +150,7 @@ def test_the_way_to_mode_on_is_shown(page: Page, servers: LocalCluster) -> None:
     expect(page.get_by_role("alert")).to_contain_text("wrong")
     page.get_by_label("Password").fill("long secret")
     page.get_by_role("button", name="Log in").click()
-    page.get_by_role("button", name="Begin anew").click()
+    page.get_by_role("button", name="Clear the list").click()
     expect(page.get_by_text("Mode on would refuse none")).to_be_visible()
     page.get_by_role("button", name="Mode: trial").click()
     page.get_by_role("dialog").get_by_label("Mode").select_option("on")

@@ -125,7 +125,7 @@ def test_a_record_sent_again_keeps_its_digits_and_appears_in_the_live_view(page:
     page.get_by_role("button", name="Go live").click()
     page.get_by_label("Find").fill("9007199254740993")
     page.get_by_role("row").nth(1).get_by_role("button").click()
-    page.get_by_role("button", name="Send again, edited").click()
+    page.get_by_role("button", name="Edit and resend").click()
     value = page.get_by_label("Value (JSON)")
     value.fill(value.input_value().replace("paid", "sent"))
     page.get_by_role("button", name="Send", exact=True).click()
@@ -166,9 +166,9 @@ def test_a_large_value_is_cut_and_can_be_saved(page: Page, servers: LocalCluster
     page.keyboard.press("Escape")
     page.get_by_role("row").nth(1).get_by_role("button").click()
     expect(shown).to_contain_text("of 3.0 MB")
-    expect(shown.get_by_role("button", name="Send again, edited")).to_be_disabled()
+    expect(shown.get_by_role("button", name="Edit and resend")).to_be_disabled()
     with page.expect_download() as saved:
-        shown.get_by_role("button", name="Save the value").click()
+        shown.get_by_role("button", name="Download value").click()
     assert saved.value.path().read_text() == large
     assert saved.value.suggested_filename == "large-0-1"
 
@@ -193,8 +193,8 @@ def test_a_group_seeks_after_it_was_shown_what_changes(page: Page, servers: Loca
     by_sdk(servers, lambda client: client.admin.set_offsets("late", {("orders", 1): 15}))
     page.goto(url(servers, "groups/late"))
     page.get_by_role("button", name="Seek").click()
-    page.get_by_role("dialog").get_by_label("Begin at").select_option("start")
-    page.get_by_role("dialog").get_by_role("button", name="Show what changes").click()
+    page.get_by_role("dialog").get_by_label("Reset to").select_option("start")
+    page.get_by_role("dialog").get_by_role("button", name="Preview").click()
     expect(page.get_by_role("dialog").get_by_role("row", name="1 15 0")).to_be_visible()
     page.get_by_role("dialog").get_by_role("button", name="Apply").click()
     expect(page.get_by_role("dialog")).to_have_count(0)
@@ -217,7 +217,7 @@ def test_a_classic_group_has_its_members_and_the_lag_without_commits(page: Page,
             page.goto(url(servers, "groups/classic"))
             expect(page.locator("#members")).to_contain_text("orders-0, orders-1, orders-2", timeout=30_000)
             expect(page.get_by_role("row", name=re.compile(r"^orders ?-1 none 20 20 "))).to_be_visible()
-            expect(page.get_by_text("nobody")).to_have_count(0)
+            expect(page.get_by_text("unassigned")).to_have_count(0)
         finally:
             seen.set()
 

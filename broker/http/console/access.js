@@ -1,7 +1,7 @@
 // The users with their logins and permissions, and the clients that mode on would refuse.
 import { Action, Confirm, Loaded, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { hasLogin, send } from './api.js';
-import { Check, Choice, Field, Form, SLOWLY, shell } from './access_forms.js';
+import { Check, Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 import { Permissions } from './permissions.js';
 import { Quotas } from './quotas.js';
 import { Tokens } from './tokens.js';
@@ -13,7 +13,7 @@ const MODES = {
   trial: 'Every client may do everything, and can try its login.',
   on: 'Only clients that log in are served, as far as they have the permissions.',
 };
-const KINDS = { '': 'what its permissions allow', super: 'everything (super user)' };
+const KINDS = { '': 'as granted by ACLs', super: 'everything (super user)' };
 
 function ChangeMode({ now, close, done }) {
   const [mode, setMode] = useState(now);
@@ -36,61 +36,61 @@ function NewUser({ close, done }) {
       run=${() => send('POST', 'v1/users', { user, password, super: kind === 'super' })}>
     <${Field} name="Name" value=${user} set=${setUser} required />
     <${Field} name="Password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required />
-    <${Choice} name="May do" value=${kind} set=${setKind} of=${KINDS} /><//>`;
+    <${Choice} name="Permissions" value=${kind} set=${setKind} of=${KINDS} /><//>`;
 }
 
 function NewPassword({ user, close, done }) {
   const [password, setPassword] = useState('');
   return html`<${Form} title=${`A new password for ${user}`} action="Change" close=${close} done=${done} command=${`ottla user passwd ${shell(user)}`}
       run=${() => send('PATCH', `v1/users/${encodeURIComponent(user)}`, { password })}>
-    <p>Connections with the old one end.</p><${Field} name="Password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
+    <p>Connections that use the old password are closed.</p><${Field} name="Password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
 }
 
 function Users({ query, setQuery, refusal }) {
   const match = query.match || '';
-  const look = usePoll(`v1/users?limit=1000&match=${encodeURIComponent(match)}`, SLOWLY);
+  const poll = usePoll(`v1/users?limit=1000&match=${encodeURIComponent(match)}`, SLOW_POLL_MS);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   return html`<div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label>
       <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ make: true })}>New user<//></div>
-    <${Loaded} of=${look}>${({ users, total }) => total === 0
-      ? html`<p class="empty">${match ? 'No user has this in its name.' : html`No users yet. Begin with one that may do everything: <code>ottla secure</code>`}</p>`
-      : html`<table class="words"><thead><tr><th>User</th><th>May do</th><th class="small">Passwords for</th><td></td></tr></thead>
+    <${Loaded} of=${poll}>${({ users, total }) => total === 0
+      ? html`<p class="empty">${match ? 'No user matches.' : html`No users yet. Start with a super user: <code>ottla secure</code>`}</p>`
+      : html`<table class="words"><thead><tr><th>User</th><th>Permissions</th><th class="small">Mechanisms</th><td></td></tr></thead>
         <tbody>${users.map((row) => html`<tr class="row" key=${row.user}><td>${row.user}</td>
           <td>${row.super ? 'everything' : html`<a href=${`${link('access', 'permissions')}?match=${encodeURIComponent(`User:${row.user} `)}`}>see permissions</a>`}</td>
           <td class="soft small">${row.mechanisms.join(', ')}</td>
           <td class="number"><${Action} refusal=${refusal} onClick=${() => setDialog({ change: row.user })} aria-label=${`Change the password of ${row.user}`}>Password<//> <${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ remove: row.user })} aria-label=${`Remove ${row.user}`}>Remove<//></td></tr>`)}</tbody></table>
         ${total > users.length && html`<p class="soft">${whole(users.length)} of ${whole(total)} users. Filter to see the others.</p>`}`}<//>
-    ${dialog?.make && html`<${NewUser} close=${close} done=${look.again} />`}
-    ${dialog?.change && html`<${NewPassword} user=${dialog.change} close=${close} done=${look.again} />`}
+    ${dialog?.make && html`<${NewUser} close=${close} done=${poll.refresh} />`}
+    ${dialog?.change && html`<${NewPassword} user=${dialog.change} close=${close} done=${poll.refresh} />`}
     ${dialog?.remove && html`<${Confirm} title=${`Remove ${dialog.remove}?`} name=${dialog.remove} action="Remove the user" close=${close} command=${`ottla user rm ${shell(dialog.remove)}`}
-      run=${async () => { await send('DELETE', `v1/users/${encodeURIComponent(dialog.remove)}`); look.again(); }}>
-      <p>Its connections end. Its permissions remain, and apply again if somebody adds a user of this name. To remove them: <code>ottla acl revoke ${shell(dialog.remove)}</code></p><//>`}`;
+      run=${async () => { await send('DELETE', `v1/users/${encodeURIComponent(dialog.remove)}`); poll.refresh(); }}>
+      <p>Its connections end. Its permissions remain, and apply again if a user of this name is added. To remove them: <code>ottla acl revoke ${shell(dialog.remove)}</code></p><//>`}`;
 }
 
 function Refused({ mode, changeMode }) {
   if (mode === 'on') return html`<p class="empty">Mode on refuses clients that lack a login or a permission. To see them: <code>ottla audit</code></p>`;
-  if (mode === 'open') return html`<p class="empty">In mode open, nobody notes what mode on would refuse. In mode trial, all clients are still served, and those that are not ready are listed here.</p>
+  if (mode === 'open') return html`<p class="empty">Mode open does not record what mode on would refuse. In mode trial, all clients are still served, and those that are not ready are listed here.</p>
     <button class="main" onClick=${changeMode}>Change the mode</button>`;
   return html`<${NotReady} />`;
 }
 
 function NotReady() {
-  const look = usePoll('v1/refusals', SLOWLY);
+  const poll = usePoll('v1/refusals', SLOW_POLL_MS);
   return html`${!hasLogin() && html`<p class="note">This console is one of these clients until you log in. <button onClick=${() => dispatchEvent(new Event('login'))}>Log in</button></p>`}
-    <${Loaded} of=${look}>${({ refusals, left_out: others, unanswered }) => html`
+    <${Loaded} of=${poll}>${({ refusals, left_out: others, unanswered }) => html`
       ${unanswered.map((each) => html`<p class="note" key=${each.node}>The clients of n${each.node} are missing: ${each.problem}</p>`)}
       ${refusals.length === 0 ? html`<p class="empty">Mode on would refuse none of the clients that were here since the list began.</p>`
-        : html`<table class="words"><thead><tr><th>Client</th><th>Lacks</th><th class="small">What helps</th></tr></thead><tbody>${refusals.map((row) => html`<tr class="row" key=${JSON.stringify([row.user, row.client, row.host])}>
+        : html`<table class="words"><thead><tr><th>Client</th><th>Missing</th><th class="small">Remedy</th></tr></thead><tbody>${refusals.map((row) => html`<tr class="row" key=${JSON.stringify([row.user, row.client, row.host])}>
           <td>${row.user} <span class="soft">${row.client} ${row.host}</span></td><td>${row.lacks}</td>
           <td class="small">${row.remedy.split('; ').map((command) => html`<div key=${command}><code>${command}</code></div>`)}</td></tr>`)}</tbody></table>`}
-      ${others > 0 && html`<p class="note">${whole(others)} more requests would be refused. Begin anew to see their clients.</p>`}
+      ${others > 0 && html`<p class="note">${whole(others)} more requests would be refused. Clear the list to see their clients.</p>`}
       <p class="soft">A client leaves the list when it has logged in and has the permissions.
-        <button onClick=${async () => { await send('DELETE', 'v1/refusals'); look.again(); }}>Begin anew</button></p>`}<//>`;
+        <button onClick=${async () => { await send('DELETE', 'v1/refusals'); poll.refresh(); }}>Clear the list</button></p>`}<//>`;
 }
 
 export function Access({ tab = 'users', query, setQuery }) {
-  const state = usePoll('v1/security', SLOWLY);
+  const state = usePoll('v1/security', SLOW_POLL_MS);
   const [changing, setChanging] = useState(false);
   const refusal = useRefusal('alter', 'cluster');
   const parts = { users: Users, permissions: Permissions, tokens: Tokens, quotas: Quotas, refused: Refused };
@@ -98,8 +98,8 @@ export function Access({ tab = 'users', query, setQuery }) {
   return html`<div class="head"><h1>Access</h1>${state.data && html`<${Action} refusal=${refusal} onClick=${changeMode}>Mode: ${state.data.mode}<//>`}</div>
     ${state.error?.status === 403 && html`<p>To see users and permissions, you need this: <code>ottla acl grant NAME describe cluster</code></p>`}
     <${Loaded} of=${state}>${({ mode, without_tls: plain }) => html`<p class="soft">${MODES[mode]}</p>
-      ${mode !== 'on' && plain.length > 0 && html`<p class="note">Mode on would cut off these clients, since they use no TLS: ${plain.slice(0, 10).join(', ')}</p>`}
-      <nav class="tabs" aria-label="Parts of access">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('access', key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
+      ${mode !== 'on' && plain.length > 0 && html`<p class="note">Mode on would disconnect these clients, since they use no TLS: ${plain.slice(0, 10).join(', ')}</p>`}
+      <nav class="tabs" aria-label="Access sections">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('access', key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
       <${parts[tab] || Users} key=${tab} query=${query} setQuery=${setQuery} mode=${mode} refusal=${refusal} changeMode=${changeMode} />`}<//>
-    ${changing && html`<${ChangeMode} now=${state.data.mode} close=${() => setChanging(false)} done=${state.again} />`}`;
+    ${changing && html`<${ChangeMode} now=${state.data.mode} close=${() => setChanging(false)} done=${state.refresh} />`}`;
 }

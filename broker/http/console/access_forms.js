@@ -2,7 +2,7 @@
 import { Command, Dialog, Problem, html, usePoll, useState } from './parts.js';
 import { changeOwnPassword } from './api.js';
 
-export const SLOWLY = 10000;
+export const SLOW_POLL_MS = 10000;
 
 // A name as one types it in a shell.
 export const shell = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
@@ -31,7 +31,7 @@ export function OwnPassword({ close }) {
   const [old, setOld] = useState('');
   const [password, setPassword] = useState('');
   return user && html`<${Form} title="Change your password" action="Change" close=${close} done=${() => location.reload()} command=${`ottla user passwd ${shell(user)}`} run=${() => changeOwnPassword(user, old, password)}>
-    <p>Connections with the old one end.</p>
+    <p>Connections that use the old password are closed.</p>
     <${Field} name="Old password" value=${old} set=${setOld} type="password" autocomplete="current-password" required />
     <${Field} name="New password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
 }

@@ -17,24 +17,24 @@ const basic = (user, password) => 'Basic ' + btoa(String.fromCharCode(...new Tex
 
 // The password is sent once. Only the token in the response is kept.
 export async function logIn(user, password) {
-  const response = await ask('v1/session', { method: 'POST', authorization: basic(user, password) });
+  const response = await request('v1/session', { method: 'POST', authorization: basic(user, password) });
   logOut();
   ({ token } = await response.json());
   sessionStorage.setItem('token', token);
 }
 
 export async function changeOwnPassword(user, old, password) {
-  await ask(`v1/users/${encodeURIComponent(user)}`, { method: 'PATCH', body: JSON.stringify({ password }), authorization: basic(user, old) });
+  await request(`v1/users/${encodeURIComponent(user)}`, { method: 'PATCH', body: JSON.stringify({ password }), authorization: basic(user, old) });
   await logIn(user, password); // the old token has ended with the old password
 }
 
 export function logOut() {
   token = null;
-  answers.clear();
+  responses.clear();
   sessionStorage.removeItem('token');
 }
 
-export async function ask(path, { method = 'GET', body, signal, accept, tag, after, authorization = token && `Bearer ${token}` } = {}) {
+export async function request(path, { method = 'GET', body, signal, accept, tag, after, authorization = token && `Bearer ${token}` } = {}) {
   const headers = {};
   if (tag) headers['if-none-match'] = tag;
   if (authorization) headers.authorization = authorization;
@@ -55,29 +55,29 @@ export async function ask(path, { method = 'GET', body, signal, accept, tag, aft
   return response;
 }
 
-// The last answers, since the node does not send again what has not changed.
-const answers = new Map();
-const ANSWERS = 20;
+// The last responses, cached by ETag.
+const responses = new Map();
+const RESPONSES = 20;
 
 export async function get(path) {
-  const before = answers.get(path);
-  const response = await ask(path, { tag: before?.tag });
+  const before = responses.get(path);
+  const response = await request(path, { tag: before?.tag });
   if (response.status === 304) return before.data;
   const data = await response.json();
   const tag = response.headers.get('etag');
-  answers.delete(path);
-  if (tag) answers.set(path, { tag, data });
-  if (answers.size > ANSWERS) answers.delete(answers.keys().next().value);
+  responses.delete(path);
+  if (tag) responses.set(path, { tag, data });
+  if (responses.size > RESPONSES) responses.delete(responses.keys().next().value);
   return data;
 }
 
 export const send = async (method, path, body) =>
-  (await ask(path, { method, body: body === undefined ? undefined : JSON.stringify(body) })).json();
+  (await request(path, { method, body: body === undefined ? undefined : JSON.stringify(body) })).json();
 
 // Server-sent events, by fetch, since EventSource can send no login. `seen` gets each event's name and data.
-// `place.id` is that of the last event. The next call with the same `place` goes on after it.
-export async function listen(path, seen, signal, place = {}) {
-  const response = await ask(path, { accept: 'text/event-stream', signal, after: place.id });
+// `cursor.id` is that of the last event. The next call with the same `cursor` resumes after it.
+export async function listen(path, seen, signal, cursor = {}) {
+  const response = await request(path, { accept: 'text/event-stream', signal, after: cursor.id });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   for (;;) {
@@ -91,7 +91,7 @@ export async function listen(path, seen, signal, place = {}) {
       for (const line of event.split(/\r?\n/)) {
         if (line.startsWith('data:')) data = (data === null ? '' : data + '\n') + line.slice(5).trimStart();
         else if (line.startsWith('event:')) name = line.slice(6).trimStart();
-        else if (line.startsWith('id:')) place.id = line.slice(3).trimStart();
+        else if (line.startsWith('id:')) cursor.id = line.slice(3).trimStart();
       }
       if (name === 'error') throw new Failed({ ...JSON.parse(data), status: 0 });
       if (data !== null) seen(name, data);

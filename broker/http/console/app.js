@@ -3,8 +3,8 @@ import { Dialog, Problem, go, html, link, useEffect, usePoll, useState } from '.
 import { Failed, hasLogin, logIn, logOut } from './api.js';
 import { Overview } from './overview.js';
 
-// The other screens are loaded when somebody opens them.
-const PARTS = {
+// The other screens are loaded when they are first opened.
+const LOADERS = {
   Access: () => import('./access.js'), Application: () => import('./streams.js'), Applications: () => import('./streams.js'), Clients: () => import('./clients.js'),
   Connector: () => import('./connectors.js'), Connectors: () => import('./connectors.js'), Group: () => import('./groups.js'), Groups: () => import('./groups.js'),
   Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Topic: () => import('./topic.js'), Topics: () => import('./topics.js'),
@@ -15,7 +15,7 @@ function Part({ part, ...rest }) {
   const [, again] = useState(0);
   const [error, setError] = useState(null);
   useEffect(() => {
-    if (!loaded.has(part)) PARTS[part]().then((found) => { loaded.set(part, found[part]); again((count) => count + 1); }, () => setError(new Failed({ detail: 'This screen cannot be loaded.', hint: 'Reload the page: the node may have another release now.' })));
+    if (!loaded.has(part)) LOADERS[part]().then((found) => { loaded.set(part, found[part]); again((count) => count + 1); }, () => setError(new Failed({ detail: 'This screen cannot be loaded.', hint: 'Reload the page: the node may have another release now.' })));
   }, [part]);
   const found = loaded.get(part);
   return found ? html`<${found} ...${rest} />` : error ? html`<${Problem} error=${error} />` : html`<p class="empty">Loading ...</p>`;
@@ -25,7 +25,7 @@ const SCREENS = { overview: 'Overview', topics: 'Topics', groups: 'Groups', conn
 const JUMPS = { o: 'overview', t: 'topics', g: 'groups', k: 'connectors', s: 'streams', n: 'nodes', c: 'clients', a: 'access' };
 const KEYS = [['/', 'filter'], ['Ctrl K', 'find a topic or group'], [Object.keys(JUMPS).map((key) => `g ${key}`).join(', '), Object.values(JUMPS).join(', ')], ['j, k, Enter', 'next record, previous, open'], ['l', 'live'], ['n', 'produce'], ['?', 'this list']];
 
-// The address has everything that one sees, so that it can be sent: #/topics?match=log&sort=-lag
+// The URL holds the whole view state, so that it can be shared: #/topics?match=log&sort=-lag
 function useAddress() {
   const read = () => {
     const [path, query = ''] = location.hash.slice(1).split('?');
@@ -69,13 +69,13 @@ function Jump({ close }) {
     ...(topics.data?.topics || []).map((each) => ['topics', each.topic]),
     ...(groups.data?.groups || []).filter((each) => each.group.toLowerCase().includes(text.toLowerCase())).slice(0, 8).map((each) => ['groups', each.group]),
   ];
-  const open = (place) => { close(); go(...place); };
+  const open = (route) => { close(); go(...route); };
   return html`<${Dialog} title="Go to" close=${close}><form onSubmit=${(event) => { event.preventDefault(); if (found[0]) open(found[0]); }}>
     <label>Topic or group<input value=${text} onInput=${(event) => setText(event.target.value)} autofocus /></label>
-    <table><tbody>${found.map((place) => html`<tr class="row" key=${place.join()}><td><a href=${link(...place)} onClick=${close}>${place[1]}</a></td><td class="soft">${place[0].slice(0, -1)}</td></tr>`)}</tbody></table></form><//>`;
+    <table><tbody>${found.map((route) => html`<tr class="row" key=${route.join()}><td><a href=${link(...route)} onClick=${close}>${route[1]}</a></td><td class="soft">${route[0].slice(0, -1)}</td></tr>`)}</tbody></table></form><//>`;
 }
 
-const Keys = ({ close }) => html`<${Dialog} title="Keys" close=${close}><table><tbody>${KEYS.map(([key, what]) => html`<tr key=${key}><td><kbd>${key}</kbd></td><td>${what}</td></tr>`)}</tbody></table><//>`;
+const Keys = ({ close }) => html`<${Dialog} title="Keyboard shortcuts" close=${close}><table><tbody>${KEYS.map(([key, what]) => html`<tr key=${key}><td><kbd>${key}</kbd></td><td>${what}</td></tr>`)}</tbody></table><//>`;
 
 function useKeys(setDialog) {
   useEffect(() => {
@@ -123,7 +123,7 @@ function App() {
   return html`<header><a class="brand" href=${link('overview')}>Ottla</a>
       <nav aria-label="Screens">${Object.entries(SCREENS).map(([key, title]) => html`<a key=${key} href=${link(key)} aria-current=${key === screen ? 'page' : null}>${title}</a>`)}</nav>
       <button class="small" onClick=${() => setDialog('jump')}>Go to <kbd>Ctrl K</kbd></button>
-      <button class="small" onClick=${() => { setTheme(themes[theme]); keepTheme(themes[theme]); }} title="Change the colours">${`Colours: ${theme || 'auto'}`}</button>
+      <button class="small" onClick=${() => { setTheme(themes[theme]); keepTheme(themes[theme]); }} title="Change the theme">${`Theme: ${theme || 'auto'}`}</button>
       ${hasLogin() && html`<button class="small" onClick=${() => setDialog('password')}>My password</button><button onClick=${() => { logOut(); location.reload(); }}>Log out</button>`}</header>
     <main>${page}</main>
     ${dialog === 'jump' && html`<${Jump} close=${() => setDialog(null)} />`}${dialog === 'password' && html`<${Part} part="OwnPassword" close=${() => setDialog(null)} />`}

@@ -20,13 +20,13 @@ function Begin() {
 
 export function Connectors({ query, setQuery }) {
   const { match = '', sort = 'connector', group = '' } = query;
-  const look = usePoll(`v1/connectors?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}&${of(group)}`);
+  const poll = usePoll(`v1/connectors?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}&${of(group)}`);
   const by = [sort, (name) => setQuery({ ...query, sort: name })];
-  return html`<h1>Connectors</h1><${Loaded} of=${look}>${({ connectors, total, workers, groups }) => total === 0 && !match && groups.length < 2 ? html`<${Begin} />` : html`
+  return html`<h1>Connectors</h1><${Loaded} of=${poll}>${({ connectors, total, workers, groups }) => total === 0 && !match && groups.length < 2 ? html`<${Begin} />` : html`
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ ...query, match: event.target.value })} /></label>
       ${groups.length > 1 && html`<label>Workers<select value=${group || 'connect'} onChange=${(event) => setQuery({ ...query, group: event.target.value })}>${groups.map((each) => html`<option key=${each}>${each}</option>`)}</select></label>`}</div>
     ${workers === 0 && html`<p class="note">No worker runs, so nothing is copied. <span class="soft">Start one: <code>ottla connect start${option(group)}</code></span></p>`}
-    ${total === 0 ? html`<p class="empty">${match ? 'No connector has this in its name.' : 'These workers have no connectors.'}</p>` : html`<table class="words">
+    ${total === 0 ? html`<p class="empty">${match ? 'No connector matches.' : 'These workers have no connectors.'}</p>` : html`<table class="words">
       <thead><tr><${Sort} by=${by} name="connector">Connector<//><th class="small">Kind</th><${Sort} by=${by} name="state">State<//><th class="number small">Tasks</th><${Sort} by=${by} name="lag" number>Lag<//><th class="number small">Dead letters</th></tr></thead>
       <tbody>${connectors.map((row) => html`<tr class="row" key=${row.connector}>
         <td><a href=${link('connectors', row.connector) + (group && `?${of(group)}`)}>${row.connector}</a>${row.error && row.state !== 'RUNNING' && html`<div class="soft">${row.error.slice(0, 200)}</div>`}</td><td class="soft small">${row.use}</td>
@@ -37,10 +37,10 @@ export function Connectors({ query, setQuery }) {
 }
 
 const CHANGES = {
-  pause: ['Pause', 'It rests until it is resumed. Its tasks keep their places.'],
-  resume: ['Resume', 'It goes on where it was.'],
-  stop: ['Stop', 'Its tasks end, so that its offsets can be changed. Resume it later.'],
-  restart: ['Restart', 'All its tasks start again, and go on where they were.'],
+  pause: ['Pause', 'It is paused until it is resumed. Its tasks stay assigned.'],
+  resume: ['Resume', 'It continues where it stopped.'],
+  stop: ['Stop', 'Its tasks stop, so that its offsets can be changed. Resume it later.'],
+  restart: ['Restart', 'All its tasks restart, and continue where they stopped.'],
 };
 
 function Change({ name, verb, group, close, done }) {
@@ -56,30 +56,30 @@ function Change({ name, verb, group, close, done }) {
 }
 
 function Positions({ name, group }) {
-  const look = usePoll(`v1/connectors/${encodeURIComponent(name)}/offsets?limit=100&${of(group)}`, 10000);
-  return html`<h2>Read so far</h2><${Loaded} of=${look}>${({ offsets, total }) => total === 0 ? html`<p class="soft">Nothing yet.</p>` : html`<table class="words"><thead><tr><th>From</th><th>Up to</th></tr></thead>
+  const poll = usePoll(`v1/connectors/${encodeURIComponent(name)}/offsets?limit=100&${of(group)}`, 10000);
+  return html`<h2>Source offsets</h2><${Loaded} of=${poll}>${({ offsets, total }) => total === 0 ? html`<p class="soft">Nothing yet.</p>` : html`<table class="words"><thead><tr><th>Source partition</th><th>Offset</th></tr></thead>
     <tbody>${offsets.map((row) => html`<tr class="row" key=${row.unit}><td class="mono">${row.unit || 'all'}</td><td class="mono">${row.position}</td></tr>`)}</tbody></table>
     ${total > offsets.length && html`<p class="soft">The first ${offsets.length} of ${whole(total)}</p>`}`}<//>`;
 }
 
 function Tasks({ tasks }) {
-  return html`<h2>Tasks</h2>${tasks.length === 0 ? html`<p class="soft">None runs now.</p>` : html`<table class="words"><thead><tr><th>Task</th><th>State</th><th>Worker</th></tr></thead>
+  return html`<h2>Tasks</h2>${tasks.length === 0 ? html`<p class="soft">No task is running.</p>` : html`<table class="words"><thead><tr><th>Task</th><th>State</th><th>Worker</th></tr></thead>
     <tbody>${tasks.map((task) => html`<tr class="row" key=${task.task}><td class="mono">${task.task}</td><td><${State} state=${task.state} />${task.waiting && html`<div class="soft">waiting for ${task.waiting}</div>`}${task.trace && html`<details><summary>${task.error.slice(0, 300)}</summary><pre>${task.trace}</pre></details>`}</td>
-      <td class="mono">${task.worker || html`<span class="soft">nobody</span>`}</td></tr>`)}</tbody></table>`}`;
+      <td class="mono">${task.worker || html`<span class="soft">unassigned</span>`}</td></tr>`)}</tbody></table>`}`;
 }
 
 export function Connector({ name, query }) {
   const { group = '' } = query;
-  const look = usePoll(`v1/connectors/${encodeURIComponent(name)}?${of(group)}`);
+  const poll = usePoll(`v1/connectors/${encodeURIComponent(name)}?${of(group)}`);
   const [verb, setVerb] = useState(null);
   const [workers, topics] = (group || 'connect').split('=');
   const refusal = useRefusal('write', `topic:${topics ? topics.split(',')[0] : `${workers}-configs`}`);
   const close = () => setVerb(null);
-  const rests = ['PAUSED', 'STOPPED'].includes(look.data?.state);
-  const verbs = rests ? ['resume', 'stop'].slice(0, look.data.state === 'PAUSED' ? 2 : 1) : ['pause', 'stop', 'restart'];
-  return html`<div class="head"><h1>${name}</h1>${look.data && verbs.map((each) => html`<${Action} refusal=${refusal} key=${each} onClick=${() => setVerb(each)}>${CHANGES[each][0]}<//>`)}
-      ${look.data && html`<${Action} refusal=${refusal} class="danger" onClick=${() => setVerb('rm')}>Remove<//>`}</div>
-    <${Loaded} of=${look}>${(found) => html`<dl class="facts"><div><dt>State</dt><dd><${State} state=${found.state} /></dd></div>
+  const isIdle = ['PAUSED', 'STOPPED'].includes(poll.data?.state);
+  const verbs = isIdle ? ['resume', 'stop'].slice(0, poll.data.state === 'PAUSED' ? 2 : 1) : ['pause', 'stop', 'restart'];
+  return html`<div class="head"><h1>${name}</h1>${poll.data && verbs.map((each) => html`<${Action} refusal=${refusal} key=${each} onClick=${() => setVerb(each)}>${CHANGES[each][0]}<//>`)}
+      ${poll.data && html`<${Action} refusal=${refusal} class="danger" onClick=${() => setVerb('rm')}>Remove<//>`}</div>
+    <${Loaded} of=${poll}>${(found) => html`<dl class="facts"><div><dt>State</dt><dd><${State} state=${found.state} /></dd></div>
         <div><dt>${found.type === 'sink' ? 'Sink' : 'Source'}</dt><dd class="wrap">${found.use}</dd></div>
         ${found.type === 'sink' && html`<div><dt>Lag</dt><dd><a href=${link('groups', `connect-${name}`)}>${whole(found.lag)}</a></dd></div>`}
         <${Dead} count=${found.dead_letters} topic=${`dlq.connect-${name}`} /></dl>
@@ -87,8 +87,8 @@ export function Connector({ name, query }) {
       <h2>${found.type === 'sink' ? 'Reads' : 'Writes'}</h2><${Topics} names=${found.topics} none="No topic yet." />
       ${found.type === 'source' && html`<${Positions} name=${name} group=${group} />`}
       <h2>Settings</h2><table class="words"><tbody>${Object.entries(found.config).map(([key, value]) => html`<tr class="row" key=${key}><td>${key}</td><td class="mono">${value}</td></tr>`)}</tbody></table>
-      <p class="soft">To change them, edit the file and type: <code>ottla connect apply FILE${option(group)}</code>. To see and retry dead letters: <code>ottla connect dead ${name}</code></p>`}<//>
+      <p class="soft">To change them, edit the file and run: <code>ottla connect apply FILE${option(group)}</code>. To see and retry dead letters: <code>ottla connect dead ${name}</code></p>`}<//>
     ${verb === 'rm' ? html`<${Confirm} title=${`Remove ${name}?`} name=${name} action="Remove the connector" command=${`ottla connect rm ${name}${option(group)}`} close=${close}
         run=${async () => { await send('DELETE', `v1/connectors/${encodeURIComponent(name)}?${of(group)}`); go('connectors'); }}><p>What it has written stays. A replication slot that it has in a database is dropped.</p><//>`
-      : verb && html`<${Change} name=${name} verb=${verb} group=${group} close=${close} done=${look.again} />`}`;
+      : verb && html`<${Change} name=${name} verb=${verb} group=${group} close=${close} done=${poll.refresh} />`}`;
 }

@@ -1,19 +1,19 @@
-import { Action, Command, Confirm, Dialog, Loaded, Problem, Spark, go, html, link, useHistory, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Loaded, Problem, Sparkline, go, html, link, useHistory, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Jobs } from './queues.js';
 import { whole } from './text.js';
 
 export function Groups({ query, setQuery }) {
-  const look = usePoll('v1/groups');
+  const poll = usePoll('v1/groups');
   const lags = usePoll('v1/topics?limit=1000&internal=false&sort=-lag');
   const match = query.match || '';
   const lag = {};
   for (const topic of lags.data?.topics || []) for (const each of topic.groups) lag[each.group] = (lag[each.group] || 0) + each.lag;
   return html`<h1>Groups</h1><div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label></div>
-    <${Loaded} of=${look}>${({ groups, unanswered }) => {
+    <${Loaded} of=${poll}>${({ groups, unanswered }) => {
       const found = groups.filter((each) => each.group.toLowerCase().includes(match.toLowerCase())).sort((a, b) => (lag[b.group] ?? -1) - (lag[a.group] ?? -1));
       return html`${unanswered.map((each) => html`<p class="note" key=${each.node}>The groups of n${each.node} are missing: ${each.problem}</p>`)}
-      ${found.length === 0 ? html`<p class="empty">${match ? 'No group has this in its name.' : 'No groups yet. A consumer with a group makes one.'}</p>`
+      ${found.length === 0 ? html`<p class="empty">${match ? 'No group matches.' : 'No groups yet. A group is created when a consumer joins it.'}</p>`
         : html`<table><thead><tr><th>Group</th><th class="small">Type</th><th>State</th><th class="number">Members</th><th class="number">Lag</th></tr></thead><tbody>${found.map((each) => html`<tr class="row" key=${each.group}>
           <td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="soft small">${each.type}</td><td>${each.state}</td><td class="number">${whole(each.members)}</td>
           <td class="number">${lag[each.group] === undefined ? html`<span class="soft">unknown</span>` : whole(lag[each.group])}</td></tr>`)}</tbody></table>`}`;
@@ -35,14 +35,14 @@ function Seek({ group, topics, close, done }) {
     } catch (failed) { setError(failed); }
   };
   const change = (set) => (event) => { set(event.target.value); setChanges(null); };
-  return html`<${Dialog} title=${`Where ${group} begins`} close=${close}><form onSubmit=${(event) => { event.preventDefault(); run(changes === null); }}>
+  return html`<${Dialog} title=${`Reset offsets of ${group}`} close=${close}><form onSubmit=${(event) => { event.preventDefault(); run(changes === null); }}>
     <${Problem} error=${error} />
     <label>Topic<input value=${topic} onInput=${change(setTopic)} list="topics" required /><datalist id="topics">${topics.map((each) => html`<option key=${each} value=${each} />`)}</datalist></label>
-    <label>Begin at<select value=${to} onChange=${change(setTo)}><option value="start">the first record</option><option value="end">the end: skip what is there</option><option value="time">a time before now</option></select></label>
+    <label>Reset to<select value=${to} onChange=${change(setTo)}><option value="start">earliest</option><option value="end">latest: skip existing records</option><option value="time">a time before now</option></select></label>
     ${to === 'time' && html`<label>Time before now, such as 30m, 2h or 1d<input value=${ago} onInput=${change(setAgo)} /></label>`}
-    ${changes && html`<table><thead><tr><th class="number">Partition</th><th class="number">Now</th><th class="number">Then</th></tr></thead><tbody>${changes.map((each) => html`<tr key=${each.partition}><td class="number">${each.partition}</td><td class="number">${each.before ?? 'none'}</td><td class="number">${each.after}</td></tr>`)}</tbody></table>`}
+    ${changes && html`<table><thead><tr><th class="number">Partition</th><th class="number">Current offset</th><th class="number">New offset</th></tr></thead><tbody>${changes.map((each) => html`<tr key=${each.partition}><td class="number">${each.partition}</td><td class="number">${each.before ?? 'none'}</td><td class="number">${each.after}</td></tr>`)}</tbody></table>`}
     <${Command}>ottla group seek ${group} --topic ${topic} --to ${body.to}<//>
-    <menu><button type="button" onClick=${close}>Cancel</button><button class="main">${changes === null ? 'Show what changes' : 'Apply'}</button></menu></form><//>`;
+    <menu><button type="button" onClick=${close}>Cancel</button><button class="main">${changes === null ? 'Preview' : 'Apply'}</button></menu></form><//>`;
 }
 
 const PARTITIONS_SHOWN = 12;
@@ -54,19 +54,19 @@ function assignment(partitions) {
 }
 
 export function Group({ name }) {
-  const look = usePoll(`v1/groups/${encodeURIComponent(name)}`);
-  const history = useHistory(look.data?.lag, look.at);
+  const poll = usePoll(`v1/groups/${encodeURIComponent(name)}`);
+  const history = useHistory(poll.data?.lag, poll.at);
   const ofSeek = useRefusal('read', `group:${name}`);
   const ofDelete = useRefusal('delete', `group:${name}`);
   const [dialog, setDialog] = useState(null);
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${ofSeek} onClick=${() => setDialog('seek')}>Seek<//><${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog('delete')}>Delete<//></div>
-    <${Loaded} of=${look}>${(group) => {
+    <${Loaded} of=${poll}>${(group) => {
     const names = Object.fromEntries(group.members.map((each) => [each.member, each.instance || each.client || each.member]));
-    const unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'nobody';
+    const unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'unassigned';
     return html`<dl class="facts"><div><dt>State</dt><dd>${group.state}</dd></div><div><dt>Members</dt><dd>${whole(group.members.length)}</dd></div>
-        <div><dt>Lag</dt><dd>${whole(group.lag)}<${Spark} values=${history} steps=${60} label="Lag, the last two minutes" /></dd></div></dl>
+        <div><dt>Lag</dt><dd>${whole(group.lag)}<${Sparkline} values=${history} steps=${60} label="Lag, the last two minutes" /></dd></div></dl>
       ${group.partitions.length === 0 ? html`<p class="empty">This group has committed nothing yet.</p>` : html`<table>
-        <thead><tr><th>Partition</th><th class="number">Committed</th><th class="number">End</th><th class="number">Lag</th><th>Read by</th></tr></thead>
+        <thead><tr><th>Partition</th><th class="number">Committed</th><th class="number">End offset</th><th class="number">Lag</th><th>Consumer</th></tr></thead>
         <tbody>${group.partitions.map((row) => html`<tr class="row" key=${`${row.topic}-${row.partition}`}><td><a href=${link('topics', row.topic)}>${row.topic}</a>-${row.partition}</td>
           <td class="number">${row.committed ?? 'none'}</td><td class="number">${row.end ?? 'unknown'}</td><td class=${`number ${row.lag > 0 ? 'warn' : ''}`}>${whole(row.lag)}</td>
           <td class="mono">${row.member ? html`<span title=${row.member}>${names[row.member] ?? row.member}</span>` : html`<span class="soft">${unowned}</span>`}</td></tr>`)}</tbody></table>`}
@@ -75,7 +75,7 @@ export function Group({ name }) {
         <tbody>${group.members.map((each) => html`<tr key=${each.member}><td class="mono">${names[each.member]}</td><td class="mono soft small">${each.member}</td>
           <td>${each.host || 'unknown'}</td><td>${assignment(each.partitions)}</td></tr>`)}</tbody></table>`}
       ${group.type === 'share' && [...new Set(group.partitions.map((row) => row.topic))].slice(0, 5).map((topic) => html`<${Jobs} key=${topic} topic=${topic} group=${name} />`)}
-      ${dialog === 'seek' && html`<${Seek} group=${name} topics=${[...new Set(group.partitions.map((row) => row.topic))]} close=${() => setDialog(null)} done=${look.again} />`}`; }}<//>
+      ${dialog === 'seek' && html`<${Seek} group=${name} topics=${[...new Set(group.partitions.map((row) => row.topic))]} close=${() => setDialog(null)} done=${poll.refresh} />`}`; }}<//>
     ${dialog === 'delete' && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the group" command=${`ottla group rm ${name}`} close=${() => setDialog(null)}
-      run=${async () => { await send('DELETE', `v1/groups/${encodeURIComponent(name)}`); go('groups'); }}><p>Its committed offsets are deleted. No record is.</p><//>`}`;
+      run=${async () => { await send('DELETE', `v1/groups/${encodeURIComponent(name)}`); go('groups'); }}><p>Its committed offsets are deleted. Records are not affected.</p><//>`}`;
 }

@@ -16,11 +16,11 @@ function Drain({ node, close, done }) {
 }
 
 export function Nodes() {
-  const look = usePoll('v1/cluster');
+  const poll = usePoll('v1/cluster');
   const refusal = useRefusal('alter', 'cluster');
   const [changing, setChanging] = useState(null);
-  return html`<h1>Nodes</h1><${Loaded} of=${look}>${({ nodes, unanswered }) => html`<table>
-    <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number">Leads</th><th class="number small">Replicas</th><th class="number small">Logs</th><th class="number">Free</th><th class="number small">Up for</th><td></td></tr></thead>
+  return html`<h1>Nodes</h1><${Loaded} of=${poll}>${({ nodes, unanswered }) => html`<table>
+    <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
     <tbody>${nodes.map((node) => html`<tr class="row" key=${node.node}>
       <td>n${node.node} <span class="soft mono small">${node.address}</span>${node.rack && html` <span class="soft small">${node.rack}</span>`}${nodes.some((other) => other !== node && node.machine && other.machine === node.machine) && html` <span class="soft small">on ${node.machine}</span>`}</td>
       <td class=${node.state === 'ready' ? (node.drained ? 'warn' : 'good') : 'bad'}>${node.drained ? 'drained' : node.state}</td>
@@ -28,7 +28,7 @@ export function Nodes() {
       <td class="number">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
       <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
-    <p class="soft">To remove a node for good: <code>ottla node decommission 2</code></p>
-    ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${look.again} />`}
-    ${unanswered.map((each) => html`<p class="note" key=${each.node}>The figures of n${each.node} are missing: ${each.problem}.</p>`)}`}<//>`;
+    <p class="soft">To remove a node permanently: <code>ottla node decommission 2</code></p>
+    ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
+    ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}.</p>`)}`}<//>`;
 }

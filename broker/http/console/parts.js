@@ -1,46 +1,46 @@
-// The parts that all screens share.
+// The components and hooks that all screens share.
 import { html, useCallback, useEffect, useRef, useState } from './vendor/preact.js';
 import { get } from './api.js';
 
 export { html, useCallback, useEffect, useRef, useState };
 export const POLL_MS = 2000;
 
-// The answer to a GET, asked again every two seconds while the page is seen. The last answer stays if one fails.
+// The response to a GET, polled every two seconds while the page is visible. The last response stays if one fails.
 export function usePoll(path, every = POLL_MS) {
   const [state, setState] = useState({ data: null, error: null, at: 0 });
-  const again = useRef(() => {});
+  const refresh = useRef(() => {});
   useEffect(() => {
     let timer;
-    let over = false;
-    const look = async () => {
+    let cancelled = false;
+    const poll = async () => {
       clearTimeout(timer);
       if (!document.hidden) {
         try {
           const data = await get(path);
-          if (!over) setState({ data, error: null, at: Date.now() });
+          if (!cancelled) setState({ data, error: null, at: Date.now() });
         } catch (error) {
-          if (!over) setState((last) => ({ ...last, error }));
+          if (!cancelled) setState((last) => ({ ...last, error }));
           if (error.status === 401) { dispatchEvent(new Event('login')); return; }
         }
       }
-      if (!over && every) timer = setTimeout(look, every);
+      if (!cancelled && every) timer = setTimeout(poll, every);
     };
     setState((last) => (last.path === path ? last : { data: null, error: null, at: 0, path }));
-    again.current = look;
-    look();
-    document.addEventListener('visibilitychange', look);
-    return () => { over = true; clearTimeout(timer); document.removeEventListener('visibilitychange', look); };
+    refresh.current = poll;
+    poll();
+    document.addEventListener('visibilitychange', poll);
+    return () => { cancelled = true; clearTimeout(timer); document.removeEventListener('visibilitychange', poll); };
   }, [path, every]);
-  return { ...state, again: () => again.current() };
+  return { ...state, refresh: () => refresh.current() };
 }
 
-const MAY_MS = 10000;
+const PERMISSION_POLL_MS = 10000;
 
 // Why the user may not do something, such as 'delete' with 'topic:orders'. It is '' if it may, and null until the node
-// has answered. If the node cannot tell, the request itself will. A resource without a name stands for any of its type.
+// has responded. If this check fails, the request itself decides. A resource without a name stands for any of its type.
 export function useRefusal(operation, resource) {
   const any = resource !== 'cluster' && !resource.includes(':');
-  const { data, error } = usePoll(`v1/session?operation=${operation}&resource=${encodeURIComponent(resource)}${any ? '&any=true' : ''}`, MAY_MS);
+  const { data, error } = usePoll(`v1/session?operation=${operation}&resource=${encodeURIComponent(resource)}${any ? '&any=true' : ''}`, PERMISSION_POLL_MS);
   if (data === null) return error ? '' : null;
   return data.mode !== 'on' || data.allowed ? '' : `You may not ${operation} ${any ? `any ${resource}` : resource}`;
 }
@@ -52,7 +52,7 @@ export function Problem({ error }) {
   return error && html`<p class="note bad" role="alert">${error.message} <span class="soft">${error.hint}</span></p>`;
 }
 
-// The parts of a screen that depend on an answer.
+// The part of a screen that depends on a response.
 export function Loaded({ of, children }) {
   if (of.data === null) return of.error ? html`<${Problem} error=${of.error} />` : html`<p class="empty">Loading ...</p>`;
   return html`<${Problem} error=${of.error} /><div class=${of.error ? 'stale' : ''}>${children(of.data)}</div>`;
@@ -61,41 +61,41 @@ export function Loaded({ of, children }) {
 const STEPS = 180;
 const SHORTEST = 24;
 
-// The nodes' figures of the last 15 minutes, by name. After the first answer, only the newest values are asked for.
-export function useFigures(query = '') {
+// The nodes' metrics of the last 15 minutes, by name. After the first response, only the newest values are fetched.
+export function useMetrics(query = '') {
   const [series, setSeries] = useState({});
   useEffect(() => {
     let timer;
-    let over = false;
+    let cancelled = false;
     let until = 0;
-    const look = async () => {
+    const poll = async () => {
       clearTimeout(timer);
       if (!document.hidden) {
         try {
-          const passed = Math.max(0, Date.now() - until); // the last look may have counted a step that has just begun
+          const passed = Math.max(0, Date.now() - until); // the last poll may have counted a step that has just begun
           const found = await get(`v1/history?minutes=${Math.min(15, Math.ceil(passed / 60000) || 1)}${query}`);
           const steps = Math.min(STEPS, Math.round(passed / 1000 / (found.step_s || 5)));
-          if (!over && steps) {
+          if (!cancelled && steps) {
             until = steps === STEPS ? Date.now() : until + steps * found.step_s * 1000;
             setSeries((last) => Object.fromEntries(Object.entries(found.series).map(([name, values]) => [name, [...(last[name] || []), ...values.slice(-steps)].slice(-STEPS)])));
           }
-        } catch { /* the figures beside these say what is wrong */ }
+        } catch { /* the other requests of this screen report the error */ }
       }
-      if (!over) timer = setTimeout(look, 5000);
+      if (!cancelled) timer = setTimeout(poll, 5000);
     };
     setSeries({});
-    look();
-    document.addEventListener('visibilitychange', look);
-    return () => { over = true; clearTimeout(timer); document.removeEventListener('visibilitychange', look); };
+    poll();
+    document.addEventListener('visibilitychange', poll);
+    return () => { cancelled = true; clearTimeout(timer); document.removeEventListener('visibilitychange', poll); };
   }, [query]);
-  // All lines begin when the first one does, since a young node remembers less.
+  // All lines begin when the first one does, since a recently started node has a shorter history.
   const begins = Math.min(STEPS - SHORTEST, ...Object.values(series).map((values) => values.findIndex((value) => value !== null)).map((at) => (at < 0 ? STEPS : at)));
   return Object.fromEntries(Object.entries(series).map(([name, values]) => [name, values.slice(begins)]));
 }
 
 const HISTORY = 60;
 
-// The last values of a figure, since the page was opened.
+// The last values of a metric, since the page was opened.
 export function useHistory(value, at) {
   const kept = useRef([]);
   const last = useRef(0);
@@ -107,7 +107,7 @@ export function useHistory(value, at) {
 }
 
 // A line without axes. What is not known is a gap.
-export function Spark({ values = [], label, steps = values.length }) {
+export function Sparkline({ values = [], label, steps = values.length }) {
   const known = values.filter((value) => value !== null);
   if (known.length < 2) return html`<svg class="spark" viewBox="0 0 100 28"></svg>`;
   const top = Math.max(...known, 1e-9);
@@ -119,9 +119,9 @@ export function Spark({ values = [], label, steps = values.length }) {
   return html`<svg class="spark" viewBox="0 0 100 28" preserveAspectRatio="none" role="img" aria-label=${label}><path d=${line} vector-effect="non-scaling-stroke" /></svg>`;
 }
 
-// A figure with its name, and perhaps its line.
-export function Fact({ name, value, series, tone }) {
-  return html`<div><dt>${name}</dt><dd class=${tone || ''}>${value}${series !== undefined && html`<${Spark} values=${series} label=${`${name}, the last 15 minutes`} />`}</dd></div>`;
+// A metric with its name, and optionally a sparkline.
+export function Stat({ name, value, series, tone }) {
+  return html`<div><dt>${name}</dt><dd class=${tone || ''}>${value}${series !== undefined && html`<${Sparkline} values=${series} label=${`${name}, the last 15 minutes`} />`}</dd></div>`;
 }
 
 // A real dialog: Escape closes it, and the focus returns.
@@ -136,7 +136,7 @@ export function Dialog({ title, close, children }) {
     <h2>${title}</h2>${children}</dialog>`;
 }
 
-export const Command = ({ children }) => html`<p class="soft">The same by command: <code>${children}</code></p>`;
+export const Command = ({ children }) => html`<p class="soft">Equivalent command: <code>${children}</code></p>`;
 
 // A dialog before something is destroyed. The user types its name.
 export function Confirm({ title, name, action, command, run, close, children }) {

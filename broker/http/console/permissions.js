@@ -1,17 +1,17 @@
-// The permissions of each user, and a test whether somebody may do something.
+// The permissions of each user, and a form that tests a permission.
 import { Action, Loaded, Problem, html, usePoll, useState } from './parts.js';
 import { get, send } from './api.js';
-import { Choice, Field, Form, SLOWLY, shell } from './access_forms.js';
+import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 import { whole } from './text.js';
 
 const SINGLE = ['read', 'write', 'create', 'delete', 'alter', 'describe', 'alter-configs', 'describe-configs'];
 const BUNDLES = { produce: 'produce to topics', consume: 'consume topics, in groups', manage: 'manage topics and groups' };
-const WORDS = { ...BUNDLES, ...Object.fromEntries(SINGLE.map((each) => [each, `only ${each}`])), all: 'everything with a resource' };
+const OPERATIONS = { ...BUNDLES, ...Object.fromEntries(SINGLE.map((each) => [each, `only ${each}`])), all: 'all operations on a resource' };
 const words = (text) => text.split(/\s+/).filter(Boolean);
 const person = (principal) => (principal === 'User:*' ? 'everybody' : principal.replace(/^User:/, ''));
 
 // One row for all that a user may do with a resource from an address.
-function together(acls) {
+function groupAcls(acls) {
   const rows = new Map();
   for (const { operation, ...rest } of acls) {
     const key = JSON.stringify([rest.principal, rest.resource, rest.host, rest.permission]);
@@ -33,19 +33,19 @@ function Grant({ first, close, done }) {
   return html`<${Form} title="New permission" action=${deny ? 'Deny' : 'Grant'} close=${close} done=${done} command=${command}
       run=${() => send('POST', 'v1/acls', { user, operations: what, resources: words(resources), groups: named, deny })}>
     <${Field} name="User (* is everybody)" value=${user} set=${setUser} required />
-    <${Choice} name="May" value=${what} set=${setWhat} of=${WORDS} />
+    <${Choice} name="Operations" value=${what} set=${setWhat} of=${OPERATIONS} />
     ${what in BUNDLES ? html`<${Field} name="Topics (logs-* is every name that begins with logs-)" value=${resources} set=${setResources} />
         ${what !== 'produce' && html`<${Field} name="Groups" value=${groups} set=${setGroups} />`}`
       : html`<${Field} name="Resource, such as topic:orders, group:billing or cluster" value=${resources} set=${setResources} required />`}
-    <${Choice} name="This is" value=${permission} set=${setPermission} of=${{ allow: 'allowed', deny: 'denied, whatever else allows it' }} /><//>`;
+    <${Choice} name="Permission" value=${permission} set=${setPermission} of=${{ allow: 'allow', deny: 'deny, overriding any allow' }} /><//>`;
 }
 
 function Remove({ row, close, done }) {
   const { principal, operations, resource, host, permission } = row;
   const deny = permission === 'deny';
-  const asked = new URLSearchParams({ user: principal, operations: operations.join(), resource, host, deny });
+  const params = new URLSearchParams({ user: principal, operations: operations.join(), resource, host, deny });
   const command = ['ottla acl revoke', shell(person(principal) === 'everybody' ? '*' : person(principal)), operations.join(), shell(resource), host === '*' ? '' : `--host ${host}`, deny ? '--deny' : ''].filter(Boolean).join(' ');
-  return html`<${Form} title="Remove this permission?" action="Remove" danger close=${close} done=${done} command=${command} run=${() => send('DELETE', `v1/acls?${asked}`)}>
+  return html`<${Form} title="Remove this permission?" action="Remove" danger close=${close} done=${done} command=${command} run=${() => send('DELETE', `v1/acls?${params}`)}>
     <p>${person(principal)} ${deny ? 'may not' : 'may'} ${operations.join(', ')}: ${resource}</p><//>`;
 }
 
@@ -54,41 +54,41 @@ function reason({ allowed, entry }, user) {
   return allowed ? `${user} is a super user.` : 'Nothing allows it.';
 }
 
-function Question({ grant, refusal }) {
-  const [asked, setAsked] = useState({ user: '', operation: 'read', resource: '' });
-  const [answer, setAnswer] = useState(null);
+function PermissionTest({ grant, refusal }) {
+  const [check, setCheck] = useState({ user: '', operation: 'read', resource: '' });
+  const [decision, setDecision] = useState(null);
   const [error, setError] = useState(null);
-  const change = (name) => (value) => { setAsked({ ...asked, [name]: value }); setAnswer(null); };
+  const change = (name) => (value) => { setCheck({ ...check, [name]: value }); setDecision(null); };
   const submit = async (event) => {
     event.preventDefault();
-    try { setAnswer(await get(`v1/acls/test?${new URLSearchParams(asked)}`)); setError(null); } catch (failed) { setError(failed); setAnswer(null); }
+    try { setDecision(await get(`v1/acls/test?${new URLSearchParams(check)}`)); setError(null); } catch (failed) { setError(failed); setDecision(null); }
   };
-  return html`<form class="tools" onSubmit=${submit} aria-label="May somebody do something?">
-      <${Field} name="May this user" value=${asked.user} set=${change('user')} required />
-      <${Choice} name="do this" value=${asked.operation} set=${change('operation')} of=${Object.fromEntries(SINGLE.map((each) => [each, each]))} />
-      <${Field} name="with this resource?" value=${asked.resource} set=${change('resource')} placeholder="topic:orders" required />
-      <button>Ask</button></form>
+  return html`<form class="tools" onSubmit=${submit} aria-label="Test a permission">
+      <${Field} name="Principal" value=${check.user} set=${change('user')} required />
+      <${Choice} name="Operation" value=${check.operation} set=${change('operation')} of=${Object.fromEntries(SINGLE.map((each) => [each, each]))} />
+      <${Field} name="Resource" value=${check.resource} set=${change('resource')} placeholder="topic:orders" required />
+      <button>Test</button></form>
     <${Problem} error=${error} />
-    <div role="status">${answer && html`<p class="note"><strong class=${answer.allowed ? 'good' : 'bad'}>${answer.allowed ? 'Yes.' : 'No.'}</strong> ${reason(answer, asked.user)}
-      ${!answer.allowed && !answer.entry && html` <${Action} refusal=${refusal} onClick=${() => grant(asked)}>Grant it<//>`}
-      <br /><code class="soft">ottla acl test ${shell(asked.user)} ${asked.operation} ${shell(asked.resource)}</code></p>`}</div>`;
+    <div role="status">${decision && html`<p class="note"><strong class=${decision.allowed ? 'good' : 'bad'}>${decision.allowed ? 'Yes.' : 'No.'}</strong> ${reason(decision, check.user)}
+      ${!decision.allowed && !decision.entry && html` <${Action} refusal=${refusal} onClick=${() => grant(check)}>Grant it<//>`}
+      <br /><code class="soft">ottla acl test ${shell(check.user)} ${check.operation} ${shell(check.resource)}</code></p>`}</div>`;
 }
 
 export function Permissions({ query, setQuery, refusal }) {
   const match = query.match || '';
-  const look = usePoll(`v1/acls?limit=1000&match=${encodeURIComponent(match)}`, SLOWLY);
+  const poll = usePoll(`v1/acls?limit=1000&match=${encodeURIComponent(match)}`, SLOW_POLL_MS);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
-  return html`<${Question} refusal=${refusal} grant=${(first) => setDialog({ first })} />
+  return html`<${PermissionTest} refusal=${refusal} grant=${(first) => setDialog({ first })} />
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label>
       <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ first: {} })}>New permission<//></div>
-    <${Loaded} of=${look}>${({ acls, total }) => total === 0
-      ? html`<p class="empty">${match ? 'No permission has this text.' : 'No permissions yet. In mode on, only super users may do anything.'}</p>`
-      : html`<table class="words"><thead><tr><th>User</th><th>May</th><th>Resource</th><th class="small">From</th><td></td></tr></thead><tbody>${together(acls).map((row) => html`<tr class="row" key=${row.key}>
+    <${Loaded} of=${poll}>${({ acls, total }) => total === 0
+      ? html`<p class="empty">${match ? 'No permission matches.' : 'No permissions yet. In mode on, only super users may do anything.'}</p>`
+      : html`<table class="words"><thead><tr><th>User</th><th>Operations</th><th>Resource</th><th class="small">Host</th><td></td></tr></thead><tbody>${groupAcls(acls).map((row) => html`<tr class="row" key=${row.key}>
           <td>${person(row.principal)}</td><td>${row.permission === 'deny' && html`<span class="bad">not </span>`}${row.operations.join(', ')}</td><td>${row.resource}</td>
           <td class="soft small">${row.host === '*' ? 'any address' : row.host}</td>
           <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove ${person(row.principal)}: ${row.operations.join(', ')} ${row.resource}`}>Remove<//></td></tr>`)}</tbody></table>
         ${total > acls.length && html`<p class="soft">${whole(acls.length)} of ${whole(total)} entries. Filter to see the others.</p>`}`}<//>
-    ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${look.again} />`}
-    ${dialog?.row && html`<${Remove} row=${dialog.row} close=${close} done=${look.again} />`}`;
+    ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${poll.refresh} />`}
+    ${dialog?.row && html`<${Remove} row=${dialog.row} close=${close} done=${poll.refresh} />`}`;
 }

@@ -1,4 +1,4 @@
-// The parts that the screens of connectors and streams applications share.
+// The components that the screens of connectors and streams applications share.
 import { html, link } from './parts.js';
 import { whole } from './text.js';
 

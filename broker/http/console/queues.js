@@ -3,13 +3,13 @@ import { duration, whole } from './text.js';
 
 // The jobs of one topic for a group of workers.
 export function Jobs({ topic, group }) {
-  const look = usePoll(`v1/queues/${encodeURIComponent(topic)}/groups/${encodeURIComponent(group)}`);
-  return html`<h2>Jobs in <a href=${link('topics', topic)}>${topic}</a></h2><${Loaded} of=${look}>${(queue) => html`<dl class="facts">
-      <div><dt>Waiting</dt><dd>${whole(queue.waiting)}</dd></div><div><dt>Being worked on</dt><dd>${whole(queue.held)}</dd></div>
-      <div><dt>To be tried again later</dt><dd>${whole(queue.delayed)}</dd></div>
-      <div><dt>The oldest waits for</dt><dd>${queue.oldest_s === null ? '–' : duration(queue.oldest_s)}</dd></div></dl>
-    ${queue.jobs.length > 0 && html`<table><thead><tr><th>Job</th><th class="number">Attempt</th><th class="number">Lock ends in</th><th>Worker</th></tr></thead>
+  const poll = usePoll(`v1/queues/${encodeURIComponent(topic)}/groups/${encodeURIComponent(group)}`);
+  return html`<h2>Jobs in <a href=${link('topics', topic)}>${topic}</a></h2><${Loaded} of=${poll}>${(queue) => html`<dl class="facts">
+      <div><dt>Waiting</dt><dd>${whole(queue.waiting)}</dd></div><div><dt>In progress</dt><dd>${whole(queue.held)}</dd></div>
+      <div><dt>Delayed</dt><dd>${whole(queue.delayed)}</dd></div>
+      <div><dt>Oldest job</dt><dd>${queue.oldest_s === null ? '–' : duration(queue.oldest_s)}</dd></div></dl>
+    ${queue.jobs.length > 0 && html`<table><thead><tr><th>Job</th><th class="number">Attempt</th><th class="number">Lock expires in</th><th>Worker</th></tr></thead>
       <tbody>${queue.jobs.slice(0, 100).map((job) => html`<tr class="row" key=${`${job.partition}-${job.offset}`}><td class="mono">${job.partition}-${job.offset}</td>
         <td class="number">${job.attempt}</td><td class="number">${duration(job.lock_s)}</td><td class="mono">${job.worker ?? html`<span class="soft">by HTTP</span>`}</td></tr>`)}</tbody></table>`}
-    <p class="soft">To stop handing out jobs, to go on, and to see failed ones: <code>ottla queue pause ${topic} -g ${group}</code>, <code>ottla queue resume</code>, <code>ottla queue dead</code></p>`}<//>`;
+    <p class="soft">To pause and resume delivery, and to list dead letters: <code>ottla queue pause ${topic} -g ${group}</code>, <code>ottla queue resume</code>, <code>ottla queue dead</code></p>`}<//>`;
 }

@@ -1,4 +1,4 @@
-// The table of records. Of a long list, only the rows that are seen exist.
+// The table of records. Of a long list, only the visible rows are rendered.
 import { html, useEffect, useRef, useState } from './parts.js';
 import { shown, time } from './text.js';
 
@@ -10,14 +10,14 @@ export function RecordRows({ records, selected, open }) {
   const [first, setFirst] = useState(0);
   const row = useRef(ROW);
   useEffect(() => {
-    const look = () => {
+    const measure = () => {
       row.current = table.current.querySelector('tr.row')?.offsetHeight || ROW;
       const above = -table.current.getBoundingClientRect().top / row.current;
       setFirst(Math.max(0, Math.floor(above / BEYOND - 1) * BEYOND));
     };
-    addEventListener('scroll', look, { passive: true });
-    addEventListener('resize', look);
-    return () => { removeEventListener('scroll', look); removeEventListener('resize', look); };
+    addEventListener('scroll', measure, { passive: true });
+    addEventListener('resize', measure);
+    return () => { removeEventListener('scroll', measure); removeEventListener('resize', measure); };
   }, []);
   useEffect(() => {
     if (selected < 0) return;

@@ -1,11 +1,11 @@
 import { Action, Command, Dialog, Problem, html, useEffect, useRef, useRefusal, useState } from './parts.js';
-import { ask, listen } from './api.js';
+import { request, listen } from './api.js';
 import { RecordRows } from './record_rows.js';
 import { useSearch } from './search.js';
 import { bytes, exactOffsets as parse, pretty, shown, whole } from './text.js';
 
 const KEPT = 1000;
-const SHOW = { '': 'newest 50', 500: 'newest 500', 1000: 'newest 1,000', 10000: 'newest 10,000', from: 'from a place' };
+const SHOW = { '': 'newest 50', 500: 'newest 500', 1000: 'newest 1,000', 10000: 'newest 10,000', from: 'from an offset or time' };
 
 const CUT = 4096;
 const path = (topic, from, partition, more = `&cut=${CUT}`) =>
@@ -28,8 +28,8 @@ export function Produce({ topic, partitions, from, close, done }) {
     if (key !== '') parts.push(`"key":{"type":"STRING","data":${JSON.stringify(key)}}`);
     if (partition !== '') parts.push(`"partition_id":${partition}`);
     try {
-      const answer = await (await ask(`v1/topics/${encodeURIComponent(topic)}/records`, { method: 'POST', body: `{${parts.join(',')}}` })).text();
-      setSent(/"partition":(\d+).*?"offset":(\d+)/.exec(answer)?.slice(1));
+      const response = await (await request(`v1/topics/${encodeURIComponent(topic)}/records`, { method: 'POST', body: `{${parts.join(',')}}` })).text();
+      setSent(/"partition":(\d+).*?"offset":(\d+)/.exec(response)?.slice(1));
       setError(null);
       done();
     } catch (failed) { setError(failed); }
@@ -51,7 +51,7 @@ const WHOLE_MAX = 1e6;
 const isCut = (record) => [record.key, record.value, ...record.headers.map((header) => header.value)].some((part) => part?.size);
 
 async function save(record) {
-  const file = await (await ask(`v1/topics/${encodeURIComponent(record.topic)}/records/${record.partition}/${record.offset}/value`)).blob();
+  const file = await (await request(`v1/topics/${encodeURIComponent(record.topic)}/records/${record.partition}/${record.offset}/value`)).blob();
   const link = Object.assign(document.createElement('a'), { href: URL.createObjectURL(file), download: `${record.topic}-${record.partition}-${record.offset}` });
   link.click();
   URL.revokeObjectURL(link.href);
@@ -62,7 +62,7 @@ function Record({ record: begun, close, again, refusal }) {
   const [error, setError] = useState(null);
   useEffect(() => {
     if (!isCut(begun) || begun.value?.size > WHOLE_MAX) return;
-    ask(path(begun.topic, begun.offset, begun.partition, '&limit=1')).then((answer) => answer.text()).then(parse).then(([whole]) => setRecord(whole)).catch(setError);
+    request(path(begun.topic, begun.offset, begun.partition, '&limit=1')).then((response) => response.text()).then(parse).then(([whole]) => setRecord(whole)).catch(setError);
   }, [begun]);
   const value = shown(record.value);
   return html`<${Dialog} title=${`${record.topic}-${record.partition} at ${record.offset}`} close=${close}>
@@ -72,9 +72,9 @@ function Record({ record: begun, close, again, refusal }) {
     ${record.value?.size && html`<p class="soft">The first ${bytes(CUT)} of ${bytes(record.value.size)}.</p>`}<${Problem} error=${error} />
     ${record.headers.length > 0 && html`<table><tbody>${record.headers.map((header, at) => html`<tr key=${at}><td>${header.name}</td><td class="mono">${shown(header.value) ?? 'null'}</td></tr>`)}</tbody></table>`}
     <${Command}>ottla consume ${record.topic} -p ${record.partition} --from ${record.offset} -n 1<//>
-    <menu><button type="button" onClick=${() => save(record).catch(setError)}>Save the value</button>
+    <menu><button type="button" onClick=${() => save(record).catch(setError)}>Download value</button>
       <button type="button" disabled=${isCut(record)} onClick=${() => navigator.clipboard?.writeText(value ?? '')}>Copy</button>
-      <${Action} refusal=${refusal} type="button" disabled=${isCut(record)} onClick=${() => again(record)}>Send again, edited<//><button class="main" type="button" onClick=${close}>Close</button></menu><//>`;
+      <${Action} refusal=${refusal} type="button" disabled=${isCut(record)} onClick=${() => again(record)}>Edit and resend<//><button class="main" type="button" onClick=${close}>Close</button></menu><//>`;
 }
 
 export function Records({ topic, partitions, query, setQuery }) {
@@ -87,25 +87,25 @@ export function Records({ topic, partitions, query, setQuery }) {
   const [error, setError] = useState(null);
   const [open, setOpen] = useState(null);
   const [producing, setProducing] = useState(null);
-  const [look, setLook] = useState(0);
+  const [refreshes, setRefreshes] = useState(0);
   const [selected, setSelected] = useState(-1);
   const missed = useRef(0);
 
   useEffect(() => {
-    let over = false;
+    let cancelled = false;
     setSelected(-1);
-    const place = show === 'from' ? from : `-${show || 50}`;
-    ask(path(topic, place, partition, `&cut=${CUT}&limit=${Number(show) || (show ? 500 : 50)}`)).then((answer) => answer.text()).then(parse)
-      .then((found) => { if (!over) { setRecords(show === 'from' ? found : found.reverse()); setError(null); } })
-      .catch((failed) => !over && setError(failed));
-    return () => { over = true; };
-  }, [topic, show, show === 'from' && from, partition, look]);
+    const start = show === 'from' ? from : `-${show || 50}`;
+    request(path(topic, start, partition, `&cut=${CUT}&limit=${Number(show) || (show ? 500 : 50)}`)).then((response) => response.text()).then(parse)
+      .then((found) => { if (!cancelled) { setRecords(show === 'from' ? found : found.reverse()); setError(null); } })
+      .catch((failed) => !cancelled && setError(failed));
+    return () => { cancelled = true; };
+  }, [topic, show, show === 'from' && from, partition, refreshes]);
 
   useEffect(() => {
     if (!live) return undefined;
     let waiting = [];
     let stop = new AbortController();
-    const place = {}; // where a hidden page goes on once it is seen again
+    const cursor = {}; // where a hidden page resumes once it is visible again
     const draw = () => {
       if (!waiting.length) return;
       const came = waiting.slice(-KEPT).reverse().map(parse);
@@ -124,7 +124,7 @@ export function Records({ topic, partitions, query, setQuery }) {
     const run = () => {
       if (document.hidden) { stop.abort(); return; }
       stop = new AbortController();
-      listen(path(topic, 'end', partition), take, stop.signal, place)
+      listen(path(topic, 'end', partition), take, stop.signal, cursor)
         .catch((failed) => { if (failed.name !== 'AbortError') { setError(failed); setLive(false); } });
     };
     const timer = setInterval(draw, 250);
@@ -157,14 +157,14 @@ export function Records({ topic, partitions, query, setQuery }) {
         ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
       <label class="wide" title='Text, or key=1042, .state="paid", header:trace=00-4b in the whole topic'>Find<input id="filter" type="search" value=${find} onInput=${change('find')} /></label>
       <${Action} refusal=${live ? '' : ofReading} aria-pressed=${live} class=${live ? 'main' : ''} onClick=${() => setLive(!live)}>${live ? 'Live' : 'Go live'}<//>
-      <button onClick=${() => setLook(look + 1)}>Look again</button><${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
+      <button onClick=${() => setRefreshes(refreshes + 1)}>Refresh</button><${Action} refusal=${refusal} class="main" onClick=${() => setProducing({})}>Produce<//></div>
     <${Problem} error=${error || search.error} />
     ${find && html`<div class="tools"><span class="soft" role="status">${search.state ? `${whole(search.state.found.length)} found in ${whole(search.state.searched)} records${search.state.backTo === null ? '' : `, back to ${new Date(search.state.backTo).toLocaleString()}`}` : `In the records below`}</span>
       ${search.state?.busy ? html`<button onClick=${search.stop}>Stop</button>` : search.state?.more !== null && html`<${Action} refusal=${ofReading} onClick=${search.run}>${search.state ? 'Search older records' : 'Search the whole topic'}<//>`}</div>`}
     ${records === null ? !error && html`<p class="empty">Loading ...</p>` : found.length === 0
-      ? html`<p class="empty">${find ? 'None of these records has this text.' : 'No records yet.'} ${live && 'Waiting for new ones.'}</p>`
+      ? html`<p class="empty">${find ? 'None of these records matches.' : 'No records yet.'} ${live && 'Waiting for new ones.'}</p>`
       : html`<${RecordRows} records=${found} selected=${selected} open=${setOpen} />
         <p class="soft">${whole(found.length)} records. ${missed.current > 0 && `${whole(missed.current)} older ones were left out.`}</p>`}
     ${open && html`<${Record} record=${open} refusal=${refusal} close=${() => setOpen(null)} again=${(whole) => { setProducing(whole); setOpen(null); }} />`}
-    ${producing && html`<${Produce} topic=${topic} partitions=${partitions} from=${producing.topic && producing} close=${() => setProducing(null)} done=${() => !live && setLook((last) => last + 1)} />`}`;
+    ${producing && html`<${Produce} topic=${topic} partitions=${partitions} from=${producing.topic && producing} close=${() => setProducing(null)} done=${() => !live && setRefreshes((last) => last + 1)} />`}`;
 }

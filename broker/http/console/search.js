@@ -1,10 +1,10 @@
 import { useEffect, useRef, useState } from './parts.js';
-import { ask } from './api.js';
+import { request } from './api.js';
 import { exactOffsets } from './text.js';
 
 const ENOUGH = 100;
 
-// Searches a whole topic, from its newest record back, until there are enough records or somebody stops it.
+// Searches a whole topic, from its newest record back, until there are enough records or the user stops it.
 export function useSearch(topic, partition, find) {
   const [state, setState] = useState(null);
   const [error, setError] = useState(null);
@@ -24,11 +24,11 @@ export function useSearch(topic, partition, find) {
       do {
         setState((last) => ({ backTo: null, ...last, found, searched, more, busy: true }));
         const query = new URLSearchParams({ find, more, limit: ENOUGH, ...(partition === '' ? {} : { partition }) });
-        const answer = exactOffsets(await (await ask(`v1/topics/${encodeURIComponent(topic)}/search?${query}`, { signal: mine.signal })).text());
-        found = [...found, ...answer.records].sort((a, b) => b.timestamp - a.timestamp);
-        searched += answer.searched;
-        more = answer.more;
-        setState((last) => ({ found, searched, more, busy: more !== null, backTo: answer.back_to ?? last.backTo }));
+        const response = exactOffsets(await (await request(`v1/topics/${encodeURIComponent(topic)}/search?${query}`, { signal: mine.signal })).text());
+        found = [...found, ...response.records].sort((a, b) => b.timestamp - a.timestamp);
+        searched += response.searched;
+        more = response.more;
+        setState((last) => ({ found, searched, more, busy: more !== null, backTo: response.back_to ?? last.backTo }));
       } while (more !== null && found.length < enough);
       setState((last) => ({ ...last, busy: false }));
     } catch (failed) { if (failed.name !== 'AbortError') { setError(failed); stop(); } }

@@ -17,11 +17,11 @@ function Begin() {
 
 export function Applications({ query, setQuery }) {
   const { match = '', sort = 'application' } = query;
-  const look = usePoll(`v1/streams?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}`);
+  const poll = usePoll(`v1/streams?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}`);
   const by = [sort, (name) => setQuery({ ...query, sort: name })];
-  return html`<h1>Streams</h1><${Loaded} of=${look}>${({ applications, total }) => total === 0 && !match ? html`<${Begin} />` : html`
+  return html`<h1>Streams</h1><${Loaded} of=${poll}>${({ applications, total }) => total === 0 && !match ? html`<${Begin} />` : html`
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ ...query, match: event.target.value })} /></label></div>
-    ${total === 0 ? html`<p class="empty">No application has this in its name.</p>` : html`<table>
+    ${total === 0 ? html`<p class="empty">No application matches.</p>` : html`<table>
       <thead><tr><${Sort} by=${by} name="application">Application<//><${Sort} by=${by} name="state">State<//><${Sort} by=${by} name="workers" number>Workers<//><th class="number small">Tasks</th><${Sort} by=${by} name="lag" number>Lag<//><th class="number small">Dead letters</th></tr></thead>
       <tbody>${applications.map((row) => html`<tr class="row" key=${row.application}><td><a href=${link('streams', row.application)}>${row.application}</a></td>
         <td class=${TONES[row.state]}>${row.state}</td><td class="number">${whole(row.workers)}</td><td class="number small">${whole(row.tasks)}</td><td class="number">${whole(row.lag)}</td>
@@ -29,17 +29,17 @@ export function Applications({ query, setQuery }) {
 }
 
 export function Application({ name }) {
-  const look = usePoll(`v1/streams/${encodeURIComponent(name)}`);
-  return html`<h1>${name}</h1><${Loaded} of=${look}>${({ state, lag, dead_letters: dead, workers, parts }) => {
+  const poll = usePoll(`v1/streams/${encodeURIComponent(name)}`);
+  return html`<h1>${name}</h1><${Loaded} of=${poll}>${({ state, lag, dead_letters: dead, workers, parts }) => {
     const tasks = workers.flatMap((worker) => worker.tasks.map((task) => ({ ...task, worker })));
     return html`<dl class="facts"><div><dt>State</dt><dd class=${TONES[state]}>${state}</dd></div><div><dt>Workers</dt><dd>${whole(workers.length)}</dd></div>
         <div><dt>Lag</dt><dd>${lag === null ? 'unknown' : html`<a href=${link('groups', name)}>${whole(lag)}</a>`}</dd></div><${Dead} count=${dead} topic=${`dlq.streams-${name}`} /></dl>
-      <h2>What it does</h2><table class="words"><thead><tr><th>Reads</th><th>Keeps</th><th>Writes</th></tr></thead>
+      <h2>Topology</h2><table class="words"><thead><tr><th>Source topics</th><th>State stores</th><th>Sink topics</th></tr></thead>
         <tbody>${parts.map((part) => html`<tr class="row" key=${part.reads.join()}><td><${Topics} names=${part.reads} /></td><td>${part.stores.join(', ') || html`<span class="soft">–</span>`}</td><td><${Topics} names=${part.writes} /></td></tr>`)}</tbody></table>
       <h2>Tasks</h2>${tasks.length === 0 ? html`<p class="soft">No worker runs. Start one with the program's file: <code>ottla streams run FILE</code></p>` : html`<table class="words">
         <thead><tr><th>Partition</th><th>State</th><th>Worker</th><th class="number">Lag</th></tr></thead>
         <tbody>${tasks.map((task) => html`<tr class="row" key=${`${task.worker.worker} ${task.topic} ${task.partition}`}><td>${task.topic}-${task.partition}</td><td class=${TONES[task.state] || 'soft'}>${task.state}</td>
           <td class="mono" title=${task.worker.worker}>${task.worker.host} <span class="soft small">${task.worker.address}</span></td><td class="number">${whole(task.lag)}</td></tr>`)}</tbody></table>`}
-      <p class="soft">To see and retry dead letters: <code>ottla streams dead FILE</code>. To let it begin anew, stop it and type: <code>ottla streams reset FILE</code></p>`;
+      <p class="soft">To see and retry dead letters: <code>ottla streams dead FILE</code>. To reset it, stop it and run: <code>ottla streams reset FILE</code></p>`;
   }}<//>`;
 }

@@ -1,4 +1,4 @@
-// How figures, times and records are written.
+// Formats numbers, times and records.
 const units = ['B', 'KB', 'MB', 'GB', 'TB', 'PB'];
 
 export const whole = (number) => (number === null || number === undefined ? 'unknown' : Math.round(number).toLocaleString('en'));

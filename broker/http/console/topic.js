@@ -1,4 +1,4 @@
-import { Action, Command, Confirm, Dialog, Fact, Loaded, Problem, go, html, link, useFigures, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Confirm, Dialog, Stat, Loaded, Problem, go, html, link, useMetrics, usePoll, useRefusal, useState } from './parts.js';
 import { Records } from './records.js';
 import { send } from './api.js';
 import { bytes, rate, whole } from './text.js';
@@ -6,10 +6,10 @@ import { bytes, rate, whole } from './text.js';
 const TABS = { records: 'Records', partitions: 'Partitions', groups: 'Groups', settings: 'Settings' };
 
 function Partitions({ partitions }) {
-  return html`<table><thead><tr><th class="number">Partition</th><th>Leader</th><th>Replicas</th><th class="number">Records</th><th class="number small">Start</th><th class="number small">End</th><th class="number">Size</th></tr></thead>
+  return html`<table><thead><tr><th class="number">Partition</th><th>Leader</th><th>Replicas</th><th class="number">Records</th><th class="number small">Start offset</th><th class="number small">End offset</th><th class="number">Size</th></tr></thead>
     <tbody>${partitions.map((row) => html`<tr class="row" key=${row.partition}><td class="number">${row.partition}</td>
       <td class=${row.leader === null ? 'bad' : ''}>${row.leader === null ? 'none' : `n${row.leader}`}</td>
-      <td>${row.replicas.map((node) => html`<span key=${node} class=${row.isr.includes(node) ? '' : 'warn'}>n${node}${!row.isr.includes(node) && ' behind'} </span>`)}</td>
+      <td>${row.replicas.map((node) => html`<span key=${node} class=${row.isr.includes(node) ? '' : 'warn'}>n${node}${!row.isr.includes(node) && ' out of sync'} </span>`)}</td>
       <td class="number">${whole(row.end === null ? null : row.end - row.start)}</td><td class="number small">${row.start ?? 'unknown'}</td><td class="number small">${row.end ?? 'unknown'}</td>
       <td class="number">${bytes(row.bytes)}</td></tr>`)}</tbody></table>`;
 }
@@ -24,7 +24,7 @@ function Change({ topic, setting, close, done }) {
     <p class="soft">${setting.doc}</p><${Problem} error=${error} />
     <label>Value<input value=${value} onInput=${(event) => setValue(event.target.value)} autocomplete="off" /></label>
     <${Command}>ottla config set --topic ${topic} ${setting.name}=${value}<//>
-    <menu>${setting.source === 'topic' && html`<button type="button" onClick=${() => apply(null)}>Back to the default</button>`}
+    <menu>${setting.source === 'topic' && html`<button type="button" onClick=${() => apply(null)}>Reset to default</button>`}
     <button type="button" onClick=${close}>Cancel</button><button class="main">Apply</button></menu></form><//>`;
 }
 
@@ -33,35 +33,35 @@ function Settings({ topic, settings, done }) {
   const refusal = useRefusal('alter-configs', `topic:${topic}`);
   const [changing, setChanging] = useState(null);
   const shown = all ? settings : settings.filter((each) => each.source !== 'default' || ['retention.ms', 'min.insync.replicas', 'max.message.bytes', 'cleanup.policy'].includes(each.name));
-  return html`<table><thead><tr><th>Setting</th><th>Value</th><th class="small">Set for</th><td></td></tr></thead><tbody>${shown.map((each) => html`<tr class="row" key=${each.name}>
+  return html`<table><thead><tr><th>Setting</th><th>Value</th><th class="small">Source</th><td></td></tr></thead><tbody>${shown.map((each) => html`<tr class="row" key=${each.name}>
       <td title=${each.doc}>${each.name}</td><td class="mono">${each.value || html`<span class="soft">empty</span>`}</td><td class="soft small">${each.source === 'default' ? 'default' : `this ${each.source}`}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(each)} aria-label=${`Change ${each.name}`}>Change<//></td></tr>`)}</tbody></table>
-    <p><button onClick=${() => setAll(!all)}>${all ? 'Show the usual ones' : `Show all ${settings.length}`}</button></p>
+    <p><button onClick=${() => setAll(!all)}>${all ? 'Show fewer' : `Show all ${settings.length}`}</button></p>
     ${changing && html`<${Change} topic=${topic} setting=${changing} close=${() => setChanging(null)} done=${done} />`}`;
 }
 
 // The traffic of the topic's clients. Without any in 15 minutes there is nothing to show.
 function Traffic({ topic }) {
-  const before = useFigures(`&topic=${encodeURIComponent(topic)}`);
+  const before = useMetrics(`&topic=${encodeURIComponent(topic)}`);
   const mean = (values) => { const known = values.slice(-3).filter((value) => value !== null); return known.length ? known.reduce((sum, value) => sum + value, 0) / known.length : null; };
-  return before.bytes_in && html`<dl class="facts three"><${Fact} name="Written" value=${rate(mean(before.bytes_in), bytes)} series=${before.bytes_in} />
-    <${Fact} name="Records" value=${rate(mean(before.records_in))} series=${before.records_in} /><${Fact} name="Read" value=${rate(mean(before.bytes_out), bytes)} series=${before.bytes_out} /></dl>`;
+  return before.bytes_in && html`<dl class="facts three"><${Stat} name="Bytes in" value=${rate(mean(before.bytes_in), bytes)} series=${before.bytes_in} />
+    <${Stat} name="Records in" value=${rate(mean(before.records_in))} series=${before.records_in} /><${Stat} name="Bytes out" value=${rate(mean(before.bytes_out), bytes)} series=${before.bytes_out} /></dl>`;
 }
 
 export function Topic({ name, tab = 'records', query, setQuery }) {
-  const look = usePoll(`v1/topics/${encodeURIComponent(name)}`, tab === 'records' ? 10000 : 2000);
+  const poll = usePoll(`v1/topics/${encodeURIComponent(name)}`, tab === 'records' ? 10000 : 2000);
   const [deleting, setDeleting] = useState(false);
   const refusal = useRefusal('delete', `topic:${name}`);
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${refusal} class="danger" onClick=${() => setDeleting(true)}>Delete<//></div>
     <${Traffic} topic=${name} />
-    <nav class="tabs" aria-label="Of this topic">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
-    <${Loaded} of=${look}>${(topic) => tab === 'partitions' ? html`<${Partitions} partitions=${topic.partitions} />`
+    <nav class="tabs" aria-label="Topic sections">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
+    <${Loaded} of=${poll}>${(topic) => tab === 'partitions' ? html`<${Partitions} partitions=${topic.partitions} />`
       : tab === 'settings' && topic.settings_hidden ? html`<p class="empty">To see the settings, you need this: <code>ottla acl grant NAME describe-configs topic:${name}</code></p>`
-      : tab === 'settings' ? html`<${Settings} topic=${name} settings=${topic.settings} done=${look.again} />`
+      : tab === 'settings' ? html`<${Settings} topic=${name} settings=${topic.settings} done=${poll.refresh} />`
       : tab === 'groups' ? (topic.groups.length === 0 ? html`<p class="empty">No group reads this topic.</p>`
-        : html`<table><tbody>${topic.groups.map((each) => html`<tr class="row" key=${each.group}><td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="number">${whole(each.lag)} records behind</td></tr>`)}</tbody></table>`)
+        : html`<table><tbody>${topic.groups.map((each) => html`<tr class="row" key=${each.group}><td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="number">lag ${whole(each.lag)}</td></tr>`)}</tbody></table>`)
       : html`<${Records} topic=${name} partitions=${topic.partitions.length} key=${name} query=${query} setQuery=${setQuery} />`}<//>
     ${deleting && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the topic" command=${`ottla topic rm ${name}`} close=${() => setDeleting(false)}
       run=${async () => { await send('DELETE', `v1/topics/${encodeURIComponent(name)}`); go('topics'); }}>
-      <p>All its records are deleted for good${look.data ? `: ${whole(look.data.partitions.reduce((sum, each) => sum + (each.end - each.start), 0))} of them` : ''}.</p><//>`}`;
+      <p>All its records are deleted permanently${poll.data ? `: ${whole(poll.data.partitions.reduce((sum, each) => sum + (each.end - each.start), 0))} of them` : ''}.</p><//>`}`;
 }

@@ -26,28 +26,28 @@ function NewTopic({ close, mayCreateAll }) {
 export function Topics({ query, setQuery }) {
   const { match = '', sort = 'topic', internal = '' } = query;
   const [after, setAfter] = useState([]);
-  const [making, setMaking] = useState(false);
+  const [creating, setCreating] = useState(false);
   const ofCluster = useRefusal('create', 'cluster');
   const ofTopics = useRefusal('create', 'topic');
   const refusal = ofCluster === '' ? '' : ofTopics;
   const change = (more) => { setAfter([]); setQuery({ ...query, ...more }); };
-  const place = after.length ? `&after=${encodeURIComponent(after[after.length - 1])}` : '';
-  const look = usePoll(`v1/topics?match=${encodeURIComponent(match)}&sort=${sort}&internal=${internal === '1'}${place}`);
+  const cursor = after.length ? `&after=${encodeURIComponent(after[after.length - 1])}` : '';
+  const poll = usePoll(`v1/topics?match=${encodeURIComponent(match)}&sort=${sort}&internal=${internal === '1'}${cursor}`);
   const by = [sort, (name) => change({ sort: name })];
-  return html`<div class="head"><h1>Topics</h1><${Action} refusal=${refusal} class="main" onClick=${() => setMaking(true)}>New topic<//></div>
+  return html`<div class="head"><h1>Topics</h1><${Action} refusal=${refusal} class="main" onClick=${() => setCreating(true)}>New topic<//></div>
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => change({ match: event.target.value })} /></label>
       <label>Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}><option value="">hidden</option><option value="1">shown</option></select></label></div>
-    <${Loaded} of=${look}>${({ topics, total, next }) => total === 0
-      ? html`<p class="empty">${match ? 'No topic has this in its name.' : 'No topics yet.'}</p>`
+    <${Loaded} of=${poll}>${({ topics, total, next }) => total === 0
+      ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
       : html`<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="partitions" number>Partitions<//><${Sort} by=${by} name="records" number>Records<//>
-          <${Sort} by=${by} name="records_per_s" number>Written<//><${Sort} by=${by} name="bytes" number>Size<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
+          <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number>Size<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
         <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a>
-            ${row.leaderless > 0 && html` <span class="bad">${row.leaderless} without a leader</span>`}
-            ${row.leaderless === 0 && row.under_replicated > 0 && html` <span class="warn">${row.under_replicated} behind</span>`}</td>
+            ${row.leaderless > 0 && html` <span class="bad">${row.leaderless} offline</span>`}
+            ${row.leaderless === 0 && row.under_replicated > 0 && html` <span class="warn">${row.under_replicated} under-replicated</span>`}</td>
           <td class="number">${row.partitions}</td><td class="number">${whole(row.records)}</td><td class="number">${rate(row.records_per_s)}</td>
           <td class="number">${bytes(row.bytes)}</td>
           <td class="number">${row.groups.length === 0 ? html`<span class="soft">no group</span>` : whole(row.groups.reduce((sum, each) => sum + each.lag, 0))}</td></tr>`)}</tbody></table>
-        <p class="soft">${whole(total)} topics ${after.length > 0 && html`<button onClick=${() => setAfter(after.slice(0, -1))}>Back</button>`} ${next !== null && html`<button onClick=${() => setAfter([...after, next])}>More</button>`}</p>`}<//>
-    ${making && html`<${NewTopic} mayCreateAll=${ofCluster === ''} close=${() => setMaking(false)} />`}`;
+        <p class="soft">${whole(total)} topics ${after.length > 0 && html`<button onClick=${() => setAfter(after.slice(0, -1))}>Previous</button>`} ${next !== null && html`<button onClick=${() => setAfter([...after, next])}>Next</button>`}</p>`}<//>
+    ${creating && html`<${NewTopic} mayCreateAll=${ofCluster === ''} close=${() => setCreating(false)} />`}`;
 }

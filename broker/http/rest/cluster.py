@@ -99,7 +99,7 @@ def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
             if state.leader is None:
                 hint = f"Start one of its nodes: {', '.join(f'n{replica}' for replica in state.replicas)}"
                 yield Finding(
-                    "OTTLA-NO-LEADER", f"{partition_name} has no leader: nobody can use it.", hint, partition_name
+                    "OTTLA-NO-LEADER", f"{partition_name} has no leader, so it is offline.", hint, partition_name
                 )
             elif missing := [replica for replica in state.replicas if replica not in state.isr]:
                 behind = ", ".join(f"n{replica}" for replica in missing)
@@ -132,7 +132,7 @@ async def undrain(context: RestContext, query: NoQuery, *, node: str) -> Done:
 def _number(text: str) -> int:
     digits = text.removeprefix("n")
     if not digits.isascii() or not digits.isdigit() or len(digits) > 10 or not 1 <= int(digits) <= NODE_MAX:
-        raise ValueError(f"{text[:20]!r} is no number of a node")
+        raise ValueError(f"{text[:20]!r} is not a node number")
     return int(digits)
 
 

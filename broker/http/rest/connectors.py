@@ -156,10 +156,10 @@ def _changing(verb: str, summary: str) -> Callable[..., Awaitable[Done]]:
     return handle
 
 
-pause = _changing("pause", "Let a connector rest until it is resumed.")
-resume = _changing("resume", "Let a paused or stopped connector go on.")
+pause = _changing("pause", "Pause a connector until it is resumed.")
+resume = _changing("resume", "Resume a paused or stopped connector.")
 stop = _changing("stop", "Stop a connector, so that its offsets can be changed.")
-restart = _changing("restart", "Start all tasks of a connector again.")
+restart = _changing("restart", "Restart all tasks of a connector.")
 remove = _changing("remove", "Remove a connector. What it has written stays. A replication slot is dropped.")
 
 

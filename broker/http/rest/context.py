@@ -160,7 +160,7 @@ async def query_all_nodes(
     Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the cluster's level is too low.
     """
     if level_to_use(context.around.image()) < NODE_REQUESTS_LEVEL:
-        reason = f"nodes tell each other this from level {NODE_REQUESTS_LEVEL} on: ottla upgrade finalize"
+        reason = f"querying other nodes needs feature level {NODE_REQUESTS_LEVEL}: ottla upgrade finalize"
         raise RequestFailed(ErrorCode.UNSUPPORTED_VERSION, reason)
     cluster = (await context.client()).cluster
     await cluster.refresh()
@@ -183,7 +183,7 @@ def _failure_reason(given: Response | str) -> str:
         if isinstance(error, NotAuthorized):
             raise error
         return str(error)
-    return given if isinstance(given, str) else "it has answered something else"
+    return given if isinstance(given, str) else "it sent an unexpected response"
 
 
 async def _query_node(cluster: Cluster, broker: BrokerId, request: Request) -> Response | str:

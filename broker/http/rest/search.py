@@ -72,7 +72,7 @@ def _unquoted(text: str) -> str:
     try:
         return str(json.loads(text))
     except ValueError:
-        raise ValueError(f"{text[:30]} is no JSON text") from None
+        raise ValueError(f"{text[:30]} is not a JSON string") from None
 
 
 def _test(field: str | None, wanted: str) -> RecordPredicate:
@@ -193,7 +193,7 @@ def _read_more(text: str, ends: dict[int, int]) -> dict[int, int]:
     except ValueError:
         found = {-1: 0}
     if not found.keys() <= ends.keys():
-        raise ValueError("more is not from an answer to this search")
+        raise ValueError("more is not from a response to this search")
     return found
 
 

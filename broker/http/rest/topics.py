@@ -172,7 +172,7 @@ async def seek(context: RestContext, query: DryRun, body: SeekTo, *, group: str)
 
 def _number(text: str) -> int:
     if not text.isascii() or not text.isdigit() or len(text) > 9:
-        raise ValueError(f"{text[:20]!r} is no number of a partition")
+        raise ValueError(f"{text[:20]!r} is not a partition number")
     return int(text)
 
 

@@ -97,7 +97,7 @@ def test_what_is_strange_damaged_or_missing_is_named(
     assert run(verify) == 1
     said = capsys.readouterr().out.splitlines()
     expected = [
-        f"{damaged} is damaged: its content does not fit its name",
+        f"{damaged} is damaged: its content does not match its checksum",
         f"{short} is damaged: it has {len(content) - 1} bytes instead of {len(content)}",
         f"{missing} is missing",
         "data/notes.txt is not a file of a backup",
@@ -117,7 +117,7 @@ def test_a_file_that_verify_found_damaged_is_stored_again(servers: LocalCluster,
         for file in newest(tmp_path).files().values():
             (tmp_path / file.name).write_bytes(bytes(file.size))
         assert run(verify) == 1
-        assert "Make a new backup" in capsys.readouterr().err
+        assert "Create a new backup" in capsys.readouterr().err
         assert run(create) == 0
         client.admin.delete_topic("orders")
     assert not list(tmp_path.glob("damaged/*"))
@@ -137,7 +137,7 @@ def test_a_damaged_manifest_is_no_backup(
     manifest = tmp_path / "backups" / f"{name}.json"
     manifest.write_text(manifest.read_text().replace("0.1.0", "0.9.0"))
     assert run(["backup", "verify", str(tmp_path), "--backup", name]) == 1
-    assert "its content does not fit its name" in capsys.readouterr().out
+    assert "its content does not match its checksum" in capsys.readouterr().out
     assert run(["backup", "ls", str(tmp_path)]) == 1
     assert "does not fit" in capsys.readouterr().out
 

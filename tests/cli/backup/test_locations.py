@@ -38,7 +38,7 @@ async def test_what_is_no_ordinary_file_is_not_read(tmp_path: Path) -> None:
 async def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     place = tmp_path / "file" / "backups"
-    with pytest.raises(OttlaError, match=f"the directory {place} cannot be made: Not a directory"):
+    with pytest.raises(OttlaError, match=f"the directory {place} cannot be created: Not a directory"):
         await DirectoryLocation(place).write("data/a", [b""])
 
 

@@ -256,7 +256,7 @@ def replace_by_link(path: Path) -> None:
     [
         (Path.unlink, "is missing, so nothing was restored"),
         (lambda path: path.write_bytes(b"short"), "is damaged, so nothing was restored"),
-        (damage, "is damaged: its content does not fit its name"),
+        (damage, "is damaged: its content does not match its checksum"),
         (replace_by_link, "is damaged, so nothing was restored"),
     ],
 )

@@ -230,8 +230,8 @@ def test_certificates_that_end_soon_are_named() -> None:
     assert told(None) == told(TlsDescription(None)) == told(TlsDescription(121 * day_ms)) == []
     assert told(TlsDescription(121 * day_ms - 1)) == [(False, "The certificate of n1 expires in 20 days.")]
     assert told(TlsDescription(99 * day_ms)) == [(True, "The certificate of n1 has expired.")]
-    assert told(TlsDescription(200 * day_ms, problem="x")) == [(False, "n1 goes on with an old certificate.")]
-    assert told(TlsDescription(None, problem="x", needed=True)) == [(True, "n1 answers no TLS: x")]
+    assert told(TlsDescription(200 * day_ms, problem="x")) == [(False, "n1 still uses an old certificate.")]
+    assert told(TlsDescription(None, problem="x", needed=True)) == [(True, "n1 does not accept TLS: x")]
     assert told(TlsDescription(None, exposed_files=("a.key",))) == []
     [(is_error, what)] = told(TlsDescription(200 * day_ms, needed=True, exposed_files=("a.key",)))
     assert not is_error

@@ -19,7 +19,7 @@ def test_a_queue_that_is_worked_off_is_fine():
 
 def test_what_needs_somebody_is_named():
     assert "cannot be written" in found(dying=1)[0]
-    assert "Nobody works off jobs for workers: 5 jobs wait, one for 3 hours." in found(waiting=5, age_h=3)[0]
+    assert "No worker consumes jobs for workers: 5 jobs wait, one for 3 hours." in found(waiting=5, age_h=3)[0]
     assert "deleted within a day" in found(waiting=5, held=1, age_h=150)[0]
     assert "delayed" in found(delayed=20_000)[0]
 

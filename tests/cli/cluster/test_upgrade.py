@@ -113,7 +113,7 @@ def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFi
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
         said = capfd.readouterr().err
         assert "The cluster is at level 2." in said
-        assert "For level 3, type again: ottla upgrade finalize" in said
+        assert "For level 3, run again: ottla upgrade finalize" in said
         assert run([*new]) == 0
         assert run(["upgrade", "status", *servers]) == 0
         assert "All nodes know level 3." in capfd.readouterr().out
@@ -133,5 +133,5 @@ def test_both_commands_ask_a_cluster(ottla_cluster: LocalCluster, capfd: pytest.
     assert node["levels"] == "1-3"
     assert run(["upgrade", "check", *servers]) == 1
     shown = capfd.readouterr().out
-    assert "1 of 1 voters answer, and none may be away." in shown
+    assert "1 of 1 voters answer, and none may be down." in shown
     assert "order    n1:" in shown

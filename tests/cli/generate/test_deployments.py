@@ -111,12 +111,12 @@ def test_files_that_exist_are_kept(tmp_path: Path, capsys: pytest.CaptureFixture
 @pytest.mark.parametrize(
     ("nodes", "said"),
     [
-        ("a,b:7080", "'b:7080' is no name"),
-        ("a,,b", "'' is no name"),
+        ("a,b:7080", "'b:7080' is not a valid machine name"),
+        ("a,,b", "'' is not a valid machine name"),
         ("a,A", "twice"),
         ("0", "not 1 to 7 nodes"),
         ("8", "not 1 to 7 nodes"),
-        ('a"\ninsecure = true', "is no name"),
+        ('a"\ninsecure = true', "is not a valid machine name"),
     ],
 )
 @pytest.mark.parametrize("kind", ["systemd", "compose", "k8s"])

@@ -17,7 +17,7 @@ A, B, C, D = "a:1", "b:1", "c:1", "d:1"
 
 def test_a_quorum_that_works_or_will_is_left_alone() -> None:
     assert "n1 leads the quorum" in advice({B: node(2, leader=1)})
-    assert "elect a leader by themselves" in advice({A: node(1), B: node(2)})
+    assert "elect a leader automatically" in advice({A: node(1), B: node(2)})
 
 
 @pytest.mark.parametrize(

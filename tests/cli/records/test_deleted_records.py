@@ -44,4 +44,4 @@ def test_after_a_trim(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixture[
         assert lag() == 0
         capfd.readouterr()
         assert run(["topic", "trim", "t", "--to", "end", *servers]) == 0, "it asks no question"
-        assert capfd.readouterr().err == "t has no records before that place. Nothing to delete.\n"
+        assert capfd.readouterr().err == "t has no records before that position. Nothing to delete.\n"

@@ -170,7 +170,7 @@ def test_quotas_are_set_listed_and_removed(ottla: Shell) -> None:
     assert json.loads(ottla("quota ls -o json")[0]) == []
     for words, code, problem in (
         ("quota unset --user ci", 3, "there was no such quota"),
-        ("quota set --user ci produce", 2, "is no quota"),
+        ("quota set --user ci produce", 2, "is not a quota"),
         ("quota set --user ci produce=fast", 2, "produce=10MB"),
         ("quota set --user ci speed=1", 1, "produce, consume"),
         ("quota set --user ci produce=0", 1, "above 0"),

@@ -18,4 +18,4 @@ def test_a_node_that_was_not_asked_is_not_blamed() -> None:
         for path in ("/v1/topics", "/v1/cluster"):
             (missing,) = unanswered(servers, path)
             assert missing["node"] == 2
-            assert missing["problem"].startswith("it was not asked")
+            assert missing["problem"].startswith("it was not queried")

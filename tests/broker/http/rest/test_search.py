@@ -88,7 +88,7 @@ def test_what_cannot_be_searched_is_refused(servers: LocalCluster) -> None:
     for query, output in (
         ("find=", "find has 0 characters"),
         ("find=a%20%22b", "cannot be read from"),
-        ("find=a&more=9:1", "not from an answer"),
+        ("find=a&more=9:1", "not from a response"),
         ("find=a&limit=0", "use 1 to 500"),
     ):
         status, reason = refused(servers, f"/v1/topics/orders/search?{query}")
