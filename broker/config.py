@@ -19,7 +19,7 @@ from ottla.protocol.units import plain_setting
 
 from .settings import HOST_MAX, WILDCARDS, Settings, is_loopback, setting_name
 
-# --- settings check ---------------------------------------------------------------------------------------------------
+# --- Validation -------------------------------------------------------------------------------------------------------
 # Checks of settings that depend on each other, or have rules that types cannot express.
 
 MIGRATION_POLICIES = ("bidirectional", "upgrade", "downgrade", "disabled")
@@ -115,7 +115,7 @@ def _check_protection(settings: Settings) -> None:
 
 
 def _check_issuer(settings: Settings) -> None:
-    """Check the settings for the tokens of another issuer. Raises ConfigError."""
+    """Check the settings for tokens of an external OAuth issuer. Raises ConfigError."""
     needed = ("oauth_issuer", "oauth_audience", "oauth_jwks")
     given = [field for field in needed if getattr(settings, field)]
     missing = [setting_name(field) for field in needed if field not in given]
@@ -164,8 +164,8 @@ def is_machine_name(text: str) -> bool:
     return 1 <= len(text) <= HOST_MAX and text.isprintable() and not text.removeprefix("n").isdigit()
 
 
-# --- settings file ----------------------------------------------------------------------------------------------------
-# Reads names and values of settings from TOML. The error for other text quotes the line.
+# --- The configuration file -------------------------------------------------------------------------------------------
+# Reads names and values of settings from TOML. A syntax error quotes its line.
 
 _ERROR_LOCATION = re.compile(r"line ([0-9]+), column [0-9]+")
 _BARE_VALUE = re.compile(r"\s*[^=#]+=\s*[^\s\"'\[{]")
@@ -209,7 +209,7 @@ def _flatten(table: Mapping[str, Any], prefix: str) -> list[tuple[str, Any]]:
     return flat
 
 
-# --- config -----------------------------------------------------------------------------------------------------------
+# --- Loading and precedence -------------------------------------------------------------------------------------------
 
 ENVIRONMENT_PREFIX = "OTTLA_"
 CLIENT_VARIABLES = frozenset(
@@ -309,7 +309,7 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _is_service_link(name: str, value: str) -> bool:
-    """Return whether Kubernetes has made this variable for a service whose name begins with ``ottla``."""
+    """Return whether Kubernetes has created this variable for a service whose name begins with ``ottla``."""
     return bool(_SERVICE_LINK.search(name) or (name.endswith("_PORT") and _SERVICE_URL.match(value)))
 
 
@@ -329,7 +329,7 @@ def _field(name: str, shown: str | None = None, location: str = "") -> str:
 
 
 def _hint_for_foreign_setting(name: str) -> str | None:
-    """Return where a setting belongs that is none of a node's. None if it does not exist."""
+    """Return a hint where to set a name that is not a node setting, such as a topic config. None if it is unknown."""
     from ottla.raft.metadata.config_tables import NEWEST_TABLES
 
     if (in_ms := in_milliseconds(name)) in NEWEST_TABLES.broker:

@@ -219,7 +219,7 @@ class HttpServer:
         return await self._registry.open(app, host, port)
 
     def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
-        """Answer TLS at the same port from now on. ``context`` returns the newest context."""
+        """Accept TLS at the same port from now on. ``context`` returns the newest context."""
         for listener in self._listeners():
             listener.accept_tls(context)
 
@@ -250,13 +250,13 @@ class HttpServer:
             listener.stop()
 
     def finish(self) -> None:
-        """Start no more requests of client streams. Long polls are answered with the data available now."""
+        """Start no more requests of client streams. Long polls return the data available now."""
         self._streams.finish()
         if self._node.components is not None:
             self._node.components.api.polls.end()
 
     async def answered(self) -> None:
-        """Wait until every request has been answered."""
+        """Wait until every request has completed."""
         await self._budgets.memory.idle()
 
     async def close(self) -> None:
@@ -281,7 +281,7 @@ class HttpServer:
         self._auth_middleware.security_changed()
         self._streams.security_changed()
 
-    # --- requests of other nodes -------------------------------------------------------------------------------------
+    # --- Requests of other nodes --------------------------------------------------------------------------------------
 
     async def _raft(self, request: web.Request) -> web.StreamResponse:
         components = self._node.components
@@ -307,7 +307,7 @@ class HttpServer:
         components = self._node.components
         return self._not_ready() if components is None else await components.internal.transaction(request)
 
-    # --- requests of clients -----------------------------------------------------------------------------------------
+    # --- Requests of clients ------------------------------------------------------------------------------------------
 
     def _ready_components(self) -> Components | None:
         return self._node.components if self._node.ready else None
@@ -324,7 +324,7 @@ class HttpServer:
         return self._not_ready() if self._ready_components() is None else await self._auth_middleware.log_in(request)
 
     async def _console(self, pages: ConsolePages, request: web.Request) -> web.StreamResponse:
-        """Return the console's page. While the browser loads it, this node prepares what it will ask for."""
+        """Return the console's page. While the browser loads it, this node prepares the data that it will request."""
         if (components := self._ready_components()) is not None:
             components.sdk_handlers.prepare()
         return await pages.index(request)
@@ -357,7 +357,7 @@ class HttpServer:
 
         return handle
 
-    # --- requests of operators ---------------------------------------------------------------------------------------
+    # --- Requests of operators ----------------------------------------------------------------------------------------
 
     async def _greet(self, request: web.Request) -> web.Response:
         return web.json_response({})
@@ -371,7 +371,7 @@ class HttpServer:
         return web.json_response({"status": "ready", "state": self._node.state})
 
     async def _settled(self, request: web.Request) -> web.Response:
-        """Answer 200 if the node is ready, and each replica that it had then was in sync once.
+        """Respond with 200 if the node is ready, and each replica that it had then was in sync once.
 
         A ready node has applied all metadata that were committed at its start, so a voter has caught up, too.
         """
@@ -398,7 +398,7 @@ class HttpServer:
         return web.Response(body=self._metrics.exposition(), headers={"Content-Type": CONTENT_TYPE})
 
     async def _scrape_kafka(self, request: web.Request) -> web.Response:
-        """Answer with the names of dashboards for Kafka. `?scope=cluster` asks all nodes."""
+        """Respond with the metrics that Kafka dashboards use. `?scope=cluster` queries all nodes."""
         components, scope = self._ready_components(), request.query.get("scope", "node")
         if request.query.keys() - {"scope"} or scope not in ("node", "cluster"):
             return problem(400, "OTTLA-INVALID-REQUEST", "the only parameter is scope=node or scope=cluster")
@@ -408,7 +408,7 @@ class HttpServer:
         return web.Response(body=page, headers={"Content-Type": CONTENT_TYPE})
 
     async def _scrape_clients(self, request: web.Request) -> web.Response:
-        """Answer with the metrics that Kafka clients have reported to this node."""
+        """Respond with the metrics that Kafka clients have reported to this node."""
         components = self._ready_components()
         if components is None:
             return self._not_ready()

@@ -105,14 +105,14 @@ def _print_status(line: str) -> None:
 
 
 def _reader_of_certificates(node: Node) -> Callable[[], None] | None:
-    """Return what SIGHUP does in place of stopping the node, or None."""
+    """Return what SIGHUP does instead of stopping the node, or None."""
     if node.certificates is None or not reads_certificates_at_hangup(node.settings):
         return None
     return node.certificates.request_reload
 
 
 def reads_certificates_at_hangup(settings: Settings) -> bool:
-    """Return whether SIGHUP lets a node read its certificate again, in place of stopping it."""
+    """Return whether SIGHUP lets a node read its certificate again, instead of stopping it."""
     return settings.tls_cert is not None and not _has_terminal()
 
 

@@ -1,4 +1,4 @@
-"""One node of the cluster, from its start and the forming of a cluster to its stop (docs/architecture.md)."""
+"""One node of the cluster, from its start and the bootstrap of a cluster to its stop (docs/architecture.md)."""
 
 import asyncio
 import contextlib
@@ -137,7 +137,7 @@ class Node:
         """Whether the node serves clients."""
         return self.state in ("ready", "draining")
 
-    # --- start -------------------------------------------------------------------------------------------------------
+    # --- Start --------------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Start the node and wait until it is ready. Raises OttlaError with a code if it cannot start."""
@@ -219,7 +219,7 @@ class Node:
             self.certificates.when_ready(self._accept_tls)
 
     async def _become_ready(self, components: Components, http: HttpServer, mode: RememberedMode) -> None:
-        """Say that the node is ready, and follow each further change of users, permissions and mode."""
+        """Mark the node as ready, and follow each further change of users, permissions and mode."""
         components.on_security.append(http.security_changed)
         components.api.clients.ports.append(http.connections)
         components.settling.begin(components.manager.image.topics.values())
@@ -232,7 +232,7 @@ class Node:
             components.on_security.append(self._follow_mode)
 
     def _accept_tls(self) -> None:
-        """Answer TLS at all ports."""
+        """Accept TLS at all ports."""
         assert self.certificates is not None
         assert self._http is not None
         self._http.accept_tls(self.certificates.context)
@@ -250,7 +250,7 @@ class Node:
         return None if loaded is None else loaded.expires_ms
 
     def _follow_mode(self) -> None:
-        """Get a certificate as soon as the cluster's mode asks for it."""
+        """Get a certificate as soon as the cluster's mode requires it."""
         assert self._certificate is not None
         assert self.components is not None
         self._certificate.follow(self.components.manager.image.security)
@@ -424,7 +424,7 @@ class Node:
         error = self.failed.result()
         raise error if isinstance(error, OttlaError) else NodeStopped(f"{type(error).__name__}: {error}")
 
-    # --- while it runs -----------------------------------------------------------------------------------------------
+    # --- While it runs ------------------------------------------------------------------------------------------------
 
     async def _flush(self, components: Components) -> None:
         await components.logs.run_flusher(self._workers.run_for_logs)
@@ -448,10 +448,10 @@ class Node:
         if self._run is not None:
             self._run.note_failed(error)
 
-    # --- stop --------------------------------------------------------------------------------------------------------
+    # --- Stop ---------------------------------------------------------------------------------------------------------
 
     async def stop(self, *, drain: bool = True) -> None:
-        """Stop the node: hand over leaderships, answer open requests, sync the logs and close.
+        """Stop the node: hand over leaderships, complete in-flight requests, sync the logs and close.
 
         After a failure, or without ``drain``, it only closes.
         """

@@ -10,8 +10,8 @@ from ottla.log.directory.directories import parse_paths
 from ottla.protocol.addresses import Address
 from ottla.protocol.errors import ConfigError
 
-# --- listener addresses -----------------------------------------------------------------------------------------------
-# Reads the addresses of a node's listeners, and those that it tells to others.
+# --- Listener addresses -----------------------------------------------------------------------------------------------
+# Parses the addresses of a node's listeners, and those that it advertises.
 
 OFF = "off"
 """Value of ``kafka`` and ``kafka.external.listen`` that disables the listener."""
@@ -62,7 +62,7 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-# --- settings ---------------------------------------------------------------------------------------------------------
+# --- Settings ---------------------------------------------------------------------------------------------------------
 
 _Milliseconds = Annotated[int, msgspec.Meta(ge=1, le=86_400_000)]
 _LongMilliseconds = Annotated[int, msgspec.Meta(ge=1, le=366 * 86_400_000)]
@@ -164,10 +164,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     handshake_timeout_ms: _Milliseconds = 10_000  # a new connection that sends nothing for this long is closed
     frame_bytes_max: _Bytes = 32 << 20
     produce_validation: str = "sample"  # the batches whose records a leader validates: sample or all
-    stream_requests_max: _Count = 1_000  # unanswered requests of a stream; above that, the node stops reading from it
+    stream_requests_max: _Count = 1_000  # in-flight requests of a stream; above that, the node stops reading from it
     stream_inflight_bytes_max: _Bytes = 64 << 20  # the same, in bytes
     stream_send_timeout_ms: _Milliseconds = 30_000  # a client that accepts no response for this long is disconnected
-    inflight_bytes_max: _Bytes = 256 << 20  # unanswered requests of all streams; above that, the node reads from none
+    inflight_bytes_max: _Bytes = 256 << 20  # in-flight requests of all streams; above that, the node reads from none
     log_dirs: str | None = None  # directories of partition logs, comma-separated; None: DATA/logs
     disk_reserve_bytes: Annotated[int, msgspec.Meta(ge=0, le=1 << 50)] = 128 << 20  # appends leave this much space free
     disk_ballast_bytes: Annotated[int, msgspec.Meta(ge=0, le=64 << 20)] = 2 << 20  # see log/directory/ballast.py

@@ -301,8 +301,8 @@ def _top(
     top(servers, interval, iterations, output)
 
 
-# --- words of other tools ---------------------------------------------------------------------------------------------
-# Names that other tools have for Ottla's commands and options, to answer an unknown one with the right one.
+# --- Aliases from other tools -----------------------------------------------------------------------------------------
+# Names that other tools have for Ottla's commands and options, to suggest the right one for an unknown name.
 
 COMMAND_ALIASES = {
     "show": ("describe", "desc", "info", "get", "view", "inspect", "lag"),
@@ -331,7 +331,7 @@ COMMAND_ALIASES = {
     "generate": ("completion", "completions"),
     "bench": ("perf", "benchmark"),
 }
-"""By Ottla's command, the words of kafka-*.sh, rpk and nats that mean the same."""
+"""By Ottla's command, the commands of kafka-*.sh, rpk and nats that mean the same."""
 
 
 OPTIONS = {

@@ -146,7 +146,7 @@ class _Demo:
         await self._until_in_sync()
         await self._prove()
 
-    # --- sending records ---------------------------------------------------------------------------------------------
+    # --- Sending records ----------------------------------------------------------------------------------------------
 
     async def _stream(self) -> None:
         _report(f"Streaming {self._total:,} lines of {len(self._sources):,} files, acks=all")
@@ -197,7 +197,7 @@ class _Demo:
         while self._waiting and self._waiting[0].done():
             self._waiting.popleft().result()
 
-    # --- the failure -------------------------------------------------------------------------------------------------
+    # --- The failure --------------------------------------------------------------------------------------------------
 
     @staticmethod
     def _is_victim(key: bytes) -> bool:
@@ -239,7 +239,7 @@ class _Demo:
                 raise DemoFailed(f"n{self._victim} did not catch up within {BACK_IN_SYNC_S:g} s")
             await asyncio.sleep(0.1)
 
-    # --- comparing what was read -------------------------------------------------------------------------------------
+    # --- Comparing what was read --------------------------------------------------------------------------------------
 
     async def _prove(self) -> None:
         started_s = self._clock.monotonic()

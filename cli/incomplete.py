@@ -22,7 +22,7 @@ def incomplete(message: str, hint: str = "Find out why: ottla doctor") -> OttlaE
 def check_complete(
     unanswered: Mapping[BrokerId, str], what: str = "transactions", leaderless: Sequence[str] = ()
 ) -> None:
-    """Raise OttlaError if a node did not answer, or if a partition that has some of the rows has no leader.
+    """Raise OttlaError if a node did not respond, or if a partition that has some of the rows has no leader.
 
     ``unanswered`` has the reasons by node, and ``what`` names the rows.
     """
@@ -40,7 +40,7 @@ def check_partitions(topic: str, numbers: Sequence[int], what: str) -> None:
 
 
 async def leaderless_partitions(client: "Client", topic: str | None = None) -> list[str]:
-    """Return the partitions without a leader, of one topic or of all. No node answers for their content."""
+    """Return the partitions without a leader, of one topic or of all. Their content is unknown."""
     topics = [known for known in await client.admin.list_topics() if topic in (None, known.name)]
     return [f"{known.name}-{state.partition}" for known in topics for state in known.partitions if state.leader is None]
 

@@ -103,7 +103,7 @@ def _with_login(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _name_options(error: ConfigError, variables: Iterable[str]) -> None:
-    """Let an error of the SDK name the options in place of these variables, which the user has not set."""
+    """Let an error of the SDK name the options instead of these variables, which the user has not set."""
     for variable in sorted(variables, key=len, reverse=True):  # OTTLA_CERT_KEY before OTTLA_CERT
         option = "--" + variable.removeprefix("OTTLA_").lower().replace("_", "-")
         error.args = tuple(str(each).replace(variable, option) for each in error.args)

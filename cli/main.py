@@ -114,7 +114,7 @@ def _end_of_typer(error: Exception) -> int:
 
 
 def _explained(message: str, context: Any) -> tuple[str, str]:
-    """Return a message of click in plain words, and what to type instead."""
+    """Return a reworded message of click, and what to type instead."""
     import re
 
     from .app import our_option_for, ours_for, reword_click_message

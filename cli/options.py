@@ -1,4 +1,4 @@
-"""Command-line options that several commands share, and the question before something is deleted."""
+"""Command-line options that several commands share, and the confirmation prompt before something is deleted."""
 
 from pathlib import Path
 from typing import Annotated

@@ -58,7 +58,7 @@ class Bar:
 def progress(label: str, total: float | None, *, in_bytes: bool = False, beside_data: bool = False) -> Iterator[Bar]:
     """Draw a progress bar while the block runs.
 
-    ``total`` is None if it is unknown. ``beside_data`` says that the command prints data to standard output meanwhile.
+    ``total`` is None if it is unknown. ``beside_data`` means that the command prints data to standard output meanwhile.
     """
     if not sys.stderr.isatty() or (beside_data and sys.stdout.isatty()):
         yield Bar()

@@ -52,7 +52,7 @@ def with_client(
     secret_file: Path | None = None,
     login: tuple[str, str] | None = None,
 ) -> T:
-    """Run ``work`` with a connected client, and close the client. Raises ConnectFailed if no node answers.
+    """Run ``work`` with a connected client, and close the client. Raises ConnectFailed if no node responds.
 
     With the cluster's secret in ``secret_file``, the client may do everything. ``login`` has a user and a password that
     replace the command's own login.
@@ -113,7 +113,7 @@ async def missing_permission(client: "Client", operation: "Operation", resource:
 
 @contextmanager
 def validating() -> Iterator[None]:
-    """Run the requests of a dry run. During an upgrade, a node may not know them: warn of that, and go on."""
+    """Run the requests of a dry run. During an upgrade, a node may not know them: warn of that, and continue."""
     from ottla.client.administration.permissions import is_unknown_request
 
     try:

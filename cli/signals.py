@@ -10,7 +10,7 @@ from . import end_at_once
 def end_early_on_ctrl_c() -> None:
     """Let Ctrl-C end the process at once while modules are imported, and raise KeyboardInterrupt at other times.
 
-    Python ignores exceptions in some steps of an import, and the command would go on. Jobs of a script that ignore
+    Python ignores exceptions in some steps of an import, and the command would continue. Jobs of a script that ignore
     SIGINT still do.
     """
     if signal.getsignal(signal.SIGINT) in (signal.default_int_handler, end_at_once):

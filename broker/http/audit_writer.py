@@ -22,14 +22,15 @@ log = structlog.get_logger(__name__)
 
 AT_ONCE = 100
 PAUSE_S = 0.1
-"""Pause after so many lines, so that a flood of them leaves the node time for its clients."""
+"""Pause after this many lines, so that a flood of them leaves the node time for its clients."""
 RETRY_S = 5.0
 
 
 class AuditWriter:
-    """``create_topic`` creates the topic if it is missing, and ``producer`` returns the node's own.
+    """The writer of the audit log.
 
-    ``has_topic`` tells whether the lines are written to the topic, too.
+    ``create_topic`` creates the topic if it is missing, and ``producer`` returns the node's own. ``has_topic`` returns
+    whether the lines are also written to the topic.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Finds out who sends each HTTP request, and refuses what the caller may not do."""
+"""Authenticates and authorizes each HTTP request, and protects browsers against cross-site requests."""
 
 import asyncio
 import ipaddress
@@ -32,11 +32,9 @@ from ..security.trial import TEXT_MAX
 from .permissions import CHANGE_ACCESS, DELIVERING, ROUTES, RouteProtection
 from .problem import problem
 
-# --- web pages --------------------------------------------------------------------------------------------------------
-# Refuses what a web page of somebody else makes a browser send here.
-#
-# A browser runs the pages of all sites. Such a page can send requests to a node that only this browser can reach, and
-# it can give the node's address to a name of its own, so that the browser takes the answers for its own.
+# --- Cross-site requests and DNS rebinding ----------------------------------------------------------------------------
+# A foreign web page can make a browser send requests to a node that only this browser can reach. It can also point a
+# host name of its own at the node's address, so that the browser lets it read the responses.
 
 _SAFE = ("GET", "HEAD", "OPTIONS")
 _PRIVATE = (".localhost", ".local", ".internal", ".lan", ".home.arpa", ".svc", ".test")
@@ -44,7 +42,7 @@ _PRIVATE = (".localhost", ".local", ".internal", ".lan", ".home.arpa", ".svc", "
 
 
 def refuse_other_pages(request: web.Request) -> web.Response | None:
-    """Return an error if the page of another address sends a request that could change something."""
+    """Return an error if a page of another origin sends a request that could change something."""
     if request.method in _SAFE:
         return None
     site = request.headers.get("Sec-Fetch-Site")
@@ -60,7 +58,7 @@ def refuse_other_pages(request: web.Request) -> web.Response | None:
 
 
 def refuse_other_names(request: web.Request, advertised: str) -> web.Response | None:
-    """Return an error if a browser without a login reached this node by a name that could belong to anybody."""
+    """Return an error if a browser without a login reached this node by a name that a third party could control."""
     if not request.headers.get("User-Agent", "").startswith("Mozilla/") or "Authorization" in request.headers:
         return None
     host = request.url.host or ""
@@ -84,7 +82,7 @@ def _is_local(host: str) -> bool:
     return True
 
 
-# --- entrance ---------------------------------------------------------------------------------------------------------
+# --- Authentication middleware ----------------------------------------------------------------------------------------
 
 _caller: ContextVar[Caller] = ContextVar("caller")
 EndStream = Callable[[OttlaError], Awaitable[web.StreamResponse]]
@@ -156,9 +154,9 @@ class _Open(NamedTuple):
 
 
 class AuthMiddleware:
-    """Lets requests in as far as their callers have the permissions. The body of a login must come in ``login_s``.
+    """Middleware that admits the requests whose callers have the permissions.
 
-    ``host`` is the node's advertised name.
+    The body of a login must arrive within ``login_s``. ``host`` is the node's advertised name.
     """
 
     def __init__(self, logins: HttpLogins, login_s: float, host: str) -> None:
@@ -175,7 +173,7 @@ class AuthMiddleware:
             return await handler(request)
         method = "GET" if request.method == "HEAD" else request.method
         rule = ROUTES.get((method, resource.canonical))
-        if rule is RouteProtection.PUBLIC or rule is RouteProtection.FORMING:
+        if rule is RouteProtection.PUBLIC or rule is RouteProtection.BOOTSTRAP:
             return await handler(request)
         if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
             return _tls_required()
@@ -199,7 +197,7 @@ class AuthMiddleware:
         if (timing := current_timing()) is not None:
             timing.client = caller
         if caller.must_log_in and SDK_HEADER not in request.headers and resource.canonical == STREAM_PATH:
-            pass  # the stream is opened to say so
+            pass  # the stream is opened to report the error
         elif caller.must_log_in:
             return _unauthorized(request, NOT_LOGGED_IN)
         elif not caller.is_checked:
@@ -235,14 +233,14 @@ class AuthMiddleware:
             del self._open[id(request)]
 
     def _when_expired(self, request: web.Request, caller: Caller) -> asyncio.TimerHandle | None:
-        """End a request, such as one that follows a topic, when the token expires with which it came."""
+        """End a long-running request, such as an event stream, when its token expires."""
         left_s = self._logins.left_s(caller.login)
         if left_s is None or request.path == STREAM_PATH or request.transport is None:
             return None
         return asyncio.get_running_loop().call_later(left_s, request.transport.abort)
 
     def connections(self) -> list[OpenConnection]:
-        """Return the connections on which a request of an HTTP client is being answered now."""
+        """Return the connections on which a request of an HTTP client is in flight."""
         return [
             OpenConnection(caller.port, caller.principal, "", caller.program, request.transport, begun_s)
             for request, caller, _, begun_s in self._open.values()
@@ -253,7 +251,7 @@ class AuthMiddleware:
         """End the requests of callers who must log in again. Call this when users, ACLs, tokens or the mode change."""
         for request, caller, was_checked, _ in list(self._open.values()):
             if request.method != "GET" and request.path.startswith(CHANGE_ACCESS) and request.content.is_eof():
-                continue  # it may have made the change, and needs its answer
+                continue  # it may have made the change, and needs its response
             ended = caller.has_ended or (caller.is_checked and not was_checked)
             if ended and request.path != STREAM_PATH and request.transport is not None:
                 request.transport.abort()
@@ -267,7 +265,7 @@ class AuthMiddleware:
         return web.json_response(response, headers={"Cache-Control": "no-store"})
 
     async def log_in(self, request: web.Request) -> web.Response:
-        """Answer a message of a client that logs in."""
+        """Handle one message of a SCRAM login."""
         if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
             return _tls_required()
         try:
@@ -308,7 +306,7 @@ def _tls_required() -> web.Response:
 
 
 def _program(request: web.Request) -> str:
-    """Return how the sender calls itself."""
+    """Return the name of the client program, as the request reports it."""
     version = request.headers.get(SDK_HEADER)
     return (request.headers.get("User-Agent", "") if version is None else SDK + version)[:TEXT_MAX]
 
@@ -321,8 +319,8 @@ def _unauthorized(request: web.Request, reason: str) -> web.Response:
     return response
 
 
-# --- session ----------------------------------------------------------------------------------------------------------
-# Tells a client who it is, and whether it may do something. Other programs ask this about their own callers.
+# --- Session ----------------------------------------------------------------------------------------------------------
+# Reports a caller's identity and permissions. Other programs use this to authorize their own callers.
 
 
 def show_session(caller: Caller, request: web.Request) -> web.Response:
@@ -330,7 +328,7 @@ def show_session(caller: Caller, request: web.Request) -> web.Response:
 
     With ``operation`` and ``resource`` in the query, such as ``read`` and ``topic:orders``, also whether that is
     allowed. ``host`` is the address from which the user does it. With ``any=true``, some resource of that type is
-    enough. ``tls_required`` tells whether the cluster refuses plain text from other machines.
+    enough. ``tls_required`` is whether the cluster refuses plain text from other machines.
     """
     user = None if caller.principal == ANONYMOUS else caller.principal.removeprefix("User:")
     found: dict[str, Any] = {"user": user, "roles": sorted(caller.roles), "mode": caller.mode}

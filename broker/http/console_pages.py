@@ -48,7 +48,7 @@ class _File(NamedTuple):
 
 
 class ConsolePages:
-    """The files, which are read and compressed when somebody opens the console for the first time."""
+    """The console's files, which are read and compressed at the first request for them."""
 
     def __init__(self, run_blocking: RunInThread[dict[str, _File]]) -> None:
         self._run_blocking = run_blocking

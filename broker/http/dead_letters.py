@@ -24,7 +24,7 @@ RETRY_S_MIN, RETRY_S_MAX = 0.1, 10.0
 
 
 class DeadLetterWriter:
-    """``client`` returns this node's own client."""
+    """The writer of dead letters. ``client`` returns this node's own client."""
 
     def __init__(self, client: Callable[[], Awaitable[Client]]) -> None:
         self._client = client
@@ -32,7 +32,7 @@ class DeadLetterWriter:
         self._known: set[str] = set()  # topics that exist
 
     async def write_dead_letter(self, share_partition: SharePartition, offset: Offset) -> None:
-        """Write the dead letter of a job. This is tried until it is stored, or another broker has to do it."""
+        """Write the dead letter of a job. Retries until it is stored, or another broker becomes responsible."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while (
             share_partition.leads

@@ -24,7 +24,7 @@ def event(name: str, data: dict[str, Any]) -> bytes:
 
 @web.middleware
 async def retry_reconnects(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Middleware that answers a retriable refusal of a reconnect with status 200 and an ``error`` event.
+    """Middleware that responds to a retriable refusal of a reconnect with status 200 and an ``error`` event.
 
     After any other status, a browser's EventSource never connects again.
     """

@@ -148,7 +148,7 @@ class EventStream:
                     await self._send(records)
                     self._left = None if left is None else left - len(records)
                 finally:
-                    records.clear()  # their memory is reserved only until the next batch is asked for
+                    records.clear()  # their memory is reserved only until the next batch is requested
         finally:
             if coming is not None:
                 coming.cancel()

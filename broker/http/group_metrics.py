@@ -1,7 +1,7 @@
 """Members and lag of the groups that this node coordinates, for `/metrics`, under the names of kafka_exporter.
 
-The figures are computed only when somebody reads the metrics, at most once in FRESH_S seconds. Readers do not wait for
-slow leaders: they get the last figures.
+The metrics are computed only at a scrape, at most once in FRESH_S seconds. A scrape does not wait for slow leaders: it
+gets the previous values.
 """
 
 import asyncio
@@ -21,16 +21,15 @@ from ..coordinator.group.coordinator import GroupProgress
 log = structlog.get_logger(__name__)
 
 
-# --- group lag --------------------------------------------------------------------------------------------------------
-# Computes how far groups are behind, from their committed offsets and the ends of the partitions.
-#
-# The leaders are asked for many partitions at once. A figure that depends on a leader without an answer is missing.
+# --- Computing the lag ------------------------------------------------------------------------------------------------
+# The lag follows from the committed offsets and the end offsets. Each leader is queried for many partitions at once. A
+# value is missing if it depends on a leader that did not respond.
 
 BATCH = 1_000
 """Partitions in one request."""
 
 SendListOffsets = Callable[[BrokerId, ListOffsetsRequest], Awaitable[Sequence[OffsetResult]]]
-"""Sends a request to a broker and returns one result per query, or nothing if the broker does not answer."""
+"""Sends a request to a broker and returns one result per query, or nothing if the broker does not respond."""
 
 
 class GroupLagSample(NamedTuple):
@@ -62,11 +61,11 @@ class GroupLagSample(NamedTuple):
 async def metrics_of(
     groups: Sequence[GroupProgress], image: MetadataImage, send: SendListOffsets
 ) -> dict[str, GroupLagSample]:
-    """Return the figures of these groups by name.
+    """Return the metrics of these groups by name.
 
     The lag is the number of records between the committed offset and the high watermark that were not deleted. Without
-    a commit, all records of an assigned partition count. Only for groups that are behind, the leader is also asked for
-    the start of the log.
+    a commit, all records of an assigned partition count. Only for groups that are behind, the log start offset is also
+    fetched.
     """
     uncommitted = [_uncommitted(group, image) for group in groups]
     positions = [
@@ -144,24 +143,24 @@ def _by_leader(
     return led
 
 
-# --- group metrics ----------------------------------------------------------------------------------------------------
+# --- The collector ----------------------------------------------------------------------------------------------------
 
 GROUPS_MAX = 1_000
 OFFSETS_MAX = 20_000
-"""Limits of one node. Groups beyond them, in the order of their names, have no figures."""
+"""Limits of one node. Groups beyond them, in the order of their names, have no metrics."""
 FRESH_S = 5.0
-"""Figures are not computed again before this age."""
+"""Metrics are not computed again before this age."""
 KEPT_S = 60.0
-"""Older figures are not shown."""
+"""Older metrics are not shown."""
 WAIT_S = 0.5
-"""How long a reader waits for new figures."""
+"""How long a reader waits for new metrics."""
 
 
 class GroupMetrics:
     """A collector for Prometheus.
 
-    ``measure`` returns the figures by group, or None if they are not known now. ``coordinates`` says whether this node
-    coordinates a group at this moment: figures of other groups are not shown, so that each group is on one node.
+    ``measure`` returns the metrics by group, or None if they are not known now. ``coordinates`` returns whether this
+    node currently coordinates a group: metrics of other groups are not shown, so that each group is on one node.
     """
 
     def __init__(
@@ -180,7 +179,7 @@ class GroupMetrics:
         self._measuring: asyncio.Task[None] | None = None
 
     async def renew(self) -> None:
-        """Compute the figures anew if they are old, and wait for that, but not long."""
+        """Recompute the metrics if they are stale, and wait for that up to WAIT_S."""
         if self._measuring is None and self._clock.monotonic() >= self._due_s:
             self._due_s = self._clock.monotonic() + FRESH_S
             self._measuring = asyncio.create_task(self._renew(), name="group-metrics")
@@ -193,7 +192,7 @@ class GroupMetrics:
             if metrics is not None:
                 self._metrics, self._until_s = metrics, self._clock.monotonic() + KEPT_S
                 self._lag = sum(sum(found.lag_of.values()) for found in metrics.values())
-        except Exception:  # a bug, which must not take the other metrics along
+        except Exception:  # a bug, which must not break the other metrics
             log.exception("metrics.groups.failed")
         finally:
             self._measuring = None
@@ -205,11 +204,11 @@ class GroupMetrics:
             await asyncio.wait({self._measuring})
 
     def lag(self) -> int | None:
-        """Return the lag of all groups that this node coordinates, or None if nobody has asked for it lately."""
+        """Return the lag of all groups that this node coordinates, or None if it was not computed recently."""
         return self._lag if self._clock.monotonic() < self._until_s else None
 
     def offsets(self) -> dict[str, GroupLagSample]:
-        """Return the last figures of the groups that this node still coordinates."""
+        """Return the last metrics of the groups that this node still coordinates."""
         if self._clock.monotonic() >= self._until_s:
             return {}
         return {group_id: metrics for group_id, metrics in self._metrics.items() if self._coordinates(group_id)}

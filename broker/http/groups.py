@@ -15,7 +15,7 @@ from .problem import problem
 
 
 class GroupHandlers:
-    """Answers `GET /v1/groups`. The documents equal those of ``ottla group -o json``.
+    """The handlers of `GET /v1/groups`. The documents equal those of ``ottla group -o json``.
 
     ``client`` returns this node's own client, which is opened at its first use.
     """
@@ -24,7 +24,7 @@ class GroupHandlers:
         self._client = client
 
     async def list(self, request: web.Request) -> web.Response:
-        """List all groups of the cluster, and the nodes that did not answer."""
+        """List all groups of the cluster, and the nodes that did not respond."""
         if request.query:
             return takes_no_parameters(request)
         found = await (await self._admin()).list_groups()

@@ -1,4 +1,4 @@
-"""Builds the page `/metrics/kafka`: of this node, or of the whole cluster, in place of an exporter.
+"""Builds the page `/metrics/kafka`: of this node, or of the whole cluster, replacing an exporter.
 
 With 10,000 partitions that takes a tenth of a second. It is done on the event loop in short slices: a thread would
 share Python's interpreter with the loop, which waits up to 5 ms for it before each of its steps.
@@ -41,7 +41,10 @@ NOT_QUERIED = f"it was not queried, which needs feature level {NODE_REQUESTS_LEV
 
 
 class KafkaMetrics:
-    """``quorum`` returns what this node knows of the quorum, and the unclean elections that it has seen."""
+    """The builder of the page.
+
+    ``quorum`` returns this node's view of the quorum, and the unclean elections that it has seen.
+    """
 
     def __init__(
         self,
@@ -58,7 +61,7 @@ class KafkaMetrics:
         self._requests = RequestLines(requests)
 
     async def page(self, *, of_cluster: bool) -> AsyncIterator[bytes]:
-        """Return the figures of this node, or with ``of_cluster`` of all nodes that answer, piece by piece."""
+        """Return the metrics of this node, or with ``of_cluster`` of all nodes that respond, piece by piece."""
         page = await self._built(self._own)
         if of_cluster:
             await _do(_merge(page, await self._query_others(KafkaMetricsRequest())))
@@ -72,7 +75,7 @@ class KafkaMetrics:
         return page.families, {broker: response for broker, response in responses.items() if isinstance(response, str)}
 
     async def handle(self, sums: bool) -> KafkaMetricsResponse:
-        """Return this node's figures for another node."""
+        """Return this node's metrics for another node."""
         return KafkaMetricsResponse((await self._built(self._sums if sums else self._own)).families)
 
     async def _built(self, add: Callable[[MetricsPage], Steps]) -> MetricsPage:
@@ -82,7 +85,7 @@ class KafkaMetrics:
         return page
 
     async def _query_others(self, request: KafkaMetricsRequest) -> dict[int, KafkaMetricsResponse | str]:
-        """Return the answer of each other node, or the reason why there is none."""
+        """Return the response of each other node, or the reason why there is none."""
         image = self._manager.image
         others = [broker for broker, known in image.brokers.items() if known.active and broker != self._manager.local]
         if level_to_use(image) < NODE_REQUESTS_LEVEL:
@@ -98,7 +101,7 @@ class KafkaMetrics:
         return response.message if isinstance(response, ErrorResponse) else "it sent an unexpected response"
 
     def _sums(self, page: MetricsPage) -> Steps:
-        """Add the figures that the console needs. With thousands of partitions, all others take too long."""
+        """Add the metrics that the console needs. With thousands of partitions, all others take too long."""
         node, logs = str(self._manager.local), defaultdict[str, list[int]](lambda: [0, 0, 0])
         for replica in list(self._manager.replicas.values()):
             yield

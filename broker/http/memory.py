@@ -74,7 +74,7 @@ class RequestMemory:
             raise ConnectionResetError("the client has disconnected")
 
     async def read(self, size: int, work: Callable[[], Awaitable[T]]) -> T:
-        """Reserve ``size`` bytes and do ``work``, which changes nothing. It begins again if ``grow`` must wait."""
+        """Reserve ``size`` bytes and do ``work``, which changes nothing. It is restarted if ``grow`` must wait."""
         while True:
             await self.reserve(size)
             try:
@@ -83,7 +83,7 @@ class RequestMemory:
                 size = more.size
 
     def grow(self, size: int) -> None:
-        """Have at least ``size`` bytes for the ``work`` of ``read``. A handler never waits while it holds records."""
+        """Hold at least ``size`` bytes for the ``work`` of ``read``. A handler never waits while it holds records."""
         if size > self.handler.size and not self.handler.try_resize(size):
             raise _NeedsMore(size)
 
@@ -149,7 +149,7 @@ async def _send(
     return response
 
 
-# --- bodies of requests ----------------------------------------------------------------------------------------------
+# --- Request bodies ---------------------------------------------------------------------------------------------------
 
 
 async def read_body(request: web.Request) -> bytes:
@@ -234,7 +234,7 @@ def _inflated(body: bytes) -> Iterator[bytes]:
         raise web.HTTPBadRequest(text="the compressed body ends early")
 
 
-# --- records that handlers read --------------------------------------------------------------------------------------
+# --- Records that handlers read ---------------------------------------------------------------------------------------
 
 
 class DecodedBatches:

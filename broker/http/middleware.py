@@ -1,4 +1,4 @@
-"""Times HTTP requests and counts the errors in their responses; see observability/request_metrics.py."""
+"""Middleware that times HTTP requests, counts their errors (broker/metrics/request_metrics.py), and applies quotas."""
 
 import asyncio
 import math
@@ -72,11 +72,11 @@ def _measure(timing: RequestTiming, response: web.StreamResponse) -> None:
         task.add_done_callback(lambda _: timing.finish(timing.metrics.owner.now_s()))
 
 
-# --- quotas -----------------------------------------------------------------------------------------------------------
-# Applies quotas to HTTP requests. A client over its quota is refused with status 429, and told when to come again.
+# --- Quotas -----------------------------------------------------------------------------------------------------------
+# A client over its quota is refused with status 429, and the response contains the time to wait.
 
 PAUSE_S_MAX = 5.0
-"""A stream of events pauses at most for so long, since proxies close a silent one."""
+"""A stream of events pauses at most for this long, since proxies close a silent one."""
 _QUEUE = "/v1/queues/{topic}"
 _QUOTAS: Mapping[tuple[str, str], str] = {
     ("POST", "/v3/clusters/{cluster}/topics/{topic}/records"): PRODUCE,
@@ -90,7 +90,7 @@ _pause: ContextVar[Callable[[int], Awaitable[None]] | None] = ContextVar("pause"
 
 
 async def sending(size: int) -> None:
-    """Count bytes of a stream that a request gets, and wait if they are too many."""
+    """Count bytes that a stream sends, and wait if they exceed the quota."""
     if (pause := _pause.get()) is not None:
         await pause(size)
 
@@ -98,7 +98,7 @@ async def sending(size: int) -> None:
 async def within_quota(
     api: Api, caller: Caller, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Answer a request as far as the caller's quota allows."""
+    """Handle a request within the caller's quota."""
     resource = request.match_info.route.resource
     name = None if resource is None else _QUOTAS.get((request.method, resource.canonical))
     if name is None or caller.is_node or not api.meter.is_set:

@@ -13,9 +13,9 @@ from ottla.raft.metadata.security.state import Operation, ResourceType
 class RouteProtection(Enum):
     """The protection of a path that needs no permission for the cluster."""
 
-    PUBLIC = auto()  # everybody may use it
+    PUBLIC = auto()  # no permission is needed
     PROOF = auto()  # the handler demands a proof that the other side knows the cluster's secret
-    FORMING = auto()  # the same, also without TLS: a node that joins a cluster does not know its mode yet
+    BOOTSTRAP = auto()  # the same, also without TLS: a node that joins a cluster does not know its mode yet
     IN_CALLERS_NAME = auto()  # the handler sends SDK requests in the caller's name, and the nodes check each of them
 
 
@@ -48,9 +48,9 @@ ROUTES: Mapping[tuple[str, str], RouteProtection | ClusterPermission] = {
     ("POST", LOGIN_PATH): RouteProtection.PUBLIC,
     ("GET", CA_PATH): RouteProtection.PUBLIC,
     # other nodes
-    ("POST", "/internal/forming"): RouteProtection.FORMING,
-    ("POST", "/internal/join"): RouteProtection.FORMING,
-    ("POST", "/internal/recovery"): RouteProtection.FORMING,
+    ("POST", "/internal/forming"): RouteProtection.BOOTSTRAP,
+    ("POST", "/internal/join"): RouteProtection.BOOTSTRAP,
+    ("POST", "/internal/recovery"): RouteProtection.BOOTSTRAP,
     ("GET", "/internal/raft"): RouteProtection.PROOF,
     ("GET", "/internal/raft/snapshot"): RouteProtection.PROOF,
     ("GET", "/internal/raft/tail"): RouteProtection.PROOF,
@@ -148,4 +148,4 @@ The checks of the other nodes are not enough for this, since the handlers read a
 """
 
 REST = tuple(list(ROUTES)[list(ROUTES).index(("GET", "/openapi.json")) : list(ROUTES).index(("GET", REGISTRY_PATH))])
-"""Requests that the table of the REST API describes (rest/table.py). It is loaded with the first one."""
+"""Requests that the table of the REST API describes (rest/routes.py). It is loaded with the first one."""

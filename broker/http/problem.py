@@ -108,7 +108,7 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
         return problem(error.status, code, detail, hint="See docs/http.md." if error.status in (404, 405) else "")
     except (ConnectionError, aiohttp.ClientConnectionError) as error:
         traceback.clear_frames(error.__traceback__)  # aiohttp keeps the error in a cycle, and its frames have records
-        return web.Response(status=CLIENT_LEFT)  # the client has disconnected, so nobody reads this
+        return web.Response(status=CLIENT_LEFT)  # the client has disconnected, so this is never read
     except Exception:
         if request.writer.output_size:
             raise  # the response has begun: the connection can only be closed

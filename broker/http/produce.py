@@ -1,4 +1,7 @@
-"""Writes the records in the body of an HTTP request. The response is sent after they are acknowledged."""
+"""Produces the records in the body of an HTTP request, one by one or in a transaction.
+
+The response is sent after they are acknowledged.
+"""
 
 import asyncio
 import itertools
@@ -32,7 +35,7 @@ SendResult = RecordMetadata | OttlaError
 
 
 class RecordWriter:
-    """Answers the requests that write records."""
+    """The handlers of the requests that produce records."""
 
     def __init__(
         self,
@@ -154,8 +157,7 @@ async def _read(request: web.Request) -> list[Outgoing] | web.Response:
     return records
 
 
-# --- transaction json -------------------------------------------------------------------------------------------------
-# The records of a transaction, in the body of a request.
+# --- The body of a transaction ----------------------------------------------------------------------------------------
 
 
 class TransactionBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -196,8 +198,8 @@ def _topic_record(index: str, body: RecordBody) -> TopicRecord:
         raise ValueError(str(error.args[0])) from error
 
 
-# --- write transaction ------------------------------------------------------------------------------------------------
-# Writes the records in the body of an HTTP request as one transaction, over any topics.
+# --- Writing a transaction --------------------------------------------------------------------------------------------
+# All records of a request are written in one transaction, over any topics.
 
 HINT = 'Send {"records": [{"topic": "orders", "value": {"data": 1}}]}. See docs/http.md.'
 CONCURRENCY = 16
@@ -206,7 +208,7 @@ TIMEOUT_S = 30.0
 
 
 class TransactionWriter:
-    """Writes transactions. ``name`` begins their transactional ids, and must be this node's own.
+    """Writes transactions. ``name`` is the prefix of their transactional ids, and must be this node's own.
 
     ``timeout_s_max`` is the longest timeout that a transaction may have.
     """
@@ -215,7 +217,7 @@ class TransactionWriter:
         self._client = client
         self._timeout_s = min(TIMEOUT_S, timeout_s_max)
         self._names = (f"{name}-{number}" for number in itertools.count())
-        self._free: list[str] = []  # used before, and again as soon as possible: the cluster remembers each for days
+        self._free: list[str] = []  # reused as soon as possible: the cluster keeps each id for days
         self._slots = asyncio.Semaphore(CONCURRENCY)
 
     async def write(self, request: web.Request) -> web.Response:

@@ -34,7 +34,7 @@ HINT = "See docs/http.md."
 
 
 class JobBody(RecordBody, forbid_unknown_fields=True):
-    """A job to send: a record, and perhaps the time before which nobody gets it."""
+    """A job to send: a record, and optionally the earliest time of its delivery."""
 
     delay_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] | None = None
 
@@ -47,7 +47,7 @@ class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RetriedJob(msgspec.Struct, forbid_unknown_fields=True):
-    """A job that is tried again later."""
+    """A job that is retried later."""
 
     lease: str
     delay_s: DelaySeconds | None = None
@@ -55,7 +55,7 @@ class RetriedJob(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RejectedJob(msgspec.Struct, forbid_unknown_fields=True):
-    """A job that is given up."""
+    """A job that is rejected permanently."""
 
     lease: str
     reason: str = ""
@@ -65,7 +65,7 @@ Leases = Annotated[list[str], msgspec.Meta(max_length=LEASES_MAX)]
 
 
 class SettleBody(msgspec.Struct, forbid_unknown_fields=True):
-    """A worker's words about its jobs."""
+    """A worker's acknowledgements of its jobs."""
 
     ack: Leases = []
     retry: Annotated[list[RetriedJob | str], msgspec.Meta(max_length=LEASES_MAX)] = []
@@ -74,7 +74,10 @@ class SettleBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class QueueHandlers:
-    """Answers the requests about queues. ``client`` returns this node's own client, and ``producer`` its producer."""
+    """The handlers of the requests about queues.
+
+    ``client`` returns this node's own client, and ``producer`` its producer.
+    """
 
     def __init__(
         self, client: Callable[[], Awaitable[Client]], producer: Callable[[], Awaitable[Producer]], clock: Clock
@@ -113,7 +116,7 @@ class QueueHandlers:
         return _json([position(result) for result in results if not isinstance(result, BaseException)])
 
     async def lease(self, request: web.Request) -> web.Response:
-        """Return jobs, which the caller has for the time of their lock."""
+        """Acquire jobs, which the caller holds until their locks expire."""
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
@@ -130,7 +133,7 @@ class QueueHandlers:
         return _json({"jobs": [_show(job, now_s) for job in found]})
 
     async def settle(self, request: web.Request) -> web.Response:
-        """Carry out what a worker says of its jobs, and return the leases that had ended before."""
+        """Apply a worker's acknowledgements, and return the leases that had already ended."""
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
@@ -145,7 +148,7 @@ class QueueHandlers:
         return _json({"lost": [str(lock) for lock in lost]})
 
     async def show(self, request: web.Request) -> web.Response:
-        """Return the jobs of a queue, counted."""
+        """Return the job counts of a queue."""
         if request.query:
             return takes_no_parameters(request)
         client = await self._client()
@@ -163,7 +166,7 @@ def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Outgoing]]:
 
 
 def _read(text: bytes | str, kind: Any, location: str = "") -> Any:
-    """Decode JSON. Raises ValueError in plain words."""
+    """Decode JSON. Raises ValueError with a readable message."""
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -171,7 +174,7 @@ def _read(text: bytes | str, kind: Any, location: str = "") -> Any:
 
 
 def _acknowledgements(body: SettleBody) -> list[LeaseAcknowledgement]:
-    """Return everything that the body says. Raises ValueError for something that is no lease."""
+    """Return all acknowledgements in the body. Raises ValueError for an invalid lease."""
     acknowledgements = [LeaseAcknowledgement(Lock.parse(lease), ACK) for lease in body.ack]
     for retried in body.retry:
         given = RetriedJob(retried) if isinstance(retried, str) else retried

@@ -1,4 +1,4 @@
-"""The parameters of requests that read records."""
+"""Reading records over HTTP: the request's parameters, the ids of server-sent events, and opening the consumer."""
 
 import base64
 import binascii
@@ -121,12 +121,13 @@ def whole(text: str, name: str, largest: int, *, smallest: int = 0) -> int:
     return int(text)
 
 
-# --- event ids --------------------------------------------------------------------------------------------------------
+# --- Event ids --------------------------------------------------------------------------------------------------------
 # Ids of server-sent events. A reader that reconnects sends the last one, and the stream continues after it.
 #
 # One partition:  ``PARTITION:OFFSET`` of the last record before the position (-1 at offset 0), then ``:`` and a CRC of
-# the topic's id in hexadecimal, then ``.`` and the position's state unless that is 0. An id without the CRC is valid
-# too: programs may write one by hand. Several:        ``~.`` and base64url of
+#                 the topic's id in hexadecimal, then ``.`` and the position's state unless that is 0. An id without the
+#                 CRC is valid too: programs may write one by hand.
+# Several:        ``~.`` and base64url of
 #
 #     | crc32c of the topic's id: u32 | partitions: varint | (offset + 1, or 0 without one: varint | state: varint)* |
 #
@@ -252,8 +253,7 @@ def _check(topic_id: str) -> bytes:
     return crc32c(topic_id.encode()).to_bytes(CHECK_BYTES, "big")
 
 
-# --- record source ----------------------------------------------------------------------------------------------------
-# Opens the consumer behind a request that reads records, at the position that the request asks for.
+# --- Opening the consumer ---------------------------------------------------------------------------------------------
 
 Gap = dict[str, int]
 """The offsets of a partition that were deleted before they were read, as the event ``gap`` shows them."""

@@ -21,8 +21,8 @@ from ottla.protocol.json_text import (
 )
 from ottla.protocol.text_files import read_text
 
-# --- short records ----------------------------------------------------------------------------------------------------
-# Cuts long keys, values and headers, so that a list of large records stays small.
+# --- Truncation -------------------------------------------------------------------------------------------------------
+# Truncates long keys, values and headers, so that a list of large records stays small.
 
 
 class TruncatedBytes(bytes):
@@ -32,7 +32,7 @@ class TruncatedBytes(bytes):
 
     @classmethod
     def of(cls, data: bytes, length: int) -> "TruncatedBytes":
-        """Cut ``data``, but no character of UTF-8."""
+        """Truncate ``data``, without splitting a UTF-8 character."""
         end = next((at for at in range(length, max(length - 4, 0), -1) if data[at] & 0xC0 != 0x80), length)
         found = cls(data[:end])
         found.size = len(data)
@@ -54,7 +54,7 @@ def shorten(record: ConsumerRecord, cut: int | None) -> ConsumerRecord:
     )
 
 
-# --- record json ------------------------------------------------------------------------------------------------------
+# --- Parsing and formatting -------------------------------------------------------------------------------------------
 
 RECORDS_MAX = 10_000
 """Records in one request. Each waits for its acknowledgement in the node's memory."""
@@ -120,7 +120,7 @@ def _read_record(document: JsonDocument, location: str) -> Outgoing:
 
 
 def outgoing(body: RecordBody, location: str) -> Outgoing:
-    """Return a record that can be sent. Raises ValueError, which names the place, and RequestFailed for a timestamp."""
+    """Return a record to send. Raises ValueError, which names the location, and RequestFailed for a timestamp."""
     try:
         return Outgoing(
             value=value_bytes(body.value),

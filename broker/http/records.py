@@ -1,6 +1,6 @@
 """Records over HTTP: write them as JSON, read them as JSON or as server-sent events.
 
-The node uses the SDK as a client of its own cluster. The SDK finds the leaders, so every node can answer every request.
+The node uses the SDK as a client of its own cluster. The SDK finds the leaders, so every node can handle every request.
 """
 
 import asyncio
@@ -38,8 +38,7 @@ from .read_options import (
 )
 from .record_json import shorten, show_record
 
-# --- record value -----------------------------------------------------------------------------------------------------
-# Sends the value of one record as a file.
+# --- Downloading one value --------------------------------------------------------------------------------------------
 
 BATCH_BYTES = 2 << 20
 """Memory for the batch with the record and for the next one, at the default limit of their size."""
@@ -74,12 +73,12 @@ async def _first_record(client: Client, topic: str, options: ReadOptions) -> Con
     return None
 
 
-# --- records ----------------------------------------------------------------------------------------------------------
+# --- The handlers -----------------------------------------------------------------------------------------------------
 
 READ_LIMIT_DEFAULT = 100
 READ_BYTES_MAX = 8 << 20
 SMALL_READ_BYTES = 1 << 20
-"""A read reserves memory for so many bytes of records, and for READ_BYTES_MAX only when it finds more."""
+"""A read reserves memory for this many bytes of records, and for READ_BYTES_MAX only when it finds more."""
 READ_AHEAD_BYTES = 1 << 20
 LARGE_READ_BYTES = READ_AHEAD_BYTES + READ_BYTES_MAX * 3 // 2
 RECORD_OBJECT_BYTES = 300
@@ -89,9 +88,9 @@ LAST_FLUSH_S = 1.0
 
 
 class RecordHandlers:
-    """Answers the requests that write and read records. ``connect`` opens the SDK's client at its first use.
+    """The handlers of the requests that write and read records.
 
-    ``level`` returns the cluster's level.
+    ``connect`` opens the SDK's client at its first use. ``level`` returns the cluster's feature level.
     """
 
     def __init__(self, connect: Callable[[], Client], cluster_id: str, clock: Clock, level: Callable[[], int]) -> None:
@@ -133,7 +132,7 @@ class RecordHandlers:
                 await self._producer.start()
             return self._producer
 
-    # --- consume -----------------------------------------------------------------------------------------------------
+    # --- Consume ------------------------------------------------------------------------------------------------------
 
     async def consume(self, request: web.Request) -> web.StreamResponse:
         """Return records of one partition or of all, as JSON or as a stream of events.

@@ -20,9 +20,9 @@ CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
 
 
 class SchemaHandlers:
-    """``client`` returns a client that sends requests in the caller's name.
+    """The handlers of the schema registry. ``client`` returns a client that sends requests in the caller's name.
 
-    ``known`` returns the answer that this node already knows. It is used only if no permissions are checked.
+    ``known`` returns the response if this node has it cached. It is used only if no permissions are checked.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class SchemaHandlers:
         return _response(200, msgspec.json.encode(found))
 
     async def handle(self, request: web.Request) -> web.Response:
-        """Answer any request to the registry."""
+        """Handle any request to the registry."""
         path = request.raw_path.partition("?")[0]  # the names of subjects may have a slash, which is encoded
         parts = tuple(unquote(part) for part in path.split("/") if part)
         pairs = zip(request.query.getall("key", []), request.query.getall("value", []), strict=False)

@@ -86,7 +86,7 @@ class SdkHandlers:
     """The HTTP handlers for records, groups and transactions.
 
     ``transaction_s_max`` is the longest timeout that a transaction may have. ``dial`` returns how a client connects
-    that sends requests for somebody. ``users_max`` lowers USERS_MAX.
+    that sends requests for a principal. ``users_max`` lowers USERS_MAX.
     """
 
     def __init__(
@@ -123,12 +123,12 @@ class SdkHandlers:
             handlers.uses -= 1
 
     def prepare(self) -> None:
-        """Load the handlers, and look at the figures of all nodes, because somebody opens the console."""
+        """Load the handlers, and sample the metrics of all nodes, because the console is being opened."""
         if self._preparing is None or self._preparing.done():
             self._preparing = asyncio.create_task(self._prepare(), name="prepare-console")
 
     async def _prepare(self) -> None:
-        with suppress(OttlaError):  # whoever asks for the figures gets the error
+        with suppress(OttlaError):  # the request for the metrics gets the error
             await (await self._opened(NODE)).rest.around.metrics.now()
 
     async def write_dead_letter(self, share_partition: "SharePartition", offset: Offset) -> None:
@@ -139,12 +139,12 @@ class SdkHandlers:
         return await (await self._opened(NODE)).records.producer()
 
     async def ask(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | None:
-        """Send a request to another node. Returns None if the node does not answer in time."""
+        """Send a request to another node. Returns None if the node does not respond in time."""
         response = await self.send_or_explain(broker, request, timeout_s)
         return None if isinstance(response, str) else response
 
     async def send_or_explain(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | str:
-        """Send a request to another node. Returns its answer, or the reason why there is none."""
+        """Send a request to another node. Returns its response, or the reason why there is none."""
         client = await (await self._opened(NODE)).records.client()
         try:
             async with asyncio.timeout(timeout_s):

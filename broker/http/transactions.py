@@ -18,9 +18,9 @@ from .produce import TransactionWriter, refuse_other_types
 
 
 class TransactionHandlers:
-    """Answers the requests about transactions. ``client`` returns this node's own client.
+    """The handlers of the requests about transactions.
 
-    ``writer`` answers those that write one.
+    ``client`` returns this node's own client. ``writer`` handles the requests that write a transaction.
     """
 
     def __init__(self, client: Callable[[], Awaitable[Client]], writer: TransactionWriter, clock: Clock) -> None:
@@ -29,7 +29,7 @@ class TransactionHandlers:
         self.writer = writer
 
     async def list(self, request: web.Request) -> web.Response:
-        """List all transactional ids, and the nodes that did not answer."""
+        """List all transactional ids, and the nodes that did not respond."""
         if request.query:
             return takes_no_parameters(request)
         found = await (await self._admin()).list_transactions()
@@ -53,7 +53,7 @@ class TransactionHandlers:
         return problem(404, code, f"there is no transactional id {name!r}", hint="List all: GET /v1/transactions")
 
     async def abort(self, request: web.Request) -> web.Response:
-        """Abort an open transaction, and stop its producer."""
+        """Abort an open transaction, and fence its producer."""
         if (refused := refuse_other_types(request)) is not None:
             return refused
         name = request.match_info["id"]
@@ -61,7 +61,7 @@ class TransactionHandlers:
         return _json({"id": name})
 
     async def list_hanging(self, request: web.Request) -> web.Response:
-        """List the transactions that no coordinator knows, and the nodes that did not answer."""
+        """List the transactions that no coordinator knows, and the nodes that did not respond."""
         if request.query:
             return takes_no_parameters(request)
         found = await (await self._admin()).list_hanging_transactions()

@@ -5,10 +5,10 @@ Whoever may read a group gets a certificate for the workers of this group. It mu
 * Nodes and the SDK refuse it by its URI, which is that of a worker.
 * Other clients compare only host names. So it has no name of a node's certificate, except those of the loopback
   interface, which never lead to another machine.
-* It is for servers only, so it logs in nobody.
+* It is for servers only, so it cannot be used to log in.
 
-Other names must lead to the address from which the request comes, unless the caller may alter the cluster. Nobody can
-revoke a certificate, so it lasts one day. The private key stays with the worker.
+Other names must resolve to the address from which the request comes, unless the caller may alter the cluster. A
+certificate cannot be revoked, so it lasts one day. The private key stays with the worker.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ SendToBroker = Callable[[BrokerId, Request, float], Awaitable[Response | None]]
 
 
 class _Wanted(msgspec.Struct, forbid_unknown_fields=True):
-    """``public_key`` is a key of the curve P-256, as PEM."""
+    """A certificate request. ``public_key`` is a key of the curve P-256, as PEM."""
 
     group: Annotated[str, msgspec.Meta(min_length=1, max_length=1_024)]
     public_key: Annotated[str, msgspec.Meta(max_length=1_024)]
@@ -84,7 +84,7 @@ def _is_address(name: str) -> bool:
 
 
 async def addresses_of(name: str) -> set[str]:
-    """Return the IP addresses to which a name leads from this node."""
+    """Return the IP addresses to which a name resolves on this node."""
     if _is_address(name):
         return {name}
     try:
@@ -111,7 +111,7 @@ async def name_error(name: str, source: str, nodes: NodeNames, *, is_admin: bool
 
 
 class WorkerCertificates:
-    """Answers the requests for certificates."""
+    """The handler of certificate requests."""
 
     def __init__(self) -> None:
         self._turn = asyncio.Lock()
@@ -126,7 +126,7 @@ class WorkerCertificates:
         image: MetadataImage,
         send: SendToBroker,
     ) -> web.Response:
-        """Answer a request. ``send`` sends a request to another node."""
+        """Handle a request. ``send`` sends a request to another node."""
         try:
             async with asyncio.timeout(BODY_S):
                 wanted = msgspec.json.decode(await read_body(request.content, BODY_BYTES_MAX), type=_Wanted)

@@ -1,7 +1,8 @@
 """The metrics that Kafka clients report about themselves (KIP-714), for `/metrics/clients` and the console.
 
-A node has those of the clients that report to it, for 15 minutes, and only if the cluster's config telemetry.clients is
-"on". Names and labels are chosen by clients, so they are only ever shown as text.
+Also lists the connected clients. A node has the metrics of the clients that report to it, for 15 minutes, and only if
+the cluster's config telemetry.clients is "on". Names and labels are chosen by clients, so they are only ever shown as
+text.
 """
 
 import asyncio
@@ -20,9 +21,9 @@ from ..security.quotas import QuotaManager
 KEPT_S = 900.0
 CLIENTS_MAX = 500
 POINTS_MAX = 500
-"""So many numbers of one client are kept."""
+"""The limit of data points of one client."""
 ALL_POINTS_MAX = 20_000
-"""So many are kept in all. The clients that have not reported for the longest time make room."""
+"""The limit for all clients together. Those that have not reported for the longest time are evicted."""
 LINES_MAX = 10_000
 _NO_LETTER = re.compile(r"[^a-zA-Z0-9_]")
 
@@ -126,8 +127,8 @@ def _escaped(text: str) -> str:
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
-# --- connected clients ------------------------------------------------------------------------------------------------
-# Lists the clients that are connected to this node. Only their requests are counted before somebody asks.
+# --- Connected clients ------------------------------------------------------------------------------------------------
+# Lists the clients that are connected to this node. Until the list is requested, only their requests are counted.
 
 
 class OpenConnection(NamedTuple):
@@ -146,7 +147,7 @@ class OpenConnection(NamedTuple):
 
 
 class ConnectedClients:
-    """``ports`` return the open connections of each listener."""
+    """The clients that are connected to this node. ``ports`` return the open connections of each listener."""
 
     def __init__(self, meter: QuotaManager, now_s: Callable[[], float]) -> None:
         self._meter = meter

@@ -1,7 +1,7 @@
-"""Metrics under the names that dashboards for Kafka ask for: kafka_exporter's, and Kafka's own from JMX. No I/O.
+"""Metrics under the names that dashboards for Kafka query: kafka_exporter's, and Kafka's own from JMX. No I/O.
 
-A node tells of the partitions that it leads. Partitions without a leader are on the page of the quorum's leader, so
-that each partition is on one page. Offsets are integers, whatever their size.
+A node reports the partitions that it leads. Partitions without a leader are on the page of the quorum's leader, so that
+each partition is on one page. Offsets are integers, whatever their size.
 """
 
 from collections import Counter
@@ -19,7 +19,7 @@ from .topic_traffic import TopicStats
 SERIES_MAX = 200_000
 """Further lines are left out, and counted."""
 PIECE_LINES = 100
-"""So many lines are encoded in some 20 microseconds."""
+"""This many lines are encoded in some 20 microseconds."""
 
 QUANTILES = ("0.50", "0.75", "0.95", "0.98", "0.99", "0.999")
 """Those of Kafka's histograms, as the JMX exporter's common rules spell them."""
@@ -149,7 +149,7 @@ class GroupOffsets(Protocol):
 
 
 class PartitionGauges(NamedTuple):
-    """The number of partitions that the node leads, and of those that lack a replica."""
+    """The number of partitions that the node leads, and of the under-replicated ones."""
 
     led: int
     behind: int
@@ -219,7 +219,7 @@ def add_partitions(
     *,
     leads_quorum: bool,
 ) -> Generator[None, None, PartitionGauges]:
-    """Add the partitions that this node leads. The quorum's leader adds those that nobody leads."""
+    """Add the partitions that this node leads. The quorum's leader adds those without a leader."""
     led = behind = 0
     for topic in image.topics.values():
         minimum = image.min_insync(topic)
@@ -390,7 +390,7 @@ def _add_broker(page: MetricsPage, broker: Broker) -> None:
 
 
 def add_cluster(page: MetricsPage, image: MetadataImage, unclean_elections: int) -> Steps:
-    """Add what only the quorum's leader tells."""
+    """Add what only the quorum's leader reports."""
     page.add("kafka_brokers", sum(not broker.fenced for broker in image.brokers.values()))
     leaderless = 0
     for topic in image.topics.values():

@@ -1,4 +1,7 @@
-"""Structured logs on standard error: readable lines on a terminal, JSON lines otherwise."""
+"""Structured logs on standard error: readable lines on a terminal, JSON lines otherwise.
+
+Also the dynamic log level, and the logging of failed TLS handshakes.
+"""
 
 import asyncio
 import io
@@ -37,7 +40,7 @@ _USER_IN_URL = re.compile(r"(?<=://)[^/\s@]*@")
 def without_secrets(
     logger: structlog.types.WrappedLogger, method: str, event: structlog.types.EventDict
 ) -> structlog.types.EventDict:
-    """Hide values with the names of secrets, and the user in URLs, so that a careless line betrays nobody."""
+    """Hide values with the names of secrets, and the user in URLs, so that a careless line leaks no credentials."""
     for name, value in event.items():
         if name.lower() in _SECRETS:
             event[name] = HIDDEN
@@ -106,7 +109,7 @@ def set_log_level(level: str) -> None:
     logging.getLogger().setLevel(level.upper())
 
 
-# --- log level --------------------------------------------------------------------------------------------------------
+# --- Log level --------------------------------------------------------------------------------------------------------
 # The log level of a running node, which ``log.level`` in the cluster's metadata can change for one node or for all.
 
 LOG_LEVEL = "log.level"
@@ -134,8 +137,8 @@ class LogLevel:
             self._set_level(level)
 
 
-# --- tls failures -----------------------------------------------------------------------------------------------------
-# Logs why clients cannot connect by TLS, since many of them do not say.
+# --- TLS failures -----------------------------------------------------------------------------------------------------
+# Logs why clients cannot connect by TLS, since many of them do not report it.
 
 INTERVAL_S = 60.0
 
@@ -147,7 +150,7 @@ class TlsFailures:
         self._quiet_until_s = 0.0
 
     def note(self, host: str, error: Exception) -> None:
-        """Log one failure. Clients that just leave are none."""
+        """Log one failure. A client that only disconnects is not one."""
         now_s = asyncio.get_running_loop().time()
         if not isinstance(error, ssl.SSLError) or now_s < self._quiet_until_s:
             return

@@ -49,12 +49,13 @@ class Metrics:
         self.partition_syncs = LatencyHistogram()
         self.loop_lag = LatencyHistogram()
         self.connections = Counter("ottla_streams", "Streams opened, by kind", ["kind"], registry=self.registry)
-        ProcessCollector(registry=self.registry)  # CPU, memory and open files, under their usual names for Prometheus
+        # CPU, memory and open files, under their standard names for Prometheus
+        ProcessCollector(registry=self.registry)
         self._sources: list[Gauges] = []
         self.registry.register(self)
 
     def answered(self, api: str, seconds: float) -> None:
-        """Count a request of type ``api`` that was answered after ``seconds``."""
+        """Count a request of type ``api`` that completed after ``seconds``."""
         taken = self._request_seconds.get(api)
         if taken is None:
             taken = self._request_seconds[api] = LatencyHistogram()
@@ -62,12 +63,12 @@ class Metrics:
 
     @property
     def requests(self) -> int:
-        """The number of requests that were answered."""
+        """The number of completed requests."""
         self.by_request.flush()
         return sum(sum(taken.counts) for taken in self._request_seconds.values())
 
     def counts_of(self, api: str) -> list[int]:
-        """Return how many requests of type ``api`` were answered within each of BUCKETS_S, and how many later."""
+        """Return how many requests of type ``api`` completed within each of BUCKETS_S, and how many later."""
         self.by_request.flush()
         taken = self._request_seconds.get(api)
         return [0] * (len(BUCKETS_S) + 1) if taken is None else taken.counts
@@ -111,10 +112,9 @@ class Metrics:
         return generate_latest(self.registry)
 
 
-# --- cluster state ----------------------------------------------------------------------------------------------------
-# Metrics about the state of the cluster as a node knows it: voters, silent nodes, and how far an upgrade is.
-#
-# They are read from the node's own metadata when Prometheus scrapes it. No other node is asked.
+# --- Cluster state ----------------------------------------------------------------------------------------------------
+# The state of the cluster as this node knows it: voters, unreachable nodes, and the progress of an upgrade. It is read
+# from the node's own metadata at each scrape. No other node is queried.
 
 
 class ClusterView(NamedTuple):
@@ -160,8 +160,8 @@ class ClusterCollector:
         yield GaugeMetricFamily("ottla_cluster_level", "Feature level of the cluster", level_to_use(view.image))
 
 
-# --- running out ------------------------------------------------------------------------------------------------------
-# Metrics about what runs out on a node: the time of its certificate and of tokens, and the space on its disks.
+# --- Expiry and disk space --------------------------------------------------------------------------------------------
+# The remaining lifetime of the node's certificate and of tokens, and the free space on its disks.
 
 TOKENS_MAX = 200
 """Only the tokens that expire next have a sample."""
@@ -221,7 +221,7 @@ def _free_ratios(directories: Iterable[Path]) -> Iterator[float]:
             yield usage.free / usable
 
 
-# --- quorum syncs -----------------------------------------------------------------------------------------------------
+# --- Fsync latency of the quorum --------------------------------------------------------------------------------------
 # Measures the syncs of the quorum's log. No change of the metadata is faster than they are.
 
 T = TypeVar("T")

@@ -7,10 +7,12 @@ request that passes several handlers is counted once.
     received         started                                    ready            sent
        |---- queue ----|---- local and remote, in any order ----|----- send -----|
 
-queue     the request waits for earlier requests of its connection, or for memory local     this node works on it remote
-it waits for something else: replicas, a sync of the log, the quorum, another node, or new records send      the
-response waits for earlier responses, and for the client to read it total     the sum of these four throttle  the delay
-that quotas impose. As in Kafka, it is no part of the total
+    queue     the request waits for earlier requests of its connection, or for memory
+    local     this node works on it
+    remote    it waits for something else: replicas, a sync of the log, the quorum, another node, or new records
+    send      the response waits for earlier responses, and for the client to read it
+    total     the sum of these four
+    throttle  the delay that quotas impose. As in Kafka, it is no part of the total
 
 The fast paths stamp these times themselves. ``RequestTiming.run`` measures a coroutine: its steps are local time, and
 the time between them is remote, unless ``waiting_as`` names another phase.
@@ -44,7 +46,7 @@ from ottla.protocol.schemas import SchemasResponse
 log = structlog.get_logger(__name__)
 
 
-# --- request contents -------------------------------------------------------------------------------------------------
+# --- Errors and resources of a request --------------------------------------------------------------------------------
 # Finds the errors in a response of the SDK's protocol, and the topics and groups that a request names. No I/O.
 #
 # Both follow the declared fields of the messages, so a new message needs no code here.
@@ -176,7 +178,7 @@ def _values(request: object) -> Iterator[tuple[str, str, Any]]:
         left += inner
 
 
-# --- histogram --------------------------------------------------------------------------------------------------------
+# --- Histogram --------------------------------------------------------------------------------------------------------
 # A histogram of durations for hot paths. That of prometheus_client takes a lock and five calls for each value.
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -229,7 +231,7 @@ def quantile_s(counts: Sequence[int], quantile: float) -> float:
     return lower_s
 
 
-# --- request metrics --------------------------------------------------------------------------------------------------
+# --- Request timing ---------------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 
@@ -280,7 +282,7 @@ class ApiMetrics:
         self.fast = 0
         self.fast_queue_s = self.fast_local_s = self.fast_send_s = self.fast_total_s = 0.0
         self.pending: list[float] = []  # queue, local, send and total of each request
-        self.room = PENDING_MAX  # further requests until the next flush
+        self.until_flush = PENDING_MAX  # further requests until the next flush
         self.phases = {phase: LatencyHistogram() for phase in PHASES}
         self.errors = Counter[str]()
         self.slow = 0
@@ -291,7 +293,7 @@ class ApiMetrics:
             columns = [self.pending[start::4] for start in range(4)]
             for histogram, durations_s in self._by_histogram(*columns):
                 histogram.observe_all(durations_s)
-            self.pending, self.room = [], PENDING_MAX
+            self.pending, self.until_flush = [], PENDING_MAX
         if self.fast:
             sums = [self.fast_queue_s], [self.fast_local_s], [self.fast_send_s], [self.fast_total_s]
             for histogram, [sum_s] in self._by_histogram(*sums):
@@ -382,8 +384,8 @@ class RequestTiming(msgspec.Struct):
             metrics.fast_total_s += total_s
         else:
             metrics.pending += (self.queue_s, self.local_s, sent_s - self.ready_s, total_s)
-            metrics.room -= 1
-            if not metrics.room:
+            metrics.until_flush -= 1
+            if not metrics.until_flush:
                 metrics.flush()
         if total_s >= metrics.slow_s or self.throttle_s:
             self._finish_late(sent_s)

@@ -1,7 +1,7 @@
 """Counts what clients write to a topic on this broker, and read from it, and remembers the last 15 minutes.
 
-The counters are there anyway. Every five seconds the node notes their growth in rings of a fixed size, so that somebody
-who opens the console sees what has happened before.
+Every five seconds the node samples the counters, and stores their growth in ring buffers, so that a newly opened
+console can show the recent history.
 """
 
 import asyncio
@@ -24,11 +24,11 @@ STALL_S = 0.5
 """A delay of the event loop after which the quorum may elect another leader."""
 STEP_S = 5.0
 TOPICS_MAX = 200
-"""So many topics are remembered: those with the most bytes."""
+"""The number of topics with a history: those with the most bytes."""
 NEWCOMERS = 5
-"""So many topics at most replace quieter ones in a step."""
+"""At most this many topics replace quieter ones in a step."""
 FADING = 0.97
-"""After a step, the earlier bytes of a topic count less by this factor."""
+"""The decay factor of a topic's earlier bytes, per step."""
 UNKNOWN = math.nan
 
 Growth = tuple[int, int, int]
@@ -37,7 +37,7 @@ Growth = tuple[int, int, int]
 class TopicStats:
     """The counters of one topic since the broker started. Batches and reads are counted by partition.
 
-    ``before`` has the bytes and messages that History has seen last.
+    ``before`` has the bytes and messages that MetricsHistory has seen last.
     """
 
     __slots__ = (
@@ -63,7 +63,7 @@ class TopicStats:
 
 
 class UnderReplicatedCount:
-    """Counts the partitions that lack a replica, again only if the topics have changed."""
+    """A count of under-replicated partitions, which is recomputed only if the topics have changed."""
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
         self._image = image
@@ -71,7 +71,7 @@ class UnderReplicatedCount:
         self._count = 0
 
     def __call__(self) -> int:
-        """Return the present number."""
+        """Return the current number."""
         topics = self._image().topics
         if topics is not self._topics:
             states = (state for topic in topics.values() for state in topic.partitions)
@@ -80,7 +80,7 @@ class UnderReplicatedCount:
 
 
 class RingBuffers:
-    """Some series of equal length. ``weight`` says how much there is in them."""
+    """Time series of equal length. ``weight`` measures the traffic in them."""
 
     __slots__ = ("series", "weight")
 
@@ -91,13 +91,13 @@ class RingBuffers:
 
 OF_TOPIC = ("bytes_in", "records_in", "bytes_out")
 OF_NODE = (*OF_TOPIC, "requests", "produce_p99_ms", "cpu", "under_replicated", "lag")
-"""The names of the series. The first four are rates a second, and ``cpu`` counts processor cores."""
+"""The names of the series. The first four are rates per second, and ``cpu`` is in cores."""
 
 
 class MetricsHistory:
-    """The figures of the last 15 minutes. ``traffic`` has the counters of each topic.
+    """The metrics of the last 15 minutes. ``traffic`` has the counters of each topic.
 
-    ``under_replicated`` and ``lag`` return the present figures, or None if nobody has asked for them lately.
+    ``under_replicated`` and ``lag`` return the current metrics, or None if they were not computed recently.
     """
 
     def __init__(
@@ -113,12 +113,15 @@ class MetricsHistory:
         self._lag = lag
         self._node = RingBuffers(len(OF_NODE))
         self._topics: dict[str, RingBuffers] = {}
-        self._next = 0  # the place of the next step, which has the oldest values
+        self._next = 0  # the slot of the next step, which has the oldest values
         self._requests, self._cpu_s = metrics.requests, time.process_time()
         self._produces = metrics.counts_of("produce")
 
     async def run(self) -> None:
-        """Note each step until cancelled. The same timer measures the loop's lag, so that this needs no other one."""
+        """Take a sample at each step until cancelled.
+
+        The same timer measures the loop's lag, so that this needs no other one.
+        """
         loop = asyncio.get_running_loop()
         before_s = loop.time()
         while True:
@@ -132,7 +135,7 @@ class MetricsHistory:
             before_s = now_s
 
     def note(self, seconds: float) -> None:
-        """Note what has happened in the last ``seconds``."""
+        """Record the changes of the last ``seconds``."""
         grown, slot = self._grown(), self._next
         for name in self._topics.keys() - self._traffic.keys():
             del self._topics[name]
@@ -200,7 +203,7 @@ class MetricsHistory:
 
 
 def _p99_ms(counts: list[int]) -> float:
-    """Return the time within which 99 % of the requests were answered, by the buckets of Metrics."""
+    """Return the 99th percentile of the request latency, from the buckets of Metrics."""
     left = 0.99 * sum(counts)
     if not left:
         return UNKNOWN

@@ -1,4 +1,4 @@
-"""Background tasks that nobody awaits. If one fails, the node stops.
+"""Background tasks that are never awaited. If one fails, the node stops.
 
 A failed background task is a bug, and whoever waits for its result would wait for ever. So the node ends: another node
 takes over its partitions, and a new start recovers from disk.

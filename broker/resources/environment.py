@@ -33,8 +33,8 @@ class Environment:
     peer_tls: PeerTls | None = None
 
 
-# --- threads ----------------------------------------------------------------------------------------------------------
-# A node's thread pools: blocking disk work runs there, so that the event loop goes on.
+# --- Thread pools -----------------------------------------------------------------------------------------------------
+# Blocking disk work runs there, so that it does not stall the event loop.
 
 T = TypeVar("T")
 

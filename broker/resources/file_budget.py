@@ -40,7 +40,7 @@ LAST_FILES = 16
 OPERATOR_FILES = 8
 """HTTP clients may use so many more files than Kafka clients, so that an operator's requests are served."""
 FILES_PER_USER = 64
-"""A node connects to the other nodes separately for each user of its HTTP API. This leaves room for that."""
+"""A node connects to the other nodes separately for each user of its HTTP API. These files are reserved for that."""
 LOG_INTERVAL_S = 60.0
 HINT = StorageFull.FILES_ADVICE
 
@@ -82,7 +82,8 @@ class FileBudget:
     def _admit_segments(self, directory: Path, count: int, is_new_log: bool) -> None:
         """Raise OSError unless so many more segments may be opened. Any thread may call this."""
         files_max = self.segments_max * 15 // 16 if is_new_log else self.segments_max
-        if directory.name.rpartition("-")[0] in INTERNAL_TOPICS:  # groups and transactions must go on
+        # Groups and transactions must continue.
+        if directory.name.rpartition("-")[0] in INTERNAL_TOPICS:
             files_max = self.limit
         if self.storage.open_files + count > files_max or _next_descriptor() + count > self.logs_end:
             self.note_refusal("segment")
@@ -126,8 +127,7 @@ def _next_descriptor() -> int:
     return descriptor
 
 
-# --- budgets ----------------------------------------------------------------------------------------------------------
-# The budgets that all ports of a node share.
+# --- The budgets that all ports of a node share -----------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,7 +41,7 @@ SIZE_CLASSES = (128 << 10, 4 << 20)
 RESPONSE_BYTES_MIN = 16 << 10
 """The limit of a fetch response when no memory is free. A larger batch is sent from its file."""
 UNSENT_RESPONSES_MIN = 2
-"""So many large responses may always be unsent, however small the budget is."""
+"""This many large responses may always be unsent, however small the budget is."""
 CONNECTION_BYTES, TLS_CONNECTION_BYTES = 24 << 10, 64 << 10
 """The objects and small buffers of a connection."""
 CHECK_S = 1.0
@@ -84,11 +84,11 @@ class Reservation:
         self.release()
 
     def reserve(self, size: int) -> bool:
-        """Reserve ``size`` bytes in place of any earlier ones. Returns False if the caller must wait for them."""
+        """Reserve ``size`` bytes instead of any earlier ones. Returns False if the caller must wait for them."""
         return self._reserve(size, self._on_granted)
 
     async def acquire(self, size: int) -> None:
-        """Wait until ``size`` bytes are reserved in place of any earlier ones."""
+        """Wait until ``size`` bytes are reserved instead of any earlier ones."""
         granted = asyncio.Event()
         if not self._reserve(size, granted.set):
             try:
@@ -109,7 +109,7 @@ class Reservation:
         return False
 
     def try_resize(self, size: int) -> bool:
-        """Reserve ``size`` bytes if they are free now. Otherwise keep the present ones, and return False."""
+        """Reserve ``size`` bytes if they are free now. Otherwise keep the current ones, and return False."""
         queue = self._queues[bisect_left(SIZE_CLASSES, size)]
         if queue.waiting or not self._budget.has_capacity(queue, size):
             return False
@@ -117,7 +117,7 @@ class Reservation:
         return True
 
     def hold(self, size: int) -> None:
-        """Count ``size`` bytes in place of any earlier ones, without waiting."""
+        """Count ``size`` bytes instead of any earlier ones, without waiting."""
         before, self.size = self.size, size
         self._queue.held_bytes -= before
         self._queue = self._queues[bisect_left(SIZE_CLASSES, size)]
@@ -183,20 +183,20 @@ class MemoryBudget:
         self._unlogged = 0
         self._capacity_available = asyncio.Event()
         self._capacity_available.set()
-        self._idle: asyncio.Event | None = None  # while somebody waits for it
+        self._idle: asyncio.Event | None = None  # while a caller waits for it
         self._timer: asyncio.TimerHandle | None = None
 
-    # --- complete requests -------------------------------------------------------------------------------------------
+    # --- Complete requests --------------------------------------------------------------------------------------------
 
     def take(self, size: int) -> None:
-        """Count a request of ``size`` bytes, which is being answered."""
+        """Count a request of ``size`` bytes, which is in flight."""
         self._request_bytes += size
         self.used += size
         if self.used >= self._tight_bytes:
             self._update()
 
     def give(self, size: int) -> None:
-        """Stop counting a request of ``size`` bytes, which has been answered."""
+        """Stop counting a request of ``size`` bytes, which has completed."""
         self._request_bytes -= size
         self.used -= size
         if self.is_tight:
@@ -206,17 +206,17 @@ class MemoryBudget:
             self._idle = None
 
     async def wait(self) -> None:
-        """Wait until there is room for another request."""
+        """Wait until there is capacity for another request."""
         await self._capacity_available.wait()
 
     async def idle(self) -> None:
-        """Wait until every request has been answered."""
+        """Wait until every request has completed."""
         while self._request_bytes:
             if self._idle is None:
                 self._idle = asyncio.Event()
             await self._idle.wait()
 
-    # --- everything else ---------------------------------------------------------------------------------------------
+    # --- Reservations, responses and connections ----------------------------------------------------------------------
 
     def reservation(self, purpose: MemoryPurpose, on_granted: Callable[[], object] = lambda: None) -> Reservation:
         """Return a reservation that has no bytes yet."""
@@ -244,7 +244,7 @@ class MemoryBudget:
     def _counted_connection_bytes(self) -> int:
         return min(self._connection_bytes, self.limit // 2)
 
-    # --- called by reservations --------------------------------------------------------------------------------------
+    # --- Called by reservations ---------------------------------------------------------------------------------------
 
     def has_capacity(self, queue: _Queue, size: int) -> bool:
         """Return whether ``size`` more bytes may be held in this queue."""
@@ -275,7 +275,7 @@ class MemoryBudget:
                     self._disconnect(oldest)
         self.clients[reservation] = _Client(transport)
 
-    # --- granting ----------------------------------------------------------------------------------------------------
+    # --- Granting -----------------------------------------------------------------------------------------------------
 
     def _update(self) -> None:
         if self._is_granting:
@@ -306,7 +306,7 @@ class MemoryBudget:
                     on_granted()
         self._is_granting = False
 
-    # --- slow clients ------------------------------------------------------------------------------------------------
+    # --- Slow clients -------------------------------------------------------------------------------------------------
 
     def _check_later(self) -> None:
         if self._timer is None:

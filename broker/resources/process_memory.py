@@ -1,8 +1,8 @@
 """Keeps the memory of large messages in the process during a load, and returns it to the system afterwards.
 
 A node receives, stores and sends messages of a megabyte, and frees each of them soon. By default, glibc returns such
-memory at once. Then the system clears new pages for the next message, which took a quarter of a leader's processor
-time. On the other hand, glibc never returns free memory that lies between allocated blocks, unless it is asked to.
+memory at once. Then the system clears new pages for the next message, which took a quarter of a leader's CPU time. On
+the other hand, glibc never returns free memory that lies between allocated blocks, unless it is asked to.
 """
 
 import asyncio
@@ -19,16 +19,16 @@ from ottla.log.environment.scheduling import next_tick
 from .memory_budget import MemoryBudget
 
 KEPT_BYTES = 32 << 20
-"""So much free memory stays in the process. Larger messages are rare."""
+"""This much free memory stays in the process. Larger messages are rare."""
 GROWTH_BYTES = KEPT_BYTES + (16 << 20)
-"""Free memory is returned when the process has grown by so much."""
+"""Free memory is returned when the process has grown by this much."""
 GARBAGE_BYTES = 48 << 20
 """Garbage is collected when the process is so much larger than expected."""
 USED_BYTES_MIN = 8 << 20
 """A node whose clients use less has no load."""
 CHECK_S = 5.0
 CHECKS_PER_TRIM = 6
-"""A process that is larger than at its start returns its free memory at least so often."""
+"""A process that is larger than at its start returns its free memory at least this often."""
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of malloc.h
 
 
@@ -77,21 +77,21 @@ def _resident_bytes() -> int:
     return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
 
 
-# --- garbage ----------------------------------------------------------------------------------------------------------
+# --- Garbage collection -----------------------------------------------------------------------------------------------
 # Keeps garbage collections short, however many partitions a node has.
 #
-# A full collection looks at every object, so it would stop a node with 10,000 partitions for a quarter of a second. But
+# A full collection scans every object, so it would stop a node with 10,000 partitions for a quarter of a second. But
 # what has survived one usually lives as long as its partition. So such objects are frozen: later collections skip them.
 #
 # Frozen objects are still freed when nothing refers to them, except if they refer to each other. All objects are
-# therefore looked at again when the number of frozen ones has grown much.
+# therefore scanned again when the number of frozen ones has grown much.
 
 GROWTH_MAX = 1_000_000
-"""Number of new frozen objects, besides a doubling, after which all are looked at again. They need about 100 MB."""
+"""Number of new frozen objects, besides a doubling, after which all are scanned again. They need about 100 MB."""
 FULL = 2
 """The generation of a full collection."""
 LARGE = 200_000
-"""After so many new frozen objects, which 3,000 partitions have, full collections come more often."""
+"""After this many new frozen objects, which 3,000 partitions have, full collections come more often."""
 OFTEN = (700, 10, 2)
 """The thresholds for that: a full collection follows about 23,000 new objects, and takes some 20 ms.
 
@@ -109,8 +109,8 @@ class GcFreezer:
         self._growth_max = growth_max
         self._new_objects = new_objects
         self._uncounted = 0  # full collections before the frozen objects are counted again, which takes a while
-        self._alive = 0  # number of objects after the last collection that looked at all of them
-        self._thawed = False  # whether the next full collection looks at all objects
+        self._alive = 0  # number of objects after the last collection that scanned all of them
+        self._thawed = False  # whether the next full collection scans all objects
         self._thresholds = gc.get_threshold()
         self._at_first = 0
         self._is_large = False
@@ -123,13 +123,13 @@ class GcFreezer:
         gc.callbacks.append(self._collected)
 
     def stop(self) -> None:
-        """Let the collector look at all objects again."""
+        """Let the collector scan all objects again."""
         gc.callbacks.remove(self._collected)
         gc.set_threshold(*self._thresholds)
         gc.unfreeze()
 
     def collect_all(self) -> None:
-        """Look at all objects now, the frozen ones included."""
+        """Collect all objects now, the frozen ones included."""
         gc.unfreeze()
         self._thawed = True
         gc.collect()

@@ -1,1 +1,1 @@
-"""The certificates of a node, with which it answers TLS and recognises other nodes."""
+"""The certificates of a node, with which it accepts TLS and recognises other nodes."""

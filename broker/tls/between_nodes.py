@@ -23,7 +23,7 @@ class _ToNode(ssl.SSLObject):
     """The client's side of a connection to another node."""
 
     def do_handshake(self) -> None:
-        """Shake hands, and check whose certificate it is. Raises ssl.SSLCertVerificationError."""
+        """Do the handshake, and check whose certificate it is. Raises ssl.SSLCertVerificationError."""
         super().do_handshake()
         assert isinstance(self.context, NodesContext)
         names = (self.getpeercert() or {}).get("subjectAltName", ())
@@ -55,7 +55,7 @@ def nodes_context(loaded: LoadedCertificate) -> ssl.SSLContext:
 
 
 class TlsBetweenNodes:
-    """Nodes use TLS with each other from mode ``trial`` on. In mode ``on-tls`` they do not go on without it."""
+    """Nodes use TLS with each other from mode ``trial`` on. In mode ``on-tls`` they require it."""
 
     def __init__(self, certificates: Certificates, security: Callable[[], Security], secret: bytes | None) -> None:
         self.secret = secret

@@ -1,4 +1,7 @@
-"""The certificate that a node shows now. Each new connection takes the newest one, and open connections go on."""
+"""The certificate that a node currently presents, and its renewal.
+
+Each new connection uses the newest one. Open connections are not affected.
+"""
 
 import asyncio
 import fcntl
@@ -24,7 +27,7 @@ from .issue import CA_FILE, NODE_FILE, CertificateRequest, NotIssued, issue
 log = structlog.get_logger(__name__)
 
 
-# --- sources ----------------------------------------------------------------------------------------------------------
+# --- Sources ----------------------------------------------------------------------------------------------------------
 # Where a node's certificate comes from: from the cluster's own CA, or from files that an operator provides.
 #
 # All methods block.
@@ -43,7 +46,7 @@ class CertificateSource(Protocol):
         ...
 
     def has_update(self, now: LoadedCertificate | None) -> bool:
-        """Return whether ``load`` may give something better than the certificate that is used ``now``."""
+        """Return whether ``load`` may return a newer certificate than the one that is used ``now``."""
         ...
 
 
@@ -60,7 +63,7 @@ class ConfiguredFiles:
         return load(self._files, self._clients)
 
     def has_update(self, now: LoadedCertificate | None) -> bool:
-        """See CertificateSource.has_news. A file that was refused is read again when it changes."""
+        """Return whether the files have changed. A file that was refused is read again when it changes."""
         return self._file_states() != self._seen
 
     def _file_states(self) -> object:
@@ -76,7 +79,7 @@ def _file_state(path: Path) -> tuple[int, int, int] | None:
 
 
 class OwnCertificate:
-    """A certificate that a short process makes with the CA of the cluster's ``secret``.
+    """A certificate that a short-lived process issues with the CA of the cluster's ``secret``.
 
     The file begins with a line that only fits this secret and these names, so any change leads to a new certificate.
     """
@@ -101,7 +104,7 @@ class OwnCertificate:
         self._mark = hmac.digest(secret, known, "sha256").hex()
 
     def load(self) -> LoadedCertificate:
-        """See CertificateSource.load. It takes half a second if a certificate must be made."""
+        """Return the certificate. It takes half a second if one must be issued. Raises BadCertificate."""
         try:
             if self._is_ours():
                 found = load(self._files, self._clients)
@@ -136,16 +139,16 @@ class OwnCertificate:
             return False
 
 
-# --- certificates -----------------------------------------------------------------------------------------------------
+# --- The current certificate ------------------------------------------------------------------------------------------
 
 RELOAD_INTERVAL_S = 10.0
-"""Interval in which the node looks for a newer certificate."""
+"""Interval in which the node checks for a newer certificate."""
 
 
 class Certificates:
     """The node's certificate, which comes from ``source``. There is none before ``begin``.
 
-    ``problem`` tells why the node has none, or not the newest one.
+    ``problem`` is the reason why the node has none, or not the newest one.
     """
 
     source: CertificateSource | None = None
@@ -161,11 +164,11 @@ class Certificates:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the node should answer TLS."""
+        """Whether the node should accept TLS."""
         return self._begun
 
     def context(self) -> ServerContext | None:
-        """Return the context for a new connection, or None if the node answers no TLS."""
+        """Return the context for a new connection, or None if the node does not accept TLS."""
         return None if self.now is None else self.now.server
 
     def kafka_context(self) -> ServerContext | None:
@@ -173,21 +176,21 @@ class Certificates:
         return None if self.now is None else self.now.kafka
 
     def when_ready(self, on_done: Callable[[], None]) -> None:
-        """Call ``on_done`` as soon as the node answers TLS, which may be now."""
+        """Call ``on_done`` as soon as the node accepts TLS, which may be now."""
         if self.now is None:
             self._when_ready.append(on_done)
         else:
             on_done()
 
     async def begin(self) -> None:
-        """Let the node answer TLS from now on. Raises BadCertificate, and then ``run`` tries again."""
+        """Let the node accept TLS from now on. Raises BadCertificate, and then ``run`` tries again."""
         self._begun = True
         async with self._turn:
             if self.now is None:
                 await self._load()
 
     def want(self) -> None:
-        """Let the node answer TLS as soon as ``run`` has a certificate."""
+        """Let the node accept TLS as soon as ``run`` has a certificate."""
         if not self._begun:
             self._begun = True
             self._reload_requested.set()
@@ -207,11 +210,11 @@ class Certificates:
             on_done()
 
     def request_reload(self) -> None:
-        """Look for a newer certificate at once."""
+        """Check for a newer certificate at once."""
         self._reload_requested.set()
 
     async def run(self) -> None:
-        """Look for newer certificates, for as long as the node runs."""
+        """Check for newer certificates, for as long as the node runs."""
         while True:
             try:
                 async with asyncio.timeout(RELOAD_INTERVAL_S):
@@ -222,7 +225,7 @@ class Certificates:
             await self.reload()
 
     async def reload(self) -> None:
-        """Take a newer certificate if there is one. A bad one is refused, and the node goes on with the old one."""
+        """Load a newer certificate if there is one. A bad one is refused, and the node keeps the old one."""
         source = self.source
         if source is None or not self._begun:
             return
@@ -236,7 +239,7 @@ class Certificates:
                 log.error("tls.refused", problem=self.problem, hint=error.hint, then=kept)
 
 
-# --- machine ----------------------------------------------------------------------------------------------------------
+# --- Machine ----------------------------------------------------------------------------------------------------------
 # The names and IP addresses of this machine, found out without a look-up in the network.
 
 SIOCGIFADDR = 0x8915

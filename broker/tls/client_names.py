@@ -129,7 +129,9 @@ NO_CLIENT_AUTH = ClientCertificates()
 
 
 def client_certificates(auth: str | None, rules: str) -> ClientCertificates:
-    """Return what the settings say. By default only Kafka clients are asked, since browsers bother people.
+    """Return the configured demands.
+
+    By default only Kafka clients are asked for one, since browsers would prompt their users.
 
     The HTTP port never demands a certificate, because other nodes use it. Raises ConfigError.
     """

@@ -16,7 +16,7 @@ from ottla.wire.tls import ServerContext
 from .client_names import NO_CLIENT_AUTH, OFF, REQUIRED, ClientCertificates
 
 NODE_URI = "urn:ottla:"
-"""So begin the names of nodes in certificates of a cluster's own CA."""
+"""The prefix of the names of nodes in certificates of a cluster's own CA."""
 STEPS_MAX = 10
 _HOST_KINDS = ("DNS", "IP Address")
 

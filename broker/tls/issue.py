@@ -1,7 +1,6 @@
-"""Makes a certificate in a short process: python -m ottla.broker.tls.issue, with a CertificateRequest on standard
-input.
+"""Issues a certificate in a short-lived process, so that a running node never loads ``cryptography``.
 
-So a node that runs never loads ``cryptography``.
+The process is ``python -m ottla.broker.tls.issue``, with a CertificateRequest on standard input.
 """
 
 import os
@@ -19,7 +18,7 @@ BAD_KEY = "the public key is not a P-256 key in PEM format"
 
 
 class CertificateRequest(msgspec.Struct, frozen=True):
-    """A certificate to make. The results are ``ca.pem`` and ``node.pem`` in ``directory``, which has the key, too."""
+    """A certificate to issue. The results are ``ca.pem`` and ``node.pem`` in ``directory``, which has the key, too."""
 
     secret: bytes
     other: bytes | None  # another secret, whose CA is trusted, too
@@ -35,7 +34,7 @@ class CertificateRequest(msgspec.Struct, frozen=True):
 
 
 class NotIssued(Exception):
-    """The process could not make the certificate. The message has the reason."""
+    """The process could not issue the certificate. The message has the reason."""
 
     @property
     def is_bad_key(self) -> bool:
@@ -44,7 +43,7 @@ class NotIssued(Exception):
 
 
 def issue(request: CertificateRequest, mark: str = "") -> str:
-    """Let another process make a certificate, and wait for it. Blocks. Raises NotIssued.
+    """Let another process issue a certificate, and wait for it. Blocks. Raises NotIssued.
 
     ``mark`` becomes the first line of the file. Returns the certificate if it is that of a worker.
     """
@@ -61,7 +60,7 @@ def issue(request: CertificateRequest, mark: str = "") -> str:
 
 
 def make(request: CertificateRequest) -> None:
-    """Make the certificate in this process. Raises ValueError, OSError."""
+    """Issue the certificate in this process. Raises ValueError, OSError."""
     from .authority import authority_of, node_certificate, worker_certificate, worker_key
 
     authority = authority_of(request.secret)

@@ -60,7 +60,7 @@ class LogManifest(msgspec.Struct, frozen=True):
     """A partition's records from ``start`` up to ``end``, without it.
 
     The first part may begin earlier, with the batch that contains ``start``. ``uncommitted`` has the producers of
-    transactions that were aborted or open, with the first and last offset of each. ``has_gaps`` says that compaction
+    transactions that were aborted or open, with the first and last offset of each. ``has_gaps`` means that compaction
     may have removed records.
     """
 
@@ -147,8 +147,7 @@ def name_in(file: str) -> str | None:
     return name if _NAME.fullmatch(name) and file == f"{BACKUPS}{name}{SUFFIX}" else None
 
 
-# --- metadata ---------------------------------------------------------------------------------------------------------
-# The metadata in a backup.
+# --- The metadata in a backup -----------------------------------------------------------------------------------------
 
 
 def image_in(snapshot: bytes, cluster_id: str) -> MetadataImage:

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 # --- The consistent cut -----------------------------------------------------------------------------------------------
 
 COMMITS_MS = (1_000, 2_000, 4_000, 8_000, 8_000, 8_000)
-"""For how long commits may be postponed, in one attempt after the other. A small cluster needs some milliseconds."""
+"""For how long commits may be postponed, in each successive attempt. A small cluster needs some milliseconds."""
 KEEP_MS = 120_000
 RENEW_S = 30.0
 PAUSE_S = 0.5
@@ -68,7 +68,7 @@ DescribedLogs = dict[TopicIdPartition, DescribedLog]
 
 
 class ConsistentCut(NamedTuple):
-    """The extent of all logs at one moment.
+    """The extent of all logs at one point in time.
 
     ``ending`` has the producers whose transactions are committed, although some logs do not have their markers yet.
     """
@@ -85,14 +85,14 @@ class Interrupted(OttlaError):
 
 
 class RetentionHold:
-    """Lets the nodes keep what the backup has still to copy."""
+    """A hold on all nodes, which keeps the records that the backup has yet to copy from being compacted."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._is_broken = False
 
     async def choose(self, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]) -> ConsistentCut:
-        """Return a consistent moment. The extent of the logs in ``first`` is from just before it.
+        """Return a consistent cut. The extent of the logs in ``first`` is from just before it.
 
         Raises OttlaError.
         """
@@ -150,10 +150,10 @@ class RetentionHold:
             raise Interrupted("a node has restarted while compacted topics were copied.")
 
     async def renew(self) -> None:
-        """Let the nodes go on to keep everything, until cancelled."""
+        """Renew the hold, until cancelled."""
         while True:
             await asyncio.sleep(RENEW_S)
-            with suppress(OttlaError):  # a node that comes back says that it has kept nothing
+            with suppress(OttlaError):  # a restarted node reports that it has lost the hold
                 self._is_broken |= not all(each.kept for each in await self._hold())
 
 
@@ -169,7 +169,7 @@ def _committed(log: DescribedLog, ending: frozenset[ProducerId]) -> DescribedLog
 
 @asynccontextmanager
 async def retention_hold(nodes: Nodes) -> AsyncIterator[RetentionHold]:
-    """Let the nodes keep what they have, until the end of the block."""
+    """Keep a hold on all nodes until the end of the block."""
     hold = RetentionHold(nodes)
     renewing = asyncio.create_task(hold.renew(), name="keep-for-backup")
     try:
@@ -180,7 +180,7 @@ async def retention_hold(nodes: Nodes) -> AsyncIterator[RetentionHold]:
             await nodes.send_to_all(HoldForBackupRequest(0), HeldForBackup)
 
 
-# --- create -----------------------------------------------------------------------------------------------------------
+# --- Copying ----------------------------------------------------------------------------------------------------------
 
 PROGRESS_TOPICS = ("__consumer_offsets", "__share_group_state")
 """The internal topics that have the progress of groups."""
@@ -188,11 +188,11 @@ CONCURRENCY = 4
 """Logs that are copied at the same time."""
 ATTEMPTS = 3
 EARLIER = 10
-"""Backups in which an earlier copy of a log is looked for."""
+"""The number of backups that are searched for an earlier copy of a log."""
 
 
 class BackupSelection(NamedTuple):
-    """The part to copy: all topics, or those that match ``pattern``; at most ``rate`` bytes a second."""
+    """The part to copy: all topics, or those that match ``pattern``; at most ``rate`` bytes per second."""
 
     pattern: str | None = None
     has_records: bool = True
@@ -200,7 +200,7 @@ class BackupSelection(NamedTuple):
 
 
 async def create(client: "Client", location: BackupLocation, wanted: BackupSelection) -> None:
-    """Make a backup, and print its name."""
+    """Create a backup, and print its name."""
     clock = client.cluster.clock
     started_s = clock.monotonic()
     for attempt in range(1, ATTEMPTS + 1):
@@ -218,7 +218,7 @@ async def create(client: "Client", location: BackupLocation, wanted: BackupSelec
 
 
 async def make_backup(client: "Client", location: BackupLocation, wanted: BackupSelection) -> tuple[str, Backup, int]:
-    """Make a backup. Returns its name, its manifest, and the bytes that were new. Raises OttlaError."""
+    """Create a backup. Returns its name, its manifest, and the bytes that were new. Raises OttlaError."""
     nodes, clock = Nodes(client), client.cluster.clock
     await nodes.refresh()
     damaged = await marked_files(location)
@@ -269,7 +269,7 @@ async def _copy_topics(
     names: Iterable[str],
     earlier: dict[TopicIdPartition, LogManifest],
 ) -> tuple[list[TopicCopy], tuple[ProducerId, ...]]:
-    """Copy the records of these topics and the progress of all groups, as they are at one moment.
+    """Copy the records of these topics and the progress of all groups, up to one consistent cut.
 
     Also returns ``Backup.ending``.
     """
@@ -280,7 +280,7 @@ async def _copy_topics(
     async with retention_hold(nodes) as hold:
         logs, ending = await hold.choose(_partitions_of(internal), _partitions_of(chosen))
         copier.expect(logs.values())
-        # Compaction goes on when these are copied, so they come first.
+        # Compaction resumes when these are copied, so they come first.
         gapped = {topic_partition.topic_id for topic_partition, log in logs.items() if log.has_gaps}
         first = [topic for topic in chosen if topic.topic_id in gapped]
         copies = await _copy(copier, [*internal, *first], logs, earlier)
@@ -340,7 +340,7 @@ async def _copy(
 
 
 async def _notify_nodes(nodes: Nodes) -> None:
-    """Let the nodes know that there is a new backup, so that no alert says otherwise."""
+    """Notify the nodes of the new backup, which resets the metric of its age."""
     try:
         await nodes.send_to_all(BackupMadeRequest(), MadeNoted)
     except OttlaError as error:

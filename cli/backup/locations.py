@@ -18,7 +18,7 @@ from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, Sto
 
 
 class BackupLocation(Protocol):
-    """A place for files, whose names have a folder. They are written whole, and never changed."""
+    """A store of files, whose names have a folder. They are written whole, and never changed."""
 
     async def sizes(self, folder: str) -> dict[str, int | None]:
         """Return the sizes of all files in a folder by name. None: it is not an ordinary file."""
@@ -37,7 +37,7 @@ class BackupLocation(Protocol):
 
 
 class DirectoryLocation:
-    """A directory on this machine. Only its owner can read the files, because metadata has what checks passwords."""
+    """A directory on this machine. Only its owner can read the files, because metadata contains password verifiers."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -134,8 +134,7 @@ def _refused(path: Path, error: OSError) -> OttlaError:
     return OttlaError(f"{path}: {error.strerror}.", code="OTTLA-UNREADABLE")
 
 
-# --- stored -----------------------------------------------------------------------------------------------------------
-# Finds the backups in a place, and checks their files.
+# --- Finding backups and checking their files -------------------------------------------------------------------------
 
 
 async def names_of(location: BackupLocation) -> list[str]:

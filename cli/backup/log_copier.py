@@ -20,7 +20,7 @@ from .contents import LogManifest, LogPart
 from .locations import BackupLocation
 from .nodes import LEADER_TIMEOUT_S, PAUSE_S, Nodes
 
-# --- log parts --------------------------------------------------------------------------------------------------------
+# --- Splitting a log into parts ---------------------------------------------------------------------------------------
 # Decides which parts of a log are copied, and cuts it into parts. Pure functions.
 
 PART_BYTES = 32 << 20
@@ -83,7 +83,7 @@ class LogSplitter:
         return part, content
 
 
-# --- log copier -------------------------------------------------------------------------------------------------------
+# --- Copying ----------------------------------------------------------------------------------------------------------
 
 READ_BYTES = 1 << 20
 BEGINS_LATER = "OTTLA-OFFSET-OUT-OF-RANGE"
@@ -110,7 +110,7 @@ class ReadThrottle:
 
 
 class LogCopier:
-    """``sizes`` has the files in ``data/`` that exist. ``copied`` counts the bytes of new ones."""
+    """The copier of logs. ``sizes`` has the files in ``data/`` that exist. ``copied`` counts the bytes of new ones."""
 
     def __init__(
         self,
@@ -177,7 +177,7 @@ class LogCopier:
             self.copied += size
             await self._location.write(name, content)
 
-    # --- reading -----------------------------------------------------------------------------------------------------
+    # --- Reading ------------------------------------------------------------------------------------------------------
 
     async def _read(self, log: DescribedLog, offset: Offset) -> list[RecordBatch]:
         """Return the next batches of a log; nothing at its end. Raises TopicGone and OttlaError."""

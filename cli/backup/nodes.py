@@ -61,11 +61,11 @@ class Nodes:
 
     @property
     def all(self) -> list[BrokerId]:
-        """All nodes that take part in the cluster."""
+        """All active nodes of the cluster."""
         return [broker.broker_id for broker in self._client.cluster.brokers.values() if not broker.fenced]
 
     async def ask(self, node: BrokerId, request: BackupRequest, kind: type[ResponseT]) -> tuple[ResponseT, memoryview]:
-        """Return the answer of a node, with the batches that follow it. Raises OttlaError."""
+        """Return the response of a node, with the batches that follow it. Raises OttlaError."""
         connection = await self._client.cluster.connection(node, "fetch")
         message, body = await connection.request(request, timeout_s=TIMEOUT_S)
         if isinstance(message, ErrorResponse):
@@ -75,7 +75,7 @@ class Nodes:
         return message, body
 
     async def send_to_any(self, request: BackupRequest, kind: type[ResponseT]) -> ResponseT:
-        """Return the answer of any node. Raises OttlaError."""
+        """Return the response of any node. Raises OttlaError."""
         message = (await self._client.cluster.ask_any(request, attempt_s=TIMEOUT_S)).response
         if isinstance(message, ErrorResponse):
             raise _refusal(message)
@@ -83,7 +83,7 @@ class Nodes:
         return message
 
     async def send_to_all(self, request: BackupRequest, kind: type[ResponseT]) -> dict[BrokerId, ResponseT]:
-        """Return the answers of all nodes that take part. Raises OttlaError if one does not answer."""
+        """Return the responses of all active nodes. Raises OttlaError if one does not respond."""
         nodes = self.all
         responses = await asyncio.gather(*(self.ask(node, request, kind) for node in nodes))
         return {node: message for node, (message, _) in zip(nodes, responses, strict=True)}
@@ -100,7 +100,7 @@ class Nodes:
     async def describe_logs(
         self, topic_partitions: Collection[TopicIdPartition]
     ) -> dict[TopicIdPartition, DescribedLog]:
-        """Ask the leaders for the extent of logs. Those that do not exist any more are left out. Raises OttlaError."""
+        """Query the leaders for the extent of logs. Those that no longer exist are left out. Raises OttlaError."""
         until_s = self.clock.monotonic() + LEADER_TIMEOUT_S
         found: dict[TopicIdPartition, DescribedLog] = {}
         missing = set(topic_partitions)
@@ -197,8 +197,7 @@ def _leader(topic: TopicMetadata, partition: int) -> BrokerId | None:
     return topic.partitions[partition].leader
 
 
-# --- together ---------------------------------------------------------------------------------------------------------
-# Runs a few of many tasks at a time.
+# --- Bounded concurrency ----------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 

@@ -68,7 +68,7 @@ def _read(file: Path) -> dict[str, str]:
 
 
 def open_store(url: str, access: StoreAccess) -> "BucketLocation":
-    """Return the place for backups at ``s3://BUCKET/PREFIX``. Raises OttlaError."""
+    """Return the location of backups at ``s3://BUCKET/PREFIX``. Raises OttlaError."""
     keys = keys_from(access.key_file, os.environ)
     try:
         from ottla.connect.connectors.objects.sink import connected
@@ -81,7 +81,7 @@ def open_store(url: str, access: StoreAccess) -> "BucketLocation":
 
 
 class BucketLocation:
-    """A part of a bucket. See ``Place``."""
+    """A prefix in a bucket, as a ``BackupLocation``."""
 
     def __init__(self, url: str, store: "ObjectStore") -> None:
         self._url = url.rstrip("/")
@@ -129,10 +129,10 @@ class BucketLocation:
             await self._retry_forever(name, remove)
 
     async def settle(self) -> None:
-        """See Place.settle. A store confirms only what it will keep."""
+        """Return at once: an object store acknowledges only durable writes."""
 
     async def _retry_forever(self, name: str, call: Callable[[], Awaitable[T]]) -> T:
-        """Call again after errors that may pass. Raises BackupDamaged if there is no such object."""
+        """Retry after transient errors. Raises BackupDamaged if there is no such object."""
         from obstore.exceptions import BaseError, NotFoundError, PermissionDeniedError, UnauthenticatedError
 
         attempt = 0

@@ -1,4 +1,4 @@
-"""`ottla backup restore`: restores a backup into a new cluster, or beside the topics of the present one."""
+"""`ottla backup restore`: restores a backup into a new cluster, or beside the topics of the current one."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -57,7 +57,7 @@ class RestoreSelection(NamedTuple):
 
 
 async def restore(client: "Client", location: BackupLocation, wanted: RestoreSelection) -> None:
-    """Restore a backup. If an attempt before was interrupted, go on from there. Raises OttlaError."""
+    """Restore a backup. If an attempt before was interrupted, resume it. Raises OttlaError."""
     name, backup = await read_backup(location, wanted.name)
     try:
         await _restore(client, location, wanted, name, backup)
@@ -67,7 +67,7 @@ async def restore(client: "Client", location: BackupLocation, wanted: RestoreSel
 
 
 async def _after_damage(client: "Client", location: BackupLocation, name: str) -> str:
-    """Return the hint that says how to continue with another backup."""
+    """Return the hint on how to continue with another backup."""
     hint = f"Find an intact backup with: ottla backup verify {location} --backup NAME. Restore it with --backup NAME."
     with suppress(OttlaError):  # the damage is the error to report
         if unfinished := await unfinished_topics(client, name):

@@ -120,7 +120,7 @@ def _pieces(partitions: Sequence[CommitPartition]) -> Iterator[Sequence[CommitPa
 async def restore_queues(
     client: Client, nodes: Nodes, progress: BackedUpGroups, topics: Mapping[TopicId, tuple[str, TopicId]], prefix: str
 ) -> set[str]:
-    """Write the state of queues anew. ``topics`` has the new names and ids by the old ids.
+    """Rewrite the state of queues. ``topics`` has the new names and ids by the old ids.
 
     Returns the names that the groups had. Raises OttlaError.
     """

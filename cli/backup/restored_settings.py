@@ -25,7 +25,7 @@ from ..output import talk
 from .nodes import Nodes, bounded_gather
 from .restored_topics import CONCURRENCY, LogRestorer, RestoreTarget
 
-# --- inherited settings -----------------------------------------------------------------------------------------------
+# --- Inherited settings -----------------------------------------------------------------------------------------------
 # The settings that restored topics inherited from their cluster and their nodes.
 #
 # A topic that would inherit another value in the new cluster gets the old one as its own. Otherwise retention could
@@ -133,7 +133,7 @@ async def warn_of_retention(
         )
 
 
-# --- restored settings ------------------------------------------------------------------------------------------------
+# --- Settings of groups and of the cluster ----------------------------------------------------------------------------
 
 DEAD_LETTERS = "errors.deadletterqueue.topic.name"
 

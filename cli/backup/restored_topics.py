@@ -1,4 +1,4 @@
-"""Makes the topics into which a backup is restored, and finds out how far an earlier attempt came.
+"""Creates and fills the topics into which a backup is restored, and finds out how far an earlier attempt came.
 
 Until everything is restored, the topics have the config ``restore.backup=restoring:NAME`` and take no other records.
 Then it becomes ``restored:NAME`` in all of them, before it is removed. So if one topic has that, all records are there.
@@ -45,7 +45,7 @@ class RestoreTarget(NamedTuple):
 async def begin_topics(
     client: Client, backup: str, topics: Iterable[RestoreTarget], configs: Mapping[str, str], prefix: str = ""
 ) -> dict[str, TopicId] | None:
-    """Make all topics, and return their new ids by name. None: an earlier attempt has restored all records.
+    """Create all topics, and return their new ids by name. None: an earlier attempt has restored all records.
 
     All but the registry get ``configs``, also those of an earlier attempt. Groups in their configs get ``prefix``.
 
@@ -124,8 +124,7 @@ async def _marks(client: Client) -> dict[str, str]:
     return {topic.name: topic.configs.get(RESTORE_BACKUP, "") for topic in await client.admin.list_topics(current=True)}
 
 
-# --- restored logs ----------------------------------------------------------------------------------------------------
-# Writes the records of a backup into the logs of new topics.
+# --- Writing the logs -------------------------------------------------------------------------------------------------
 
 CHUNK_BYTES = 256 << 10
 """The leader checks each batch in its event loop, so that much at a time."""

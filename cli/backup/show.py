@@ -1,4 +1,4 @@
-"""`ottla backup ls` and `ottla backup verify`."""
+"""`ottla backup ls`, `verify` and `rm`."""
 
 from collections.abc import Collection, Sequence
 from datetime import UTC, datetime
@@ -87,7 +87,7 @@ async def verify(location: BackupLocation, name: str | None) -> int:
 
 
 async def _mark(location: BackupLocation, damaged: Collection[str], intact: set[str]) -> None:
-    """Mark the damaged files, so that the next backup does not reuse them, and say what to do."""
+    """Mark the damaged files, so that the next backup does not reuse them, and print the remedy."""
     try:
         for file in await marked_files(location) & intact:
             await location.remove(marker_of(file))
@@ -134,7 +134,7 @@ async def _damaged(location: BackupLocation, files: dict[str, StoredFile]) -> di
     return {file: problem for file, problem in zip(files, found, strict=True) if problem is not None}
 
 
-# --- remove -----------------------------------------------------------------------------------------------------------
+# --- Remove -----------------------------------------------------------------------------------------------------------
 # `ottla backup rm`: removes old backups, and the files that no other backup has.
 
 REMOVALS_AT_ONCE = 8

@@ -80,7 +80,7 @@ def run_dev(
                 else:
                     _stay(cluster, logs)
                 return EXIT_DONE
-            except KeyboardInterrupt:  # the usual way to end a foreground cluster, so not a failure
+            except KeyboardInterrupt:  # the normal way to end a foreground cluster, so not a failure
                 return _stop_all(cluster)
         except BaseException:
             cluster.stop(timeout_s=5.0)
@@ -231,7 +231,7 @@ def _is_stopped(cluster: DevNodes) -> bool:
     return all(node.process is None for node in cluster.state.nodes)
 
 
-# --- the other commands ----------------------------------------------------------------------------------------------
+# --- The other commands -----------------------------------------------------------------------------------------------
 
 
 def stop(directory: Path) -> None:

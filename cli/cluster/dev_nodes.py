@@ -22,7 +22,7 @@ from .dev_state import DevNode, DevState, identify, is_alive, read_state, send_s
 from .http_probe import describe, is_ready
 from .port_owner import listens, port_owner
 
-# --- dev security -----------------------------------------------------------------------------------------------------
+# --- Security ---------------------------------------------------------------------------------------------------------
 # `ottla dev --secure`: a development cluster in mode on, with a super user and a CA.
 
 SECRET, PASSWORD, CA = "cluster.key", "admin.password", "ca.pem"
@@ -31,7 +31,7 @@ ADMIN = "admin"
 
 
 def write_secret(directory: Path) -> None:
-    """Make the cluster's secret, unless there is one."""
+    """Create the cluster's secret, unless there is one."""
     if not (directory / SECRET).exists():
         _write(directory / SECRET, SystemRandomSource().token_bytes(32).hex())
 
@@ -43,7 +43,7 @@ def _write(path: Path, text: str) -> None:
 
 
 def secure_cluster(directory: Path, state: DevState) -> None:
-    """Make the super user and set mode on, unless that was done before. Then log in for the rest of this process."""
+    """Create the super user and set mode on, unless that was done before. Then log in for the rest of this process."""
     if not (directory / PASSWORD).exists():
         password = new_id(SystemRandomSource())
         _set_up(directory, state, password)
@@ -71,7 +71,7 @@ def login_options(directory: Path) -> str:
     return f" --user {ADMIN} --password-file {quote(str(directory / PASSWORD))}"
 
 
-# --- dev nodes --------------------------------------------------------------------------------------------------------
+# --- Node processes ---------------------------------------------------------------------------------------------------
 
 POLL_S = 0.03
 READY_TIMEOUT_S = 60.0
@@ -190,7 +190,7 @@ class DevNodes:
         return OttlaError(f"n{node.number}: {message}", code=code, hint=f"Read the log: {log}")
 
     def quorum_leader(self) -> int | None:
-        """Return the number of the quorum's leader according to the first node that answers, or None."""
+        """Return the number of the quorum's leader according to the first node that responds, or None."""
         for node in self.state.nodes:
             seen = describe("127.0.0.1", node.port) if node.alive else None
             if seen is not None and seen.get("quorum_leader") is not None:
@@ -280,7 +280,7 @@ def _clean_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name not in personal}
 
 
-# --- dev ports --------------------------------------------------------------------------------------------------------
+# --- Ports ------------------------------------------------------------------------------------------------------------
 # The ports of `ottla dev`: finds free ones, and refuses those that another process uses.
 
 PORTS = range(12_000, 32_000)
@@ -321,7 +321,7 @@ async def _first_taken(ports: Sequence[int]) -> int | None:
 def check_ports(state: DevState, *, is_new: bool) -> None:
     """Check that no other process uses the cluster's ports. Raises OttlaError with options that help.
 
-    Otherwise the nodes of another cluster could answer in place of these. A cluster that is not ``is_new`` keeps its
+    Otherwise the nodes of another cluster could respond instead of these. A cluster that is not ``is_new`` keeps its
     ports, because its voters know each other by address.
     """
     listeners = {

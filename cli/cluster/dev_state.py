@@ -12,7 +12,7 @@ from ottla.client.errors import OttlaError
 from ..output import counted
 from ..problems import NotFound
 
-# --- processes --------------------------------------------------------------------------------------------------------
+# --- Processes --------------------------------------------------------------------------------------------------------
 # Identifies node processes that may run longer than the command that started them.
 #
 # A process id is not enough for this, because the kernel uses the numbers again.
@@ -57,7 +57,7 @@ def send_signal(identity: ProcessIdentity | None, number: signal.Signals) -> boo
     return True
 
 
-# --- dev state --------------------------------------------------------------------------------------------------------
+# --- The state file ---------------------------------------------------------------------------------------------------
 
 STATE_FILE = "dev.json"
 

@@ -30,8 +30,7 @@ if TYPE_CHECKING:
     from ottla.protocol.transactions import HangingTransaction, ListedTransaction
 
 
-# --- certificate findings ---------------------------------------------------------------------------------------------
-# The findings of `ottla doctor` about the nodes' certificates and secrets.
+# --- Certificates and secrets -----------------------------------------------------------------------------------------
 
 DAY_MS = 86_400_000
 SOON_DAYS = 21
@@ -47,7 +46,7 @@ class CertificateProblem(NamedTuple):
 
 
 def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator[CertificateProblem]:
-    """Yield the problems of all nodes that answer."""
+    """Yield the problems of all nodes that respond."""
     for node in cluster.nodes:
         tls = None if node.details is None else node.details.tls
         if tls is None:
@@ -74,21 +73,20 @@ def certificate_problems(cluster: "ClusterDescription", now_ms: int) -> Iterator
             yield CertificateProblem(False, f"{name} still uses an old certificate.", then)
 
 
-# --- queue findings ---------------------------------------------------------------------------------------------------
-# The findings of `ottla doctor` about work queues.
+# --- Work queues ------------------------------------------------------------------------------------------------------
 
 GROUPS_MAX = 100
-"""More groups are not looked at."""
+"""Further groups are not examined."""
 IDLE_S, DAY_S = 3_600, 86_400
 DELAYED_MAX = 20_000
 RETENTION, RETENTION_GROUPS = "retention.ms", "retention.groups"
 
 QueueProblem = tuple[bool, str, str]
-"""Whether it needs attention soon, what is wrong, and the remedy."""
+"""A problem of a queue: whether it is urgent, what is wrong, and the remedy."""
 
 
 async def queue_problems(client: "Client") -> list[QueueProblem]:
-    """Return the problems of all queues whose nodes answer."""
+    """Return the problems of all queues whose nodes respond."""
     try:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
@@ -142,12 +140,12 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
         yield True, f"{name} has so many delayed jobs that later ones wait behind them.", "Use more partitions."
 
 
-# --- doctor -----------------------------------------------------------------------------------------------------------
+# --- Collecting and printing findings ---------------------------------------------------------------------------------
 
 ERROR, WARNING, ADVICE = "error", "warning", "advice"
 FREE_BYTES_LOW = 1 << 30
 FREE_BYTES_FULL = 1 << 20
-"""With less room than this, a node refuses batches of the usual largest size."""
+"""With less free space than this, a node refuses batches of the default maximum size."""
 NAMES_MAX = 5
 OVERDUE_S = 10
 """After its timeout, a transaction has this long to end."""
@@ -157,7 +155,7 @@ class DoctorFinding(NamedTuple):
     """A problem of the cluster: ``what`` is wrong, and ``then`` the remedy.
 
     An ``error`` affects clients now, a ``warning`` will after one more failure. ``advice`` suggests an improvement: a
-    healthy cluster may have some for good.
+    healthy cluster may have some permanently.
     """
 
     severity: str
@@ -188,7 +186,8 @@ async def _collect_findings(client: "Client") -> list[DoctorFinding]:
     tried = [
         node.endpoint for node in cluster.nodes if node.endpoint.kafka_port is not None and node.details is not None
     ]
-    has_quorum = cluster.quorum_leader is not None and spare_voters(cluster) >= 0  # or nobody can tell the mode
+    # otherwise the mode cannot be determined
+    has_quorum = cluster.quorum_leader is not None and spare_voters(cluster) >= 0
     mode = await client.admin.security_mode() if has_quorum else None
     known_id = None if mode in (None, "on") else cluster.cluster_id
     problems = await asyncio.gather(*(probe_kafka(endpoint, known_id, client.cluster.tls) for endpoint in tried))
@@ -285,7 +284,7 @@ def _left_behind(gone: "list[NodeDescription]", cluster: "ClusterDescription") -
         yield DoctorFinding(ADVICE, what, f"To remove it: ottla node decommission {number}")
 
 
-# --- nodes and quorum ------------------------------------------------------------------------------------------------
+# --- Nodes and quorum -------------------------------------------------------------------------------------------------
 
 
 def _nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
@@ -294,7 +293,7 @@ def _nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     for node in cluster.nodes:
         if node.other_cluster is not None:
             then = (
-                "The node there has lost its disk, and bootstrapped a cluster of its own. Stop it, empty its data directory, "
+                "The node there has lost its disk, and formed a cluster of its own. Stop it, empty its data directory, "
                 f"and start it with --join {','.join(there)}"
             )
             yield DoctorFinding(ERROR, describe_stranger(node), then)
@@ -377,7 +376,7 @@ def _quorum(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
         yield DoctorFinding(WARNING, f"None of the quorum's {len(voters)} voters may fail.", then)
 
 
-# --- partitions and topics -------------------------------------------------------------------------------------------
+# --- Partitions and topics --------------------------------------------------------------------------------------------
 
 
 def _partitions(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
@@ -452,7 +451,7 @@ def _few_have(names: list[str]) -> str:
     return f"{_few(names)} {'has' if len(names) == 1 else 'have'}"
 
 
-# --- the Kafka port --------------------------------------------------------------------------------------------------
+# --- The Kafka port ---------------------------------------------------------------------------------------------------
 
 
 def _kafka(cluster: "ClusterDescription", kafka: Mapping[int, str | None]) -> Iterator[DoctorFinding]:

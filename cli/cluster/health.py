@@ -58,7 +58,7 @@ def observe(
     probe: Callable[[str, int], dict[str, Any] | None] = describe,
     ready: Callable[[str, int], bool] = is_ready,
 ) -> dict[str, Any]:
-    """Ask every voter for its state. Before a cluster has formed, ask the nodes that ``--servers`` names.
+    """Query every voter for its state. Before a cluster is bootstrapped, query the nodes that ``--servers`` names.
 
     The voters are taken from the first of these nodes that knows them. If the nodes belong to several clusters, this is
     not healthy, and ``clusters`` has the addresses of each.

@@ -1,4 +1,4 @@
-"""Asks a node for its state over plain HTTP. This works before the node is ready, and starts faster than the SDK."""
+"""Queries a node for its state over plain HTTP. This works before the node is ready, and starts faster than the SDK."""
 
 import http.client
 import json
@@ -16,9 +16,9 @@ WRONG_PORT, TLS_REQUIRED = b"OTTLA-WRONG-PORT", b"OTTLA-TLS-REQUIRED"
 def get(
     host: str, port: int, path: str, timeout_s: float = PROBE_TIMEOUT_S, headers: Mapping[str, str] | None = None
 ) -> tuple[int, bytes] | None:
-    """Return the status and body of a GET request, or None if there is no answer.
+    """Return the status and body of a GET request, or None if there is no response.
 
-    Raises OttlaError if the node's certificate is not accepted, or the node answers no TLS.
+    Raises OttlaError if the node's certificate is not accepted, or the node does not accept TLS.
     """
     tls = _tls_context(host, port)
     if tls is None:
@@ -37,7 +37,7 @@ def get(
 
 
 def _tls_context(host: str, port: int) -> "ssl.SSLContext | None":
-    """Return the TLS context that the options, the environment or a saved login ask for, or None."""
+    """Return the TLS context that the options, the environment or a saved login require, or None."""
     from ottla.client.cluster.login import saved_login
     from ottla.protocol.addresses import Address
 
@@ -65,7 +65,10 @@ def is_ready(host: str, port: int) -> bool:
 
 
 def _login(host: str, port: int) -> dict[str, str] | None:
-    """Log in as the environment says. Returns the headers, or None without an answer. Raises AuthenticationFailed."""
+    """Log in with the credentials in the environment.
+
+    Returns the headers, or None without a response. Raises AuthenticationFailed.
+    """
     import asyncio
 
     import aiohttp
@@ -94,7 +97,7 @@ def _login(host: str, port: int) -> dict[str, str] | None:
 
 
 def describe(host: str, port: int) -> dict[str, Any] | None:
-    """Return what the node reports of itself (state, quorum leader and term, voters ...), or None without an answer.
+    """Return what the node reports of itself (state, quorum leader and term, voters ...), or None without a response.
 
     Raises OttlaError if this is the node's Kafka port, or if the node refuses the login or the request.
     """

@@ -1,7 +1,7 @@
 """The processes of `ottla start --processes N`: a node in each, and their parent, which starts and stops them.
 
-The parent forks, and each new process goes on as a single `ottla start` does. The processes stop together: if one ends,
-the parent stops the others and ends too, so that whatever started it can start all of them again.
+The parent forks, and each new process continues as a single `ottla start` does. The processes stop together: if one
+ends, the parent stops the others and ends too, so that whatever started it can start all of them again.
 """
 
 import gc
@@ -32,7 +32,7 @@ class Process(NamedTuple):
     parent: int
 
     def notify_ready(self) -> None:
-        """Tell the parent that this node is ready."""
+        """Notify the parent that this node is ready."""
         if os.getppid() == self.parent:
             os.kill(self.parent, READY)
 

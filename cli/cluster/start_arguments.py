@@ -1,4 +1,4 @@
-"""Reads the usual command lines of `ottla start` without typer.
+"""Reads the common command lines of `ottla start` without typer.
 
 Typer and the other commands would stay in a node's memory. They take 3 MB, and a tenth of a second to load. Typer still
 defines the command: it gets every line that is not plainly right, and so prints all help and all errors.

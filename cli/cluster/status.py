@@ -1,4 +1,4 @@
-"""`ottla status` and `ottla node ls`: show the nodes, the quorum, and the partitions in trouble."""
+"""`ottla status` and `ottla node ls`: show the nodes, the quorum, and unhealthy partitions."""
 
 import sys
 import time
@@ -112,14 +112,14 @@ def voters_of(cluster: "ClusterDescription") -> dict[int, str]:
 
 
 def idle_voters(cluster: "ClusterDescription") -> list[int]:
-    """Return the voters that take no part: they do not answer, are fenced, or another node is at their address."""
+    """Return the inactive voters: they do not respond, are fenced, or another node is at their address."""
     active = {number for number, _ in responses_of(cluster)}
     active -= {int(node.endpoint.broker_id) for node in cluster.nodes if node.endpoint.fenced}
     return sorted(voters_of(cluster).keys() - active)
 
 
 def spare_voters(cluster: "ClusterDescription") -> int:
-    """Return how many voters may still fail. It is negative if too few take part."""
+    """Return how many voters may still fail. It is negative if too few are active."""
     voters = len(voters_of(cluster))
     return voters - len(idle_voters(cluster)) - (voters // 2 + 1)
 
@@ -127,7 +127,7 @@ def spare_voters(cluster: "ClusterDescription") -> int:
 def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
     """Return the voters that have lost their data directories, each with the node that runs at its address instead.
 
-    Nodes stay registered after they end, so only a node that answers now counts.
+    Nodes stay registered after they end, so only a node that responds now counts.
     """
     voter_ids = {address: number for number, address in voters_of(cluster).items()}
     found = {}
@@ -157,12 +157,12 @@ def lost_voters(cluster: "ClusterDescription") -> list[str]:
 
 
 def strangers(cluster: "ClusterDescription") -> "list[NodeDescription]":
-    """Return the nodes at whose address another cluster answers."""
+    """Return the nodes at whose address another cluster responds."""
     return [node for node in cluster.nodes if node.other_cluster is not None]
 
 
 def describe_stranger(node: "NodeDescription") -> str:
-    """Say that another cluster answers at a node's address."""
+    """Return the message that another cluster responds at a node's address."""
     endpoint = node.endpoint
     address = f"{endpoint.host}:{endpoint.port}, the address of n{endpoint.broker_id}"
     return f"Another cluster answers at {address}: {node.other_cluster}."
@@ -176,7 +176,7 @@ def _quorum_role(number: int, cluster: "ClusterDescription") -> str | None:
 
 
 def describe_node(node: "NodeDescription", cluster: "ClusterDescription") -> dict[str, Any]:
-    """Return a node as a row: what the cluster has registered, and what the node itself reports if it answers."""
+    """Return a node as a row: what the cluster has registered, and what the node itself reports if it responds."""
     endpoint, details = node.endpoint, response_of(node)
     fenced = (
         "fenced" if endpoint.fenced else "draining" if endpoint.draining else "drained" if endpoint.drained else None
@@ -236,7 +236,7 @@ def is_behind(partition: "PartitionMetadata") -> bool:
 
 
 def summarize(topic: "TopicMetadata") -> dict[str, Any]:
-    """Return a topic as a row, with the numbers of its partitions in trouble."""
+    """Return a topic as a row, with the numbers of its unhealthy partitions."""
     return {
         "name": topic.name,
         "topic_id": topic.topic_id,

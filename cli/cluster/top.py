@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from ottla.protocol.metadata import TopicMetadata
 
 
-# --- top figures ------------------------------------------------------------------------------------------------------
-# Computes the rates of `ottla top` from two looks at the cluster's counters, without network or clock.
+# --- Samples and rates ------------------------------------------------------------------------------------------------
+# Computes the rates from two samples of the cluster's counters, without network or clock.
 
 SCRAPED = {
     "process_cpu_seconds_total": "cpu_s",
@@ -44,14 +44,14 @@ class NodeCounters(NamedTuple):
 
 
 class TopicCounters(NamedTuple):
-    """The figures of a topic. ``ends`` is the sum of its end offsets, or None if a leader did not answer."""
+    """The metrics of a topic. ``ends`` is the sum of its end offsets, or None if a leader did not respond."""
 
     partitions: int
     ends: int | None
 
 
 class GroupCounters(NamedTuple):
-    """The figures of a consumer group. ``lag`` is None if it is unknown."""
+    """The metrics of a consumer group. ``lag`` is None if it is unknown."""
 
     state: str
     members: int
@@ -59,9 +59,9 @@ class GroupCounters(NamedTuple):
 
 
 class TopSample(NamedTuple):
-    """All figures of one moment. ``status`` is the document of `ottla status`.
+    """One sample of all metrics. ``status`` is the document of `ottla status`.
 
-    ``unseen`` is the number of topics and groups that were not asked for, because there are too many.
+    ``unseen`` is the number of topics and groups that were not sampled, because there are too many.
     """
 
     at_s: float
@@ -88,7 +88,7 @@ def read_metrics(exposition: str) -> NodeCounters:
 
 
 def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
-    """Return the document that `ottla top` shows. Its rates are None if there is no earlier look."""
+    """Return the document that `ottla top` shows. Its rates are None if there is no earlier sample."""
     seconds = None if before is None else max(now.at_s - before.at_s, 1e-6)
     nodes = [_node(row, before, now, seconds) for row in now.status["nodes"]]
     topics = [_topic(name, before, now, seconds) for name in now.topics]
@@ -156,8 +156,8 @@ def _sum(rates: Any) -> float | None:
     return round(sum(known), 1) if known else None
 
 
-# --- top view ---------------------------------------------------------------------------------------------------------
-# Shows the updates of `ottla top`: fitted to a terminal, or as lines of text.
+# --- Display ----------------------------------------------------------------------------------------------------------
+# Shows the updates: fitted to a terminal, or as lines of text.
 
 NODES = ("node", "address", "state", "quorum", "leads", "holds", "cpu", "memory", "log", "in", "out", "requests/s")
 SPARE = ("holds", "log", "quorum", "requests/s", "memory", "leads", "state")
@@ -259,11 +259,11 @@ def _number(rate: float | None) -> str:
     return "-" if rate is None else f"{rate:,.0f}"
 
 
-# --- top --------------------------------------------------------------------------------------------------------------
+# --- The command ------------------------------------------------------------------------------------------------------
 
 TOPICS_MAX = 200
 GROUPS_MAX = 50
-"""Topics and groups that are asked for at each update. If there are more, the first by name."""
+"""Topics and groups that are sampled at each update. If there are more, the first by name."""
 AT_ONCE = 8
 SCRAPE_TIMEOUT_S = 2.0
 OFFSETS_TIMEOUT_S = 2.0
@@ -334,9 +334,9 @@ async def _documents(client: "Client", interval_s: float, *, at_once: bool) -> A
 
 
 async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> TopSample:
-    """Ask the cluster for all figures. Those of a node that does not answer are missing.
+    """Sample all metrics of the cluster. Those of a node that does not respond are missing.
 
-    Raises OttlaError if no node answers.
+    Raises OttlaError if no node responds.
     """
     cluster, topics = await asyncio.gather(describe_cluster(client), client.admin.list_topics())
     named = sorted((topic for topic in topics if not topic.name.startswith("__")), key=lambda topic: topic.name)
@@ -378,7 +378,7 @@ async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str,
 
 
 async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, TopicCounters]:
-    """Return the sum of the end offsets of each topic, or None if the leader of one partition does not answer."""
+    """Return the sum of the end offsets of each topic, or None if the leader of one partition does not respond."""
     from ottla.client.consume.offsets import list_offsets
     from ottla.protocol.offsets import LATEST, OffsetResult
 
@@ -396,7 +396,7 @@ async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, To
 
 
 async def _groups(admin: "Admin") -> tuple[dict[str, GroupCounters], int]:
-    """Return the figures of groups by name, and how many were not asked for. Errors of coordinators are ignored."""
+    """Return the metrics of groups by name, and how many were not sampled. Errors of coordinators are ignored."""
     from ottla.client.errors import OttlaError
 
     try:

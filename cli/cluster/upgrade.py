@@ -47,29 +47,29 @@ def describe_upgrade(cluster: "ClusterDescription") -> dict[str, Any]:
 
 
 def response_of(node: "NodeDescription") -> "DescribeNodeResponse | None":
-    """Return what a node tells of itself. None if it is silent, or another node answers at its address."""
+    """Return what a node reports about itself. None if it is silent, or another node responds at its address."""
     details = node.details
     return details if details is not None and details.node_id == node.endpoint.broker_id else None
 
 
 def responses_of(cluster: "ClusterDescription") -> "list[tuple[int, DescribeNodeResponse]]":
-    """Return what the nodes tell of themselves, by their numbers."""
+    """Return what the nodes report about themselves, by their numbers."""
     responses = ((int(node.endpoint.broker_id), response_of(node)) for node in cluster.nodes)
     return [(number, details) for number, details in responses if details is not None]
 
 
 def level_of(cluster: "ClusterDescription") -> int:
-    """Return the cluster's level. A node that lags behind may still report the one before."""
+    """Return the cluster's feature level. A node that lags behind may still report the one before."""
     return max((details.cluster_level for _, details in responses_of(cluster)), default=1)
 
 
 def is_usable(cluster: "ClusterDescription", level: int) -> bool:
-    """Return whether every node that answers accepts what this level brings."""
+    """Return whether every node that responds accepts the features of this level."""
     return all(details.open_level >= level for _, details in responses_of(cluster))
 
 
 def next_level(cluster: "ClusterDescription") -> int | None:
-    """Return the level to which the cluster can be raised, or None if no node knows a higher one."""
+    """Return the feature level to which the cluster can be raised, or None if no node knows a higher one."""
     level = level_of(cluster)
     return level + 1 if any(details.levels[1] > level for _, details in responses_of(cluster)) else None
 

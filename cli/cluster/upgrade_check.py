@@ -1,6 +1,6 @@
-"""`ottla upgrade check`: whether the nodes of a cluster can change to this release, one after the other.
+"""`ottla upgrade check` and `ottla upgrade finalize`: the first and last step of a rolling upgrade.
 
-It runs with the new release, against nodes that still run the old one.
+The check runs with the new release, against nodes that still run the old one.
 """
 
 import asyncio
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 
 BACKUP_BYTES = 64 << 20
-"""Room for a copy of the metadata, which has a few MB."""
+"""Free space for a copy of the metadata, which has a few MB."""
 
 
 class UpgradeCheck(NamedTuple):
-    """One condition of a rolling upgrade. ``detail`` says what is wrong and what to do, or what was found."""
+    """One condition of a rolling upgrade. ``detail`` describes what is wrong and what to do, or what was found."""
 
     check: str
     ok: bool
@@ -129,15 +129,18 @@ def order_of(cluster: "ClusterDescription") -> list[int]:
     return sorted(numbers, key=lambda number: (number == cluster.quorum_leader, number in voters, number))
 
 
-# --- finalize ---------------------------------------------------------------------------------------------------------
-# `ottla upgrade finalize`: raises the cluster's level by one, when every node runs the new release.
+# --- Finalize ---------------------------------------------------------------------------------------------------------
+# `ottla upgrade finalize`: raises the cluster's feature level by one, when every node runs the new release.
 
 SEAL_WAIT_S = 10.0
 POLL_S = 0.1
 
 
 def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
-    """Ask for confirmation, save copies of the metadata, and raise the level. Raises OttlaError if a node is unfit."""
+    """Ask for confirmation, save copies of the metadata, and raise the feature level.
+
+    Raises OttlaError if a node is unfit.
+    """
     cluster = with_client(servers, describe_cluster)
     target = next_level(cluster)
     if target is None:

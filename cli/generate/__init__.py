@@ -1,1 +1,1 @@
-"""Files that other programs read, made from what Ottla knows of itself: `ottla generate`."""
+"""`ottla generate`: configuration files and scripts for other programs."""

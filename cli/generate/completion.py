@@ -9,7 +9,6 @@ from typing import Any
 from .grammar import CliCommand, CliOption, CliValue, read_command
 
 # --- bash -------------------------------------------------------------------------------------------------------------
-# The completion script for bash.
 
 BASH_SCRIPT = r"""# Completion of ottla for bash. Load it with: source <(ottla generate completion bash)
 
@@ -83,7 +82,6 @@ def _assignments(**lists: list[str]) -> list[str]:
 
 
 # --- fish -------------------------------------------------------------------------------------------------------------
-# The completion script for fish.
 
 FISH_SCRIPT = """# Completion of ottla for fish. Write it to ~/.config/fish/completions/ottla.fish
 
@@ -157,7 +155,6 @@ def _fish_quoted(text: str) -> str:
 
 
 # --- zsh --------------------------------------------------------------------------------------------------------------
-# The completion script for zsh.
 
 ZSH_SCRIPT = """#compdef ottla
 # Completion of ottla for zsh. Load it with: source <(ottla generate completion zsh)
@@ -231,7 +228,7 @@ def _zsh_option(option: CliOption) -> Iterator[str]:
 def _zsh_value(value: CliValue) -> str:
     """Return the name of a value and how it is completed.
 
-    For any text that is by an empty list. Without a list, zsh shows the name in place of completing options.
+    For any text that is by an empty list. Without a list, zsh shows the name instead of completing options.
     """
     name = value.name.replace(":", "\\:")
     return f"{name}:_files" if value.is_path else f"{name}:({' '.join(value.choices)})"
@@ -241,7 +238,7 @@ def _zsh_quoted(text: str) -> str:
     return "'" + text.replace("'", "'\\''") + "'"
 
 
-# --- completion -------------------------------------------------------------------------------------------------------
+# --- Choosing the shell -----------------------------------------------------------------------------------------------
 
 SCRIPTS = {"bash": bash_script, "zsh": zsh_script, "fish": fish_script}
 

@@ -1,4 +1,4 @@
-"""The files of nodes that systemd runs: the settings of each, and a unit that is the same on all machines."""
+"""Deployment files: systemd units with node settings, a Docker Compose file, and a Kubernetes manifest."""
 
 import re
 from collections.abc import Mapping
@@ -11,8 +11,7 @@ from ..output import talk
 from ..problems import UsageProblem
 from ..yaml_emitter import scalar
 
-# --- machines ---------------------------------------------------------------------------------------------------------
-# The names of the nodes in `ottla generate systemd`, `compose` and `k8s`.
+# --- Node names -------------------------------------------------------------------------------------------------------
 
 NODES_MAX = 7
 """Most nodes that can form a cluster together. Others join later."""
@@ -105,7 +104,7 @@ def settings_of(names: tuple[str, ...], join: str | None) -> dict[str, str]:
 
 
 def print_files(settings: Mapping[str, str]) -> None:
-    """Print all files, each after a comment with its place."""
+    """Print all files, each after a comment with its path."""
     for name, text in settings.items():
         print(f"# /etc/ottla/{SETTINGS_FILE} on {name}\n{text}")
     print(f"# /etc/systemd/system/{UNIT_FILE} on every machine\n{UNIT}", end="")
@@ -126,8 +125,7 @@ def write_files(settings: Mapping[str, str], directory: Path) -> None:
     talk(f"Wrote {SETTINGS_FILE} and {UNIT_FILE} for {', '.join(settings)} into {directory}.")
 
 
-# --- compose ----------------------------------------------------------------------------------------------------------
-# The file with which Docker Compose runs a cluster on one machine.
+# --- Docker Compose ---------------------------------------------------------------------------------------------------
 
 COMPOSE = """\
 # A cluster in containers of one machine. In a clone of Ottla, create its secret and start it:
@@ -194,8 +192,7 @@ def compose_file(names: tuple[str, ...]) -> str:
     )
 
 
-# --- kubernetes -------------------------------------------------------------------------------------------------------
-# The manifest with which Kubernetes runs a cluster.
+# --- Kubernetes -------------------------------------------------------------------------------------------------------
 
 MANIFEST = """\
 # Create the secret first:
@@ -318,6 +315,6 @@ spec:
 
 
 def manifest(count: int, image: str | None) -> str:
-    """Return the manifest for so many pods. Without ``image``, they use the one that the Compose file builds."""
+    """Return the manifest for this many pods. Without ``image``, they use the one that the Compose file builds."""
     pods = tuple(f"ottla-{number}.ottla-nodes.$(POD_NAMESPACE).svc" for number in range(count))
     return MANIFEST.format(count=count, image=image or f"ottla:{VERSION}", join=addresses(pods))

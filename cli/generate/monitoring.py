@@ -1,4 +1,4 @@
-"""The files with which Prometheus watches a cluster: what it reads, and its alerts (docs/alerts.md)."""
+"""Monitoring files: the scrape configuration and alerts for Prometheus (docs/alerts.md), and a Grafana dashboard."""
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
@@ -128,8 +128,8 @@ def write_files(names: Sequence[str], directory: Path, processes: int = 1) -> No
     talk(f"Wrote {' and '.join(found)} into {directory}.")
 
 
-# --- grafana ----------------------------------------------------------------------------------------------------------
-# A dashboard for Grafana, made of the metrics of `/metrics` and `/metrics/kafka`.
+# --- Grafana ----------------------------------------------------------------------------------------------------------
+# A dashboard of the metrics of `/metrics` and `/metrics/kafka`.
 
 OF_NODES = 'instance=~"$node"'
 OF_TOPICS = 'topic=~"$topic"'

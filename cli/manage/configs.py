@@ -58,7 +58,7 @@ def change_topic_configs(servers: str, name: str, changes: Mapping[str, str | No
 
 
 def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
-    """Return settings with Kafka's plain numbers in place of values such as 7d or 1GiB. Raises UsageProblem."""
+    """Return settings with Kafka's plain numbers instead of values such as 7d or 1GiB. Raises UsageProblem."""
     try:
         return {
             name: plain_setting(name, value) if isinstance(value, str) else value for name, value in changes.items()

@@ -17,7 +17,7 @@ NAMED_MAX = 3
 
 
 class TrimPlan(NamedTuple):
-    """The records to delete. ``starts`` has the present and the new first offset of each partition."""
+    """The records to delete. ``starts`` has the current and the new first offset of each partition."""
 
     topic: str
     starts: dict[int, tuple[int, int]]
@@ -59,7 +59,7 @@ def plan_trim(servers: str, topic: str, to: str, partitions: Sequence[int]) -> T
 
 
 def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:
-    """Say which partitions end below the offset. A mistyped offset would delete all their records."""
+    """Warn of the partitions that end below the offset. A mistyped offset would delete all their records."""
     shorter = [f"{topic}-{number} ends at {end}" for number, end in sorted(ends.items()) if end < offset]
     if shorter:
         more = f", and {len(shorter) - NAMED_MAX} more" if len(shorter) > NAMED_MAX else ""

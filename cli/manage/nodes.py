@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from ottla.protocol.metadata import TopicMetadata
 
 
-# --- second node ------------------------------------------------------------------------------------------------------
+# --- Warning about other nodes ----------------------------------------------------------------------------------------
 # The warning of `ottla node drain` about other nodes that are not back in service yet.
 
 
@@ -57,7 +57,7 @@ def second_node_warning(
 
 
 def _state(node: "NodeDescription", behind: int) -> str | None:
-    """Say why a node is not in service. ``behind`` of its replicas are not in sync."""
+    """Return why a node is not in service. ``behind`` of its replicas are not in sync."""
     endpoint = node.endpoint
     name = f"n{endpoint.broker_id}"
     if response_of(node) is None or endpoint.fenced or endpoint.draining:
@@ -67,7 +67,7 @@ def _state(node: "NodeDescription", behind: int) -> str | None:
     return f"{name} is drained, and may be stopped soon" if endpoint.drained else None
 
 
-# --- nodes ------------------------------------------------------------------------------------------------------------
+# --- The commands -----------------------------------------------------------------------------------------------------
 
 FENCE_WAIT_S = 30.0
 POLL_S = 0.1

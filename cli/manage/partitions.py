@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 
 
-# --- replica places ---------------------------------------------------------------------------------------------------
-# Asks nodes in which log directories their replicas are, and which of these move to another one.
+# --- Log directories of replicas --------------------------------------------------------------------------------------
+# Queries in which log directories the replicas of nodes are, and which of these move to another one.
 
 
 class ReplicaLocation(NamedTuple):
-    """A replica's directory. ``moving_to`` and the figures after it are None unless it moves to another one.
+    """A replica's directory. ``moving_to`` and the fields after it are None unless it moves to another one.
 
     ``problem`` is the reason if its last move has failed.
     """
@@ -62,7 +62,7 @@ async def replicas_of(client: "Client", node: int) -> dict[TopicPartitionKey, Re
 async def replicas_by_node(
     client: "Client", nodes: Iterable[int]
 ) -> tuple[dict[int, dict[TopicPartitionKey, ReplicaLocation]], dict[int, OttlaError]]:
-    """Return the replicas of these nodes, and the errors of those that did not answer. A fenced node has neither."""
+    """Return the replicas of these nodes, and the errors of those that did not respond. A fenced node has neither."""
     alive = {number for number, endpoint in client.cluster.brokers.items() if not endpoint.fenced}
     errors: dict[int, OttlaError] = {}
 
@@ -78,7 +78,7 @@ async def replicas_by_node(
     return dict(zip(numbers, await asyncio.gather(*map(fetch, numbers)), strict=True)), errors
 
 
-# --- partitions -------------------------------------------------------------------------------------------------------
+# --- The commands -----------------------------------------------------------------------------------------------------
 
 COLUMNS = ("topic", "partition", "leader", "epoch", "replicas", "isr", "adding", "removing", "left")
 SPARE_COLUMNS = ("adding", "removing", "left", "epoch")

@@ -1,4 +1,4 @@
-"""`ottla queue`: shows queues, and changes how their jobs are handed out."""
+"""`ottla queue`: shows queues, and changes how their jobs are delivered."""
 
 import asyncio
 import sys
@@ -33,7 +33,7 @@ JOB_COLUMNS = ("partition", "offset", "attempt", "lock_s", "worker")
 
 
 def list_all(servers: str, output: Output) -> None:
-    """Print a row for each queue. If a node did not answer, OttlaError is raised last."""
+    """Print a row for each queue. If a node did not respond, OttlaError is raised last."""
 
     async def find(client: "Client") -> tuple[list[dict[str, Any]], Mapping[BrokerId, str], list[str]]:
         listed = await client.admin.list_groups()
@@ -105,7 +105,7 @@ def change(
     dead_letters: str | None,
     start: str | None,
 ) -> None:
-    """Change how the jobs of a group are handed out. Raises UsageProblem."""
+    """Change how the jobs of a group are delivered. Raises UsageProblem."""
     if all(option is None for option in (attempts, lock_s, retry, dead_letters, start)):
         raise UsageProblem("there is nothing to change", hint="See the options: ottla queue set --help")
     pauses = None if retry is None else _pauses(retry)
@@ -132,7 +132,7 @@ async def _warn_if_unknown(client: "Client", group: str) -> None:
 
 
 def _pauses(text: str) -> tuple[float, float]:
-    """Read the first and the longest pause. Raises UsageProblem."""
+    """Parse the initial and maximum retry backoff. Raises UsageProblem."""
     parts = text.split(",")
     try:
         found = [amount(part.strip(), DURATION) for part in parts]
@@ -145,7 +145,7 @@ def _pauses(text: str) -> tuple[float, float]:
 
 
 def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
-    """Stop to hand out the jobs of a queue, or begin again."""
+    """Pause or resume the delivery of a queue's jobs."""
 
     async def apply(client: "Client") -> bool:
         changed = await client.admin.pause_queue(topic, group, paused=paused)
@@ -157,8 +157,8 @@ def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
     talk(f"The jobs of {topic} are {state} for {group}." if changed else f"Nothing changed: they were {state} before.")
 
 
-# --- dead jobs --------------------------------------------------------------------------------------------------------
-# `ottla queue dead`: lists the dead letters of a queue, and gives them back to its workers.
+# --- Dead letters -----------------------------------------------------------------------------------------------------
+# `ottla queue dead`: lists the dead letters of a queue, and redelivers them.
 
 DEAD_LETTER_COLUMNS = ("partition", "offset", "attempts", "died", "reason", "value")
 VALUE_MAX = 60
@@ -241,7 +241,7 @@ def _row(dead_letter: QueueDeadLetter) -> dict[str, Any]:
 
 
 def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
-    """Give dead jobs back to the group's workers. Those that are not dead any more stay as they are."""
+    """Redeliver dead jobs to the group's workers. Those that are not dead any more stay as they are."""
 
     async def revive(client: "Client", dead_letters: list[QueueDeadLetter]) -> Counter[ErrorCode]:
         from ottla.client.administration.queues import revive_jobs

@@ -1,4 +1,4 @@
-"""`ottla quorum ls`: shows the voters of the metadata quorum."""
+"""`ottla quorum ls` and `ottla quorum recover`: show the voters of the metadata quorum, and recover a lost majority."""
 
 import asyncio
 from collections.abc import Mapping
@@ -52,7 +52,7 @@ def rows_of(cluster: "ClusterDescription") -> list[dict[str, Any]]:
     ]
 
 
-# --- quorum recovery --------------------------------------------------------------------------------------------------
+# --- Unsafe recovery --------------------------------------------------------------------------------------------------
 # `ottla quorum recover`: shows what is left of a quorum that lost its majority, and begins a new one.
 
 SURVIVOR_COLUMNS = ("node", "address", "role", "term", "entry", "leader", "problem")
@@ -60,11 +60,11 @@ LEAD_WAIT_S = 60.0
 POLL_S = 0.2
 
 Survivors = Mapping[str, "Survivor | str"]
-"""By address: what a node has, or why it did not answer."""
+"""By address: a node's state, or the reason why it did not respond."""
 
 
 def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | None, secret_file: Path | None) -> None:
-    """Show what the surviving nodes have. With ``chosen``, make that node the only voter of a new quorum."""
+    """Show the state of the surviving nodes. With ``chosen``, make that node the only voter of a new quorum."""
     secret = None if secret_file is None else _read(secret_file)
     found = run_async(_probe_survivors(servers, secret))
     survivors = newest_generation(found)
@@ -85,7 +85,7 @@ def recover(servers: str, output: Output, chosen: int | None, cluster_id: str | 
 
 
 def newest_generation(found: Survivors) -> "dict[str, Survivor]":
-    """Return the nodes that answered, without those that still follow an older quorum, each once."""
+    """Return the nodes that responded, without those that still follow an older quorum, each once."""
     responses = {address: each for address, each in found.items() if not isinstance(each, str)}
     newest = max((each.generation.number for each in responses.values()), default=0)
     by_id = {each.node_id: address for address, each in responses.items() if each.generation.number == newest}
@@ -98,7 +98,7 @@ def best_of(survivors: "Mapping[str, Survivor]") -> "Survivor":
 
 
 def survivor_rows(found: Survivors) -> list[dict[str, Any]]:
-    """Return a row for each address that was asked."""
+    """Return a row for each address that was queried."""
     return [
         {
             "node": None if isinstance(each, str) else each.node_id,
@@ -163,7 +163,7 @@ def _read(secret_file: Path) -> bytes:
 
 
 async def _probe_survivors(servers: str, secret: bytes | None) -> Survivors:
-    """Ask these nodes, and all that they know."""
+    """Query these nodes, and all nodes that they know."""
     import aiohttp
 
     from ottla.client.cluster.connect_options import parse_servers

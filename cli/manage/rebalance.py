@@ -90,7 +90,7 @@ def replicas_of(topics: "Iterable[TopicMetadata]") -> "dict[TopicPartitionKey, R
 
 
 def target_of(state: "PartitionMetadata") -> "Replicas":
-    """Return the replicas that a partition will have after its present move."""
+    """Return the replicas that a partition will have after its current move."""
     return tuple(broker for broker in state.replicas if broker not in state.removing)
 
 

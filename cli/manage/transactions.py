@@ -24,7 +24,7 @@ COLUMNS = ("id", "state", "producer", "epoch", "open_s", "timeout_s", "partition
 
 
 def list_all(servers: str, is_open: bool, output: Output) -> None:
-    """Print a row for each transactional id. If a node did not answer, OttlaError is raised last."""
+    """Print a row for each transactional id. If a node did not respond, OttlaError is raised last."""
     found, leaderless = with_client(servers, _list)
     rows = [transaction_row(each, _now_ms()) for each in found.transactions if not is_open or each.state in OPEN_STATES]
     show_rows(rows, COLUMNS, output, ("timeout_s", "producer", "epoch"))
@@ -74,7 +74,7 @@ def _now_ms() -> int:
     return int(time.time() * 1000)
 
 
-# --- hanging transactions ---------------------------------------------------------------------------------------------
+# --- Hanging transactions ---------------------------------------------------------------------------------------------
 # `ottla txn ls --hanging` and `ottla txn abort TOPIC:PARTITION`, for transactions that no coordinator knows.
 
 HANGING_COLUMNS = ("topic", "partition", "producer", "epoch", "offset")
@@ -82,7 +82,7 @@ _TOPIC_PARTITION = re.compile(r"(?P<topic>[^:]+):(?P<partition>[0-9]{1,9})", re.
 
 
 def list_hanging(servers: str, output: Output) -> None:
-    """Print a row for each hanging transaction. If a node did not answer, OttlaError is raised last."""
+    """Print a row for each hanging transaction. If a node did not respond, OttlaError is raised last."""
     found = with_client(servers, lambda client: client.admin.list_hanging_transactions())
     show_rows([hanging_document(each) for each in found.transactions], HANGING_COLUMNS, output)
     check_complete(found.unanswered, leaderless=with_client(servers, leaderless_partitions))

@@ -1,4 +1,4 @@
-"""`ottla bench produce`: measures how fast records are written, and the latency of their acknowledgements."""
+"""`ottla bench`: measures throughput and latency of producing, of consuming, and end to end."""
 
 import asyncio
 import struct
@@ -31,7 +31,7 @@ class BenchOptions(NamedTuple):
     """The options of `ottla bench produce`.
 
     ``size`` is that of a record's value in bytes. ``rate`` is in records per second, or None for no limit.
-    ``in_flight`` is the number of unanswered requests per broker.
+    ``in_flight`` is the number of in-flight requests per broker.
     """
 
     topic: str
@@ -59,7 +59,7 @@ def bench_produce(servers: str, options: BenchOptions, output: Output) -> None:
 
 
 async def measure_produce(client: "Client", options: BenchOptions) -> dict[str, Any]:
-    """Send the records, without keys, and return the measured figures. Raises the error of the first refused record."""
+    """Send the records, without keys, and return the measurements. Raises the error of the first refused record."""
     clock = client.cluster.clock
     await client.cluster.topic(options.topic, auto_create=True)
     async with client.producer(
@@ -166,7 +166,7 @@ class _Run:
         self.latencies_s.append(self._clock.monotonic() - sent_s)
 
 
-# --- bench read -------------------------------------------------------------------------------------------------------
+# --- Consume and end-to-end -------------------------------------------------------------------------------------------
 # `ottla bench consume` and `ottla bench end-to-end`.
 #
 # They measure how fast records are read, and the time from sending a record to receiving it.
@@ -206,7 +206,7 @@ def bench_consume(servers: str, topic: str, records: int | None, group: str | No
 
 
 async def measure_consume(client: "Client", topic: str, records: int | None, group: str | None) -> dict[str, Any]:
-    """Read a topic and return the measured figures. Raises OttlaError.
+    """Read a topic and return the measurements. Raises OttlaError.
 
     ``records`` is None for all that the topic has now. A group begins at its committed offsets.
     """
@@ -265,7 +265,7 @@ async def _bounds(client: "Client", topic: str, group: str | None) -> tuple[dict
 
 
 def _at(ends: dict[int, int], consumer: "Consumer") -> bool:
-    """Return whether the consumer is at the end. A count of records does not tell, since compaction removes some."""
+    """Return whether the consumer is at the end. A count of records is not enough, since compaction removes some."""
     return all((consumer.position(number) or 0) >= end for number, end in ends.items())
 
 
@@ -303,7 +303,7 @@ def bench_end_to_end(servers: str, options: EndToEndOptions, output: Output) -> 
 
 
 async def measure_end_to_end(client: "Client", options: EndToEndOptions) -> dict[str, Any]:
-    """Measure the time from ``send`` to the consumer's loop, and return the figures. Raises OttlaError."""
+    """Measure the time from ``send`` to the consumer's loop, and return the metrics. Raises OttlaError."""
     clock = client.cluster.clock
     await client.cluster.topic(options.topic, auto_create=True)
     async with client.consumer(options.topic, start="latest") as consumer:
@@ -312,7 +312,7 @@ async def measure_end_to_end(client: "Client", options: EndToEndOptions) -> dict
         begun_s = clock.monotonic()
         sender = _Sender(client, clock, options)
         sending = asyncio.ensure_future(sender.run())
-        receiving = asyncio.ensure_future(receive(consumer, sender.on_their_way, clock, options))
+        receiving = asyncio.ensure_future(receive(consumer, sender.in_transit, clock, options))
         try:
             await asyncio.wait((sending, receiving), return_when=asyncio.FIRST_EXCEPTION)
             if sending.done():
@@ -336,7 +336,7 @@ async def measure_end_to_end(client: "Client", options: EndToEndOptions) -> dict
 
 
 class _Sender:
-    """Sends the numbered records. ``on_their_way`` has the send time of each record that is not received yet."""
+    """The sender of the numbered records. ``in_transit`` has the send time of each record in flight."""
 
     def __init__(self, client: "Client", clock: "Clock", options: EndToEndOptions) -> None:
         self._client = client
@@ -344,7 +344,7 @@ class _Sender:
         self._options = options
         self._first = client.cluster.rng.randbelow(1 << 63)
         self._failure: BaseException | None = None
-        self.on_their_way: dict[bytes, float] = {}
+        self.in_transit: dict[bytes, float] = {}
 
     async def run(self) -> None:
         """Send all records at the chosen rate. Raises the error of the first record that failed."""
@@ -356,7 +356,7 @@ class _Sender:
                 await asyncio.sleep(max(0.0, begun_s + number / options.rate - clock.monotonic()))
                 self._check()
                 name = NUMBER.pack(self._first + number)
-                self.on_their_way[name] = clock.monotonic()
+                self.in_transit[name] = clock.monotonic()
                 try:
                     producer.send_nowait(options.topic, name + padding).add_done_callback(self._settled)
                 except BufferFull as full:
@@ -376,7 +376,7 @@ class _Sender:
 
 
 async def receive(
-    records: "AsyncIterator[ConsumerRecord]", on_their_way: dict[bytes, float], clock: "Clock", options: EndToEndOptions
+    records: "AsyncIterator[ConsumerRecord]", in_transit: dict[bytes, float], clock: "Clock", options: EndToEndOptions
 ) -> list[float]:
     """Return how many seconds each record took. Records of other senders are ignored. Raises OttlaError."""
     latencies_s: list[float] = []
@@ -389,7 +389,7 @@ async def receive(
                 expected = counted(options.records, "record")
                 message = f"only {len(latencies_s):,} of {expected} arrived, and none for {idle_s:g} s"
                 raise OttlaError(message, code="OTTLA-NOTHING-CAME")
-            sent_s = on_their_way.pop((record.value or b"")[: NUMBER.size], None)
+            sent_s = in_transit.pop((record.value or b"")[: NUMBER.size], None)
             if sent_s is not None:
                 now_s = clock.monotonic()
                 latencies_s.append(now_s - sent_s)

@@ -1,4 +1,4 @@
-"""`ottla consume`: prints the records of topics, up to their present end or until Ctrl-C."""
+"""`ottla consume`: prints the records of topics, up to their current end or until Ctrl-C."""
 
 import asyncio
 import contextlib
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ottla.client.group_consumer import GroupConsumer
 
 
-# --- consume group ----------------------------------------------------------------------------------------------------
+# --- Consuming in a group ---------------------------------------------------------------------------------------------
 # `ottla consume -g GROUP`: reads as a member of a consumer group, and commits records after printing them.
 
 BATCH_RECORDS = 500
@@ -85,7 +85,7 @@ async def read_as_member(
 
 
 async def _explain_wait(consumer: "GroupConsumer", group: str) -> None:
-    """Say why nothing is read, if the group has assigned no partitions after a while."""
+    """Explain why nothing is read, if the group has assigned no partitions after a while."""
     await asyncio.sleep(TIMEOUT_S)
     if not consumer.assignment:
         talk(
@@ -148,7 +148,7 @@ async def _for_ever() -> None:
     await asyncio.Event().wait()
 
 
-# --- consume ----------------------------------------------------------------------------------------------------------
+# --- Consume ----------------------------------------------------------------------------------------------------------
 
 FLUSH_BYTES = 1 << 16
 FLUSH_S = 0.05
@@ -157,7 +157,7 @@ FLUSH_S = 0.05
 class ConsumeOptions(NamedTuple):
     """The options of `ottla consume`.
 
-    ``limit`` is the number of records from all topics together. ``start`` and ``end`` are texts for ``places``.
+    ``limit`` is the number of records from all topics together. ``start`` and ``end`` are positions as in positions.py.
     ``shape`` is value, json or a format. With ``raw``, records with a schema are not shown as JSON.
     """
 
@@ -187,7 +187,7 @@ class ConsumeOptions(NamedTuple):
 def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerRecord], bytes] | None" = None) -> None:
     """Print records. Unless it follows, it stops at the end offsets that the partitions had when it began.
 
-    ``show`` returns the text of a record, in place of the ``shape`` in the options.
+    ``show`` returns the text of a record, instead of the ``shape`` in the options.
     """
     start = parse_start(options.start)
     end = None if options.end is None else parse_position(options.end, "--to")
@@ -320,8 +320,8 @@ async def _follow_pattern(
 async def _until_done(readers: "Sequence[asyncio.Future[None]]", printer: "_Printer", *, follow: bool) -> None:
     """Wait until all readers have ended or the limit is reached. Raises the first reader's error.
 
-    If one of several topics is deleted, the others are read on. The error is raised at the end, or shown at once with
-    ``follow``, which has no end.
+    If one of several topics is deleted, the others are still read. The error is raised at the end, or shown at once
+    with ``follow``, which has no end.
     """
     deleted: OttlaError | None = None
     full: asyncio.Future[Any] = asyncio.ensure_future(printer.full.wait())
@@ -374,7 +374,9 @@ async def _read(
 
 
 async def _begin_at(consumer: "Consumer", start: int) -> None:
-    """Begin at an offset in every partition. Where it was deleted, begin at the first record that is left, and say so.
+    """Begin at an offset in every partition.
+
+    Where it was deleted, begin at the first record that is left, and report that.
 
     Partitions that end before the offset are read from their end.
     """
@@ -386,7 +388,7 @@ async def _begin_at(consumer: "Consumer", start: int) -> None:
 
 
 async def _print_last(consumer: "Consumer", count: int, ends: dict[int, int], printer: "_Printer") -> None:
-    """Print the last records in the order of their timestamps. The consumer goes on after them."""
+    """Print the last records in the order of their timestamps. The consumer continues after them."""
     from ottla.client.last_records import in_time_order
 
     await consumer.seek_to_last(count)

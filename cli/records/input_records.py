@@ -1,4 +1,4 @@
-"""Splits the input of `ottla produce` into records, each with its place in the input."""
+"""Splits the input of `ottla produce` into records, each with its location in the input."""
 
 import asyncio
 import codecs
@@ -24,7 +24,7 @@ from ottla.protocol.text_files import MarkedText, NotText
 from ..problems import NotFound
 from .record_text import BadInputRecord, Headers, TextRecord
 
-# --- json records -----------------------------------------------------------------------------------------------------
+# --- JSON records -----------------------------------------------------------------------------------------------------
 # Reads records from JSON: the lines that `ottla consume -o json` prints, and documents such as an array of them.
 
 FIELDS = ("headers", "key", "offset", "partition", "timestamp", "topic", "value")
@@ -77,7 +77,7 @@ def parse_json_record(line: bytes) -> TextRecord:
 
 
 def _json_error(line: bytes, error: Exception) -> str:
-    """Return what the parser for whole documents says, because it quotes the wrong part of the line."""
+    """Return the error of the parser for whole documents, because it quotes the wrong part of the line."""
     try:
         list(documents(line.decode()))
     except ValueError as better:
@@ -131,7 +131,7 @@ def _quote(line: bytes) -> str:
     return repr(text if len(text) <= QUOTED else text[: QUOTED - 3] + "...")
 
 
-# --- input records ----------------------------------------------------------------------------------------------------
+# --- Parsers ----------------------------------------------------------------------------------------------------------
 
 
 class InputRecord(NamedTuple):
@@ -151,7 +151,7 @@ class BadPart(BadInputRecord):
 
 
 class RecordParser(Protocol):
-    """Reads records from chunks of the input. Raises BadInputRecord, which names the place."""
+    """Reads records from chunks of the input. Raises BadInputRecord, which names the location."""
 
     def receive(self, chunk: bytes) -> list[InputRecord]:
         """Return the records that ``chunk`` completes."""
@@ -162,7 +162,7 @@ class RecordParser(Protocol):
         ...
 
     def location(self, line: int) -> str:
-        """Return the place of a record in the input, for error messages."""
+        """Return the location of a record in the input, for error messages."""
         ...
 
 
@@ -327,7 +327,7 @@ class FileReader:
         return self._name.removesuffix(", ") or "standard input"
 
 
-# --- standard input ---------------------------------------------------------------------------------------------------
+# --- Reading the input ------------------------------------------------------------------------------------------------
 # Reads files and standard input in chunks, without blocking the event loop while a pipe or terminal has no data.
 
 CHUNK_BYTES = 1 << 16

@@ -85,7 +85,7 @@ def _load_module(location: str) -> Any:
 
 
 def ending_of(code: int) -> str:
-    """Return the words for the exit status of a process."""
+    """Return a description of the exit status of a process."""
     if code >= 0:
         return f"exit code {code}"
     with suppress(ValueError):
@@ -93,7 +93,7 @@ def ending_of(code: int) -> str:
     return f"killed by signal {-code}"
 
 
-# --- the parent ------------------------------------------------------------------------------------------------------
+# --- The parent -------------------------------------------------------------------------------------------------------
 
 
 class _Child:
@@ -222,7 +222,7 @@ class ProcessPool:
         return await _Child.start(self._target)
 
 
-# --- the child -------------------------------------------------------------------------------------------------------
+# --- The child --------------------------------------------------------------------------------------------------------
 
 
 def _serve(target: str, stream: BinaryIO) -> None:

@@ -39,7 +39,7 @@ def parse_start(text: str) -> StartPosition:
 def parse_position(text: str, flag: str) -> str | int | TimestampPosition:
     """Convert ``start``, ``end``, an offset or ``@TIME`` to the SDK's form. ``flag`` is named in the UsageProblem.
 
-    Kafka's words for the ends work, too: see ``with_plain_end``.
+    Kafka's names for the ends work, too: see ``with_plain_end``.
     """
     from ottla.client.administration.times import parse_time
     from ottla.log.environment.clock import SystemClock

@@ -43,14 +43,14 @@ if TYPE_CHECKING:
     from ottla.log.environment.clock import Clock
 
 
-# --- sending ----------------------------------------------------------------------------------------------------------
+# --- Sending ----------------------------------------------------------------------------------------------------------
 # Sends the records of the input of `ottla produce`, one by one or in a transaction.
 
 PROGRESS_S = 0.2
 
 
 class ProduceInput(NamedTuple):
-    """An input, and the function that makes its reader."""
+    """An input, and the function that creates its reader."""
 
     descriptor: int
     make_reader: Callable[[], RecordParser]
@@ -61,7 +61,7 @@ _Sent = tuple["RecordFuture", RecordParser, InputRecord]
 
 
 def _add_location(error: OttlaError, location: str) -> None:
-    """Add the record's place to an error that this record caused, as opposed to an error of the cluster."""
+    """Add the record's location to an error that this record caused, as opposed to an error of the cluster."""
     if isinstance(error, RecordTooLarge) or "has partitions" in str(error.args[0]):
         error.args = (f"{location}: {error.args[0]}", *error.args[1:])
 
@@ -233,7 +233,7 @@ class TransactionalInputSender(_Sender):
             talk(self._summary())
 
 
-# --- produce ----------------------------------------------------------------------------------------------------------
+# --- The command ------------------------------------------------------------------------------------------------------
 
 LONGEST_TRANSACTION = "transaction.max.timeout.ms"
 
@@ -242,7 +242,7 @@ class ProduceOptions(NamedTuple):
     """The options of `ottla produce`.
 
     ``separator`` stands between key and value. Each of ``headers`` is NAME=VALUE. With ``as_json`` each line is a JSON
-    object. ``key`` is for all records. Each of ``files`` is one record, in place of the lines of standard input. With a
+    object. ``key`` is for all records. Each of ``files`` is one record, instead of the lines of standard input. With a
     ``transaction``, which is a transactional id, readers get all records or none. With ``by_schema``, values are JSON,
     and the topic's newest schema decides how they are written.
     """
@@ -341,7 +341,7 @@ def _check(options: ProduceOptions) -> None:
 
 
 def _reader_for(options: ProduceOptions, name: str, writer: "JsonWriter | None") -> Callable[[], RecordParser]:
-    """Return the function that makes a reader of an input. Raises UsageProblem."""
+    """Return the function that creates a reader of an input. Raises UsageProblem."""
     make: Callable[[], RecordParser]
     if options.files:
         make = partial(FileReader, name)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from .job_process import ProcessPool
 
 GIVE_UP = 65
-"""The exit code of a program that gives a job up (EX_DATAERR of sysexits.h)."""
+"""The exit code of a program that rejects a job (EX_DATAERR of sysexits.h)."""
 END_S = 5.0
 """How long a program has to end after SIGTERM."""
 REASON_MAX = 500

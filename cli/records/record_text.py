@@ -33,7 +33,7 @@ class BadInputRecord(OttlaError):
     code = "OTTLA-BAD-RECORD"
 
 
-# --- text to records -------------------------------------------------------------------------------------------------
+# --- Text to records --------------------------------------------------------------------------------------------------
 
 
 def typed_bytes(text: str) -> bytes:
@@ -64,7 +64,7 @@ def parse_header(text: str) -> tuple[str, bytes]:
     return name, typed_bytes(value)
 
 
-# --- records to text -------------------------------------------------------------------------------------------------
+# --- Records to text --------------------------------------------------------------------------------------------------
 
 
 def record_formatter(shape: str) -> "Callable[[ConsumerRecord], bytes]":

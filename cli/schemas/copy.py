@@ -1,4 +1,4 @@
-"""`ottla schema copy`: takes over another registry, with ids, versions, deleted versions and settings."""
+"""`ottla schema copy`: imports another registry, with ids, versions, deleted versions and settings."""
 
 import asyncio
 from base64 import b64encode
@@ -20,7 +20,7 @@ from ..output import talk
 from ..problems import UsageProblem
 from ..sdk import validating, with_client
 
-# --- other registry ---------------------------------------------------------------------------------------------------
+# --- The source registry ----------------------------------------------------------------------------------------------
 # Reads another schema registry over HTTP, with the requests that all of them know.
 
 AT_ONCE = 8
@@ -93,7 +93,7 @@ class _Other:
             return await response.json(content_type=None)
 
 
-# --- copying ----------------------------------------------------------------------------------------------------------
+# --- Copying ----------------------------------------------------------------------------------------------------------
 
 PAGE = 1_000
 REPAIRED = (

@@ -25,7 +25,7 @@ _CLASS = re.compile(r"(\w+(?:\.\w+)*):(\w+)")
 def read(file: Path, kind: str) -> RegisteredSchema:
     """Return the schema in a file, or of a class such as ``shop.models:Order``. Raises UsageProblem.
 
-    Without ``kind``, the file's name says what it is, and a class becomes Avro.
+    Without ``kind``, the file's name decides the type, and a class becomes Avro.
     """
     named = _CLASS.fullmatch(str(file))
     if named is not None and not file.exists():
@@ -90,8 +90,8 @@ def breaks(old: Path, new: Path, kind: str) -> list[str]:
     return [str(each) for verdict in found for each in verdict.breaks]
 
 
-# --- as python --------------------------------------------------------------------------------------------------------
-# Prints an Avro schema as the Python classes from which `ottla.Avro` makes it.
+# --- Avro as Python classes -------------------------------------------------------------------------------------------
+# Prints an Avro schema as the Python classes from which `ottla.Avro` derives it.
 
 _SIMPLE = {
     "null": "None",

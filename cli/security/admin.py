@@ -1,4 +1,4 @@
-"""Runs a command about users or permissions, and says whether the cluster checks permissions at all."""
+"""Runs a command about users or permissions, and reports whether the cluster checks permissions at all."""
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -22,7 +22,7 @@ class _Line(msgspec.Struct):
     operation: str
     resource: str
     outcome: str
-    user: str = "-"  # a login with a bad token names nobody
+    user: str = "-"  # a login with a bad token has no user
     host: str = "-"
     detail: str = ""
 

@@ -1,4 +1,4 @@
-"""`ottla cert`: the cluster's CA for other clients, and the certificates that the nodes show."""
+"""`ottla cert`: the cluster's CA for other clients, and the certificates that the nodes present."""
 
 import hashlib
 import http.client
@@ -27,7 +27,7 @@ COLUMNS = ("node", "expires", "names", "fingerprint", "problem")
 
 
 class PresentedCertificates(NamedTuple):
-    """The certificates that a node shows to a new client. ``ca`` is None if machines trust its CA already."""
+    """The certificates that a node presents to a new client. ``ca`` is None if machines trust its CA already."""
 
     ca: str | None
     has_tls: bool
@@ -43,7 +43,7 @@ def fingerprints(pem: str) -> dict[str, str]:
 
 
 def shown_by(address: "Address") -> PresentedCertificates:
-    """Ask a node for its CA, by TLS if it answers that. Nobody has verified the answer. Raises OttlaError."""
+    """Fetch a node's CA, over TLS if it accepts that. The response is not verified. Raises OttlaError."""
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
     private = http.client.HTTPSConnection(*address, timeout=TIMEOUT_S, context=unverified)

@@ -1,4 +1,4 @@
-"""The options of `ottla acl`."""
+"""The options of `ottla acl`, `audit`, `user`, `cert`, `login`, `quota`, `secure` and `token`."""
 
 from enum import StrEnum
 from pathlib import Path
@@ -121,8 +121,7 @@ def _test(
     return test(servers, who, operation, resource, host, output)
 
 
-# --- audit command ----------------------------------------------------------------------------------------------------
-# The options of `ottla audit`.
+# --- ottla audit ------------------------------------------------------------------------------------------------------
 
 
 class AuditFormat(StrEnum):
@@ -151,8 +150,7 @@ def audit_command(
     show_audit(servers, start, limit, follow=follow, as_json=shape is AuditFormat.json)
 
 
-# --- user commands ----------------------------------------------------------------------------------------------------
-# The options of `ottla user`.
+# --- ottla user -------------------------------------------------------------------------------------------------------
 
 User = Annotated[str, typer.Argument(metavar="NAME", help="Name of the user.")]
 PasswordFile = Annotated[
@@ -233,8 +231,7 @@ def _remove_user(name: User, yes: Yes = False, servers: Servers = DEFAULT_SERVER
     remove(servers, name, yes=yes)
 
 
-# --- cert commands ----------------------------------------------------------------------------------------------------
-# The options of `ottla cert`.
+# --- ottla cert -------------------------------------------------------------------------------------------------------
 
 
 def cert_app() -> typer.Typer:
@@ -284,8 +281,7 @@ def _show_certificates(servers: Servers = DEFAULT_SERVERS, output: OutputOption 
     show_certificates(servers, output)
 
 
-# --- login command ----------------------------------------------------------------------------------------------------
-# The options of `ottla login`.
+# --- ottla login ------------------------------------------------------------------------------------------------------
 
 
 def login_command(
@@ -311,8 +307,7 @@ def login_command(
     log_in(server, user, password_file, expires, fingerprint, yes=yes)
 
 
-# --- quota commands ---------------------------------------------------------------------------------------------------
-# The options of `ottla quota`.
+# --- ottla quota ------------------------------------------------------------------------------------------------------
 
 QuotaUser = Annotated[str | None, typer.Option("--user", metavar="NAME", help="For this user; '*' sets the default.")]
 Client = Annotated[str | None, typer.Option("--client", metavar="ID", help="For this client id; '*' sets the default.")]
@@ -372,12 +367,11 @@ def _list_quotas(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Outp
     list_quotas(servers, output)
 
 
-# --- secure commands --------------------------------------------------------------------------------------------------
-# The options of `ottla secure`.
+# --- ottla secure -----------------------------------------------------------------------------------------------------
 
 
 def secure_app() -> typer.Typer:
-    """Build the command group `ottla secure`. Without a subcommand it makes a super user."""
+    """Build the command group `ottla secure`. Without a subcommand it creates a super user."""
     app = typer.Typer(
         help="Create the super user admin, and let clients try their logins (mode trial).",
         epilog=examples("ottla secure", "ottla secure on"),
@@ -457,8 +451,7 @@ def _off(secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS) -> 
     set_mode(servers, secret_file, "open")
 
 
-# --- token commands ---------------------------------------------------------------------------------------------------
-# The options of `ottla token`.
+# --- ottla token ------------------------------------------------------------------------------------------------------
 
 
 def token_app() -> typer.Typer:

@@ -64,7 +64,7 @@ def log_in(
 def _trusted(shown: dict[str, str], expected: str | None, *, yes: bool) -> str:
     """Return the certificate with the expected fingerprint, or all that the user trusts. Raises OttlaError, typer.Exit.
 
-    Nodes show two CAs while their secret changes. One that was not compared could be that of somebody in between.
+    Nodes show two CAs while their secret changes. One that was not compared could be that of a man in the middle.
     """
     if expected is not None:
         wanted = expected.replace(":", "").upper()

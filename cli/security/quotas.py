@@ -18,7 +18,7 @@ _IN_BYTES = ("produce", "consume")
 
 
 class QuotaTarget(NamedTuple):
-    """For whom a quota is: a user, a client id, both, or an IP address."""
+    """The entity of a quota: a user, a client id, both, or an IP address."""
 
     user: str | None
     client: str | None

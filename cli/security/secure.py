@@ -31,7 +31,7 @@ MEANINGS = {
 
 
 def secure(servers: str, password_file: Path | None, *, generate: bool, secret_file: Path | None) -> None:
-    """Make the super user, and leave mode open. Raises OttlaError."""
+    """Create the super user, and leave mode open. Raises OttlaError."""
     password = new_password(ADMIN, password_file, generate)
 
     async def work(client: "Client") -> str:
@@ -57,7 +57,7 @@ def secure(servers: str, password_file: Path | None, *, generate: bool, secret_f
 
 
 def set_mode(servers: str, secret_file: Path | None, mode: "Mode") -> None:
-    """Set a mode in which nobody is refused. Raises OttlaError."""
+    """Set a mode in which no client is refused. Raises OttlaError."""
     with_client(servers, lambda client: modes.set_mode(client.admin, mode), secret_file=secret_file)
     talk(f"Mode: {mode}. {MEANINGS[mode]}")
 
@@ -89,7 +89,7 @@ def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force
 
 
 def forget(servers: str, secret_file: Path | None) -> None:
-    """Begin the list of clients that would be refused anew. Raises OttlaError."""
+    """Clear the list of clients that would be refused. Raises OttlaError."""
 
     async def work(client: "Client") -> "RefusalList":
         await require_permission(client, "alter", "cluster")

@@ -68,7 +68,7 @@ def change_password(
 
 
 def report_change(message: str, generated: str | None) -> None:
-    """Report a change, and print the password if the command has made it."""
+    """Report a change, and print the password if the command has generated it."""
     if generated is not None:
         print(generated)
         message = f"{message} The password above is shown only now."

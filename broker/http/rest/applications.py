@@ -1,4 +1,4 @@
-"""Streams applications: their workers and tasks, and what they read, keep and write."""
+"""Streams applications: their workers, tasks and topologies, as the worker registries describe them."""
 
 import asyncio
 
@@ -30,7 +30,7 @@ class ApplicationRow(msgspec.Struct, kw_only=True):
 
 
 class ApplicationList(msgspec.Struct):
-    """A part of the applications."""
+    """A page of the applications."""
 
     applications: list[ApplicationRow]
     total: int
@@ -38,7 +38,7 @@ class ApplicationList(msgspec.Struct):
 
 
 class StreamsTask(msgspec.Struct, kw_only=True):
-    """A task: one partition of the topics whose records meet. A standby copies the stores of another worker."""
+    """A task: one partition of a set of co-partitioned topics. A standby replicates the stores of another worker."""
 
     topic: str
     partition: int
@@ -56,7 +56,7 @@ class StreamsWorker(msgspec.Struct, kw_only=True):
 
 
 class StreamsPart(msgspec.Struct, kw_only=True):
-    """A part of the program: the topics whose records meet, the stores that it keeps, and the topics that it writes."""
+    """A sub-topology: its co-partitioned source topics, its state stores, and its sink topics."""
 
     reads: list[str]
     stores: list[str]
@@ -64,7 +64,7 @@ class StreamsPart(msgspec.Struct, kw_only=True):
 
 
 class ApplicationState(msgspec.Struct, kw_only=True):
-    """An application with its workers and its newest program."""
+    """An application with its workers and its newest topology."""
 
     application: str
     state: str
@@ -75,7 +75,7 @@ class ApplicationState(msgspec.Struct, kw_only=True):
 
 
 def _load() -> None:
-    """Import what reads the rosters. Nodes do not need it before somebody looks."""
+    """Import the code that reads worker registries. A node does not need it before the first request."""
 
 
 async def list_applications(context: RestContext, query: PartQuery) -> ApplicationList:
@@ -97,14 +97,14 @@ async def list_applications(context: RestContext, query: PartQuery) -> Applicati
 
 
 async def show_application(context: RestContext, query: NoQuery, *, application: str) -> ApplicationState:
-    """Return a streams application with its workers, their tasks, and what it reads, keeps and writes."""
+    """Return a streams application with its workers, their tasks, and its topology."""
     await asyncio.to_thread(_load)
 
     return await one_application(context, application)
 
 
-# --- rosters ----------------------------------------------------------------------------------------------------------
-# Reads the rosters, in which the workers of streams applications describe themselves.
+# --- Worker registries ------------------------------------------------------------------------------------------------
+# The workers of a streams application describe themselves in its registry.
 
 CONCURRENCY = 8
 

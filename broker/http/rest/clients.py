@@ -1,4 +1,4 @@
-"""The clients that are connected to the nodes, by the SDK, Kafka's protocol or HTTP."""
+"""The clients that are connected to the nodes, by the SDK, Kafka's protocol or HTTP, and the metrics they report."""
 
 import asyncio
 from typing import Any
@@ -25,9 +25,9 @@ from .documents import Unanswered
 class ClientRow(msgspec.Struct, kw_only=True):
     """A connection of a client to a node. ``port`` is kafka, sdk or http, and ``open_s`` how long it is open.
 
-    The node has received ``bytes_in_per_s``, and sent ``bytes_out_per_s``. Rates are null until it has looked two
-    times, and the requests of HTTP clients are not counted.
-    The next answer waits ``throttled_ms`` because of a quota.
+    The node has received ``bytes_in_per_s``, and sent ``bytes_out_per_s``. Rates are null until it has taken two
+    samples, and the requests of HTTP clients are not counted. The next response is delayed by ``throttled_ms`` because
+    of a quota.
     """
 
     user: str
@@ -44,7 +44,7 @@ class ClientRow(msgspec.Struct, kw_only=True):
 
 
 class ClientList(msgspec.Struct):
-    """A part of the connected clients."""
+    """A page of the connected clients."""
 
     clients: list[ClientRow]
     total: int
@@ -57,7 +57,7 @@ def _client_text(row: ClientRow) -> str:
 
 
 async def list_clients(context: RestContext, query: PartQuery) -> ClientList:
-    """List the clients that are connected to any node. HTTP clients are, while a request is answered."""
+    """List the clients that are connected to any node. HTTP clients are listed while a request is in flight."""
     responses, silent = await query_all_nodes(context, ListClientsRequest(), ListClientsResponse)
     found: dict[ConnectionKey, ConnectedClient] = {
         (broker, client.address): client for broker, response in responses.items() for client in response.clients
@@ -90,7 +90,7 @@ def _row(connection_key: ConnectionKey, client: ConnectedClient, rate: TrafficSa
     )
 
 
-# --- client metrics ---------------------------------------------------------------------------------------------------
+# --- Client metrics ---------------------------------------------------------------------------------------------------
 # The metrics that Kafka clients report about themselves, if the config telemetry.clients is "on".
 
 
@@ -107,7 +107,7 @@ class ReportingRow(msgspec.Struct, kw_only=True):
 
 
 class ReportingList(msgspec.Struct):
-    """A part of the clients that report."""
+    """A page of the clients that report."""
 
     clients: list[ReportingRow]
     total: int

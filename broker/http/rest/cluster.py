@@ -1,4 +1,4 @@
-"""The state of the cluster: its nodes, its busiest figures, and what is wrong."""
+"""The cluster: its state and problems, draining of nodes, and the history of its metrics."""
 
 from collections.abc import Iterable, Iterator
 from typing import Annotated
@@ -111,8 +111,7 @@ def _problems(nodes: list[NodeRow], image: MetadataImage) -> Iterator[Finding]:
                 )
 
 
-# --- nodes ------------------------------------------------------------------------------------------------------------
-# Changes of nodes: whether one leads partitions.
+# --- Draining nodes ---------------------------------------------------------------------------------------------------
 
 NODE_MAX = (1 << 31) - 1
 
@@ -136,8 +135,8 @@ def _number(text: str) -> int:
     return int(digits)
 
 
-# --- history ----------------------------------------------------------------------------------------------------------
-# The figures of the last 15 minutes, which each node remembers, summed over all nodes.
+# --- Metrics history --------------------------------------------------------------------------------------------------
+# The metrics of the last 15 minutes, which each node keeps, summed over all nodes.
 
 STEPS_A_MINUTE = 12
 HIGHEST = frozenset({"produce_p99_ms", "cpu", "under_replicated"})
@@ -145,7 +144,7 @@ HIGHEST = frozenset({"produce_p99_ms", "cpu", "under_replicated"})
 
 
 class HistoryQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """``topic`` or ``node`` have their own figures."""
+    """The query for the history. With ``topic`` or ``node``, only the metrics of that one."""
 
     minutes: Annotated[int, msgspec.Meta(ge=1, le=15)] = 15
     topic: str = ""
@@ -153,10 +152,10 @@ class HistoryQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class Figures(msgspec.Struct, kw_only=True):
-    """Each of ``series`` has a value for every ``step_s`` seconds, the newest last. Null: it is not known.
+    """Time series. Each of ``series`` has a value for every ``step_s`` seconds, the newest last. Null means unknown.
 
-    bytes_in, records_in, bytes_out and requests are a second. cpu counts processor cores. Nodes know the lag while
-    somebody looks at the console or the metrics. A topic that is not one of the 200 busiest has no series.
+    bytes_in, records_in, bytes_out and requests are per second. cpu is in cores. Nodes know the lag only while the
+    console is open or the metrics are scraped. A topic that is not one of the 200 busiest has no series.
     """
 
     step_s: float
@@ -165,7 +164,7 @@ class Figures(msgspec.Struct, kw_only=True):
 
 
 async def show_history(context: RestContext, query: HistoryQuery) -> Figures:
-    """Return the figures of the last minutes: of the cluster, a node or a topic."""
+    """Return the metrics of the last minutes: of the cluster, a node or a topic."""
     request = HistoryRequest(query.topic, query.minutes * STEPS_A_MINUTE)
     responses, silent = await query_all_nodes(context, request, HistoryResponse, query.node)
     of_nodes = [response.series for response in responses.values()]

@@ -1,4 +1,7 @@
-"""The figures of topics and groups from all nodes. They are asked for at most once in two seconds for all readers."""
+"""Samples of the metrics of topics, groups and connections from all nodes, and the rates between two samples.
+
+Those of topics and groups are fetched at most once in two seconds, for all readers together.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -22,7 +25,7 @@ class TopicSample:
 
 
 class ClusterSample(NamedTuple):
-    """All figures at one time. ``unanswered`` has the reason for each node that is missing."""
+    """All metrics at one time. ``unanswered`` has the reason for each node that is missing."""
 
     at_s: float
     topics: Mapping[str, TopicSample]
@@ -46,7 +49,7 @@ def _split(text: str) -> list[str]:
 
 
 def build_sample(families: Families, at_s: float, unanswered: Mapping[int, str]) -> ClusterSample:
-    """Sum the figures by topic."""
+    """Sum the metrics by topic."""
     topics: dict[str, TopicSample] = {}
 
     def sums(family: str) -> "list[tuple[TopicSample, int]]":
@@ -73,7 +76,7 @@ def build_sample(families: Families, at_s: float, unanswered: Mapping[int, str])
 
 
 class ClusterMetrics:
-    """The last two looks. ``fetch`` returns the figures of all nodes, and the reason for each node that is missing."""
+    """The last two samples. ``fetch`` returns the metrics of all nodes, and the reason for each missing node."""
 
     def __init__(self, fetch: Callable[[], Awaitable[tuple[Families, Mapping[int, str]]]], clock: Clock) -> None:
         self._fetch = fetch
@@ -83,7 +86,7 @@ class ClusterMetrics:
         self._looking: asyncio.Task[ClusterSample] | None = None
 
     async def now(self) -> ClusterSample:
-        """Return the newest figures."""
+        """Return the newest sample."""
         if self._last is not None and self._clock.monotonic() - self._last.at_s < FRESH_S:
             return self._last
         if self._looking is None:
@@ -99,15 +102,15 @@ class ClusterMetrics:
             self._looking = None
 
     def rate(self, now: ClusterSample, value: Callable[[ClusterSample], int | None]) -> float | None:
-        """Return how much ``value`` grew a second since the look before. None: it is not known, or began anew."""
+        """Return the growth of ``value`` per second since the previous sample. None: it is unknown, or was reset."""
         if self.before is None or now.at_s <= self.before.at_s:
             return None
         old, new = value(self.before), value(now)
         return None if old is None or new is None or new < old else (new - old) / (now.at_s - self.before.at_s)
 
 
-# --- traffic ----------------------------------------------------------------------------------------------------------
-# Rates of connections, from what each had counted at two looks.
+# --- Traffic of connections -------------------------------------------------------------------------------------------
+# Rates of connections, from their counters at two samples.
 
 SAMPLE_INTERVAL_S = 1.0
 ConnectionKey = tuple[int, str]
@@ -115,7 +118,7 @@ ConnectionKey = tuple[int, str]
 
 
 class TrafficSample(NamedTuple):
-    """The bytes that a node has received from a client and sent to it, and its requests, in all or a second.
+    """The bytes that a node has received from a client and sent to it, and its requests, in total or per second.
 
     None: it is not known.
     """
@@ -131,13 +134,13 @@ class _ConnectionsSample(NamedTuple):
 
 
 class TrafficSamples:
-    """Remembers the last two looks that were far enough apart."""
+    """The last two samples that were far enough apart."""
 
     def __init__(self) -> None:
         self._before = self._last = _ConnectionsSample(0.0, {})
 
     def rates(self, now_s: float, counted: Mapping[ConnectionKey, TrafficSample]) -> dict[ConnectionKey, TrafficSample]:
-        """Return the rates a second of the connections that an earlier look has seen."""
+        """Return the rates per second of the connections that an earlier sample contains."""
         if now_s - self._last.at_s >= SAMPLE_INTERVAL_S:
             self._before, self._last = self._last, _ConnectionsSample(now_s, counted)
         seconds, before = now_s - self._before.at_s, self._before.counted

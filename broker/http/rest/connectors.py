@@ -26,13 +26,13 @@ WORKERS = "connect"
 
 
 class OfWorkers(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """``group`` is the group of workers, as in `ottla connect --group`."""
+    """The query that selects a ``group`` of workers, as in `ottla connect --group`."""
 
     group: str = WORKERS
 
 
 class ConnectorQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
-    """``group`` is the group of workers, as in `ottla connect --group`."""
+    """The query for connectors. ``group`` is the group of workers, as in `ottla connect --group`."""
 
     group: str = WORKERS
 
@@ -55,7 +55,7 @@ class ConnectorRow(msgspec.Struct, kw_only=True):
 
 
 class ConnectorList(msgspec.Struct):
-    """A part of the connectors. ``workers`` is the number of workers, and ``groups`` has all groups of workers."""
+    """A page of the connectors. ``workers`` is the number of workers, and ``groups`` has all groups of workers."""
 
     connectors: list[ConnectorRow]
     total: int
@@ -101,7 +101,7 @@ class SourcePosition(msgspec.Struct):
 
 
 class SourcePositions(msgspec.Struct):
-    """A part of the units of a source."""
+    """A page of the units of a source."""
 
     offsets: list[SourcePosition]
     total: int
@@ -116,7 +116,7 @@ def no_connector(name: str) -> RequestFailed:
 
 
 def _load() -> None:
-    """Import what reads the topics of workers. Nodes do not need it before somebody looks."""
+    """Import the code that reads the workers' topics. A node does not need it before the first request."""
 
 
 async def list_connectors(context: RestContext, query: ConnectorQuery) -> ConnectorList:
@@ -136,7 +136,7 @@ async def show_connector(context: RestContext, query: OfWorkers, *, connector: s
 
 
 async def list_positions(context: RestContext, query: ConnectorQuery, *, connector: str) -> SourcePositions:
-    """List how far a source was read. A sink has the offsets of its group, connect-NAME."""
+    """List the offsets of a source. A sink has the offsets of its group, connect-NAME."""
     await asyncio.to_thread(_load)
 
     rows = await positions_of(context, query.group, connector)
@@ -163,7 +163,7 @@ restart = _changing("restart", "Restart all tasks of a connector.")
 remove = _changing("remove", "Remove a connector. What it has written stays. A replication slot is dropped.")
 
 
-# --- worker topics ----------------------------------------------------------------------------------------------------
+# --- The workers' internal topics -------------------------------------------------------------------------------------
 # Reads and changes connectors through the topics of their workers, which need not be reachable from here.
 
 WORK = "-work"
@@ -179,7 +179,7 @@ async def _read_overview(context: RestContext, group: str) -> Overview:
 
 
 def groups_of(context: RestContext) -> list[str]:
-    """Return the groups of workers whose topics have the usual names."""
+    """Return the groups of workers whose topics have the default names."""
     topics = context.around.image().topics
     names = (name.removesuffix(WORK) for name in topics if name.endswith(WORK))
     return sorted(name for name in names if f"{name}-configs" in topics and context.may_see("group", name))
@@ -262,7 +262,7 @@ async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> 
 
 
 def _shown(name: str, value: str) -> str:
-    """Return a setting as everybody may see it. Ottla stores only references to secrets, but Kafka Connect may not."""
+    """Return a setting with secrets hidden. Ottla stores only references to secrets, but Kafka Connect may not."""
     return HIDDEN if value and SECRET_NAME.search(name) and "${" not in value else value
 
 

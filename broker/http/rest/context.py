@@ -1,4 +1,4 @@
-"""The tools of the REST API's handlers: the caller's own client of the cluster, and this node's knowledge."""
+"""What the REST API's handlers share: the caller's client, the node's state, queries to all nodes, and pagination."""
 
 import asyncio
 from collections import OrderedDict
@@ -25,12 +25,12 @@ from ..authentication import current_caller
 from .cluster_metrics import ClusterMetrics, TrafficSamples
 from .documents import Unanswered
 
-# --- followed ---------------------------------------------------------------------------------------------------------
-# Small compacted topics that describe something, of which each look reads only what is new.
+# --- Followed topics --------------------------------------------------------------------------------------------------
+# Small compacted topics with state. Each read fetches only the new records.
 
 KEPT_MAX = 200
 KEPT_S = 600.0
-"""A topic that nobody has looked at for so long is read from its beginning again."""
+"""A topic that was not read for this long is read from its beginning again."""
 READING: dict[str, Any] = {"max_wait_ms": 20}
 
 StateT = TypeVar("StateT")
@@ -48,7 +48,7 @@ class _Seen(Generic[StateT]):
 
 
 class FollowedTopics:
-    """The topics that somebody looks at now."""
+    """The topics that were read recently, with their states."""
 
     def __init__(self) -> None:
         self._seen: OrderedDict[str, _Seen[Any]] = OrderedDict()
@@ -60,7 +60,7 @@ class FollowedTopics:
         begin: Callable[[], StateT],
         take: Callable[[StateT, ConsumerRecord[bytes, bytes]], None],
     ) -> StateT:
-        """Return what a topic says now: ``begin()``, changed by ``take`` for each record. Raises OttlaError.
+        """Return a topic's current state: ``begin()``, changed by ``take`` for each record. Raises OttlaError.
 
         A topic that does not exist has no records.
         """
@@ -90,7 +90,7 @@ class FollowedTopics:
         self._seen.pop(topic, None)
 
 
-# --- door -------------------------------------------------------------------------------------------------------------
+# --- The context of a request -----------------------------------------------------------------------------------------
 
 
 class NodeContext(NamedTuple):
@@ -103,9 +103,10 @@ class NodeContext(NamedTuple):
 
 
 class RestContext:
-    """``client`` returns a client that sends requests in the caller's name, so that the nodes check permissions.
+    """The context of one request.
 
-    ``new_client`` makes another one of this kind, which must be closed after its use.
+    ``client`` returns a client that sends requests in the caller's name, so that the nodes check permissions.
+    ``new_client`` creates another one of this kind, which must be closed after its use.
     """
 
     def __init__(
@@ -134,7 +135,7 @@ class RestContext:
         begin: Callable[[], StateT],
         take: Callable[[StateT, ConsumerRecord[bytes, bytes]], None],
     ) -> StateT:
-        """Return what the records of a small topic say. See FollowedTopics.read."""
+        """Return the state that follows from the records of a small topic. See FollowedTopics.read."""
         if not self.may_see("topic", topic, "read"):
             self._followed.forget(topic)  # so that the nodes refuse to show it
         return await self._followed.read(await self._client(), topic, begin, take)
@@ -145,8 +146,8 @@ class RestContext:
         return current_caller().may(operation, resource, name)
 
 
-# --- all nodes --------------------------------------------------------------------------------------------------------
-# Asks all nodes the same in the caller's name, since a browser can only ask the one that it has opened.
+# --- Querying all nodes -----------------------------------------------------------------------------------------------
+# Sends one request to all nodes in the caller's name, since a browser can only reach the node that serves its page.
 
 TIMEOUT_S = 2.0
 ResponseT = TypeVar("ResponseT", bound=Response)
@@ -155,9 +156,9 @@ ResponseT = TypeVar("ResponseT", bound=Response)
 async def query_all_nodes(
     context: RestContext, request: Request, response: type[ResponseT], only: BrokerId | None = None
 ) -> tuple[dict[BrokerId, ResponseT], list[Unanswered]]:
-    """Return the answer of each node, or with ``only`` that of this one, and the nodes that did not answer.
+    """Return the response of each node, or with ``only`` that of this one, and the nodes that did not respond.
 
-    Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the cluster's level is too low.
+    Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the feature level is too low.
     """
     if level_to_use(context.around.image()) < NODE_REQUESTS_LEVEL:
         reason = f"querying other nodes needs feature level {NODE_REQUESTS_LEVEL}: ottla upgrade finalize"
@@ -177,7 +178,7 @@ async def query_all_nodes(
 
 
 def _failure_reason(given: Response | str) -> str:
-    """Return why this is no answer. Raises NotAuthorized."""
+    """Return the reason why this is not the expected response. Raises NotAuthorized."""
     if isinstance(given, ErrorResponse):
         error = error_for(given.error, given.message)
         if isinstance(error, NotAuthorized):
@@ -187,7 +188,7 @@ def _failure_reason(given: Response | str) -> str:
 
 
 async def _query_node(cluster: Cluster, broker: BrokerId, request: Request) -> Response | str:
-    """Return a node's answer, or why there is none."""
+    """Return a node's response, or the reason why there is none."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             connection = await cluster.connection(broker, "main")
@@ -196,17 +197,18 @@ async def _query_node(cluster: Cluster, broker: BrokerId, request: Request) -> R
         return str(error) or "it did not answer in time"
 
 
-# --- lists ------------------------------------------------------------------------------------------------------------
-# Lists in parts: sorted, filtered, and continued behind the last row.
+# --- Pagination -------------------------------------------------------------------------------------------------------
+# Lists in pages: sorted, filtered, and continued after the last row.
 
 LIMIT_MAX = 1_000
 RowT = TypeVar("RowT")
 
 
 class PartQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """``match`` is text in the name. ``sort`` is a field, with a minus for the highest first.
+    """The query for one page of a list.
 
-    ``after`` is the ``next`` of the part that the caller has.
+    ``match`` is text in the name. ``sort`` is a field, with a minus for descending order. ``after`` is the ``next`` of
+    the previous page.
     """
 
     match: str = ""
@@ -216,7 +218,7 @@ class PartQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class ListQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
-    """With ``internal``, also topics of the cluster itself."""
+    """The query for a page of topics. With ``internal``, internal topics are included."""
 
     internal: bool = False
 
@@ -224,7 +226,7 @@ class ListQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
 def part_of(
     rows: Sequence[RowT], query: PartQuery, name: Callable[[RowT], str], fields: Sequence[str]
 ) -> tuple[list[RowT], int, str | None]:
-    """Return the rows that are asked for, the number of all that match, and where the next part begins.
+    """Return the requested rows, the number of all that match, and where the next page begins.
 
     Rows whose field is not known are last. Raises ValueError.
     """

@@ -7,7 +7,7 @@ from .context import RestContext
 
 EXACT_MAX = 1_000
 EXACT_BYTES_MAX = 20 << 20
-"""More letters are not read to be counted. Their offsets say how many there are at most."""
+"""Above this size, dead letters are not read to be counted. Their offsets give an upper bound."""
 
 OffsetRange = tuple[int, int]
 
@@ -15,7 +15,7 @@ OffsetRange = tuple[int, int]
 async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: str, retried: str) -> int:
     """Return how many records of ``topic`` are left. The committed offsets of the group ``retried`` cover the others.
 
-    Offsets alone also count the ends of transactions, so the letters are read unless there are many.
+    Offsets alone also count transaction markers, so the dead letters are read unless there are many.
     """
     found = now.topics.get(topic)
     most = 0 if found is None else found.groups.get(retried, found.records)

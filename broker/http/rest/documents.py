@@ -18,14 +18,14 @@ class Problem(msgspec.Struct, kw_only=True):
 
 
 class Unanswered(msgspec.Struct):
-    """A node whose part of the answer is missing."""
+    """A node whose part of the response is missing."""
 
     node: int
     problem: str
 
 
 class Finding(msgspec.Struct):
-    """Something that is wrong, and what helps. ``about`` is a node, topic or partition."""
+    """A problem and its remedy. ``about`` is a node, topic or partition."""
 
     code: str
     text: str
@@ -33,7 +33,7 @@ class Finding(msgspec.Struct):
     about: str
 
 
-# --- the cluster -----------------------------------------------------------------------------------------------------
+# --- The cluster ------------------------------------------------------------------------------------------------------
 
 
 class QuorumState(msgspec.Struct):
@@ -44,7 +44,7 @@ class QuorumState(msgspec.Struct):
 
 
 class NodeRow(msgspec.Struct, kw_only=True):
-    """A node. ``state`` is "silent" if it does not answer. ``machine`` is null unless it shares one with others."""
+    """A node. ``state`` is "silent" if it does not respond. ``machine`` is null unless it shares one with others."""
 
     node: int
     address: str
@@ -72,7 +72,7 @@ class PartitionCounts(msgspec.Struct):
 
 
 class ClusterState(msgspec.Struct, kw_only=True):
-    """The state of the cluster. Rates are a second, and null until there are two measurements."""
+    """The state of the cluster. Rates are per second, and null until there are two measurements."""
 
     cluster_id: str
     version: str | None
@@ -89,7 +89,7 @@ class ClusterState(msgspec.Struct, kw_only=True):
     unanswered: list[Unanswered]
 
 
-# --- topics ----------------------------------------------------------------------------------------------------------
+# --- Topics -----------------------------------------------------------------------------------------------------------
 
 
 class GroupLag(msgspec.Struct):
@@ -115,7 +115,7 @@ class TopicRow(msgspec.Struct, kw_only=True):
 
 
 class TopicList(msgspec.Struct):
-    """A part of the topics. ``next`` is the ``after`` of the next part, or null."""
+    """A page of the topics. ``next`` is the ``after`` of the next page, or null."""
 
     topics: list[TopicRow]
     total: int
@@ -140,7 +140,7 @@ class PartitionRow(msgspec.Struct, kw_only=True):
 
 
 class Setting(msgspec.Struct, kw_only=True):
-    """A setting with its present value. ``source`` is where it was set, or "default"."""
+    """A setting with its current value. ``source`` is where it was set, or "default"."""
 
     name: str
     value: str
@@ -186,11 +186,11 @@ class Done(msgspec.Struct):
     done: bool
 
 
-# --- groups ----------------------------------------------------------------------------------------------------------
+# --- Groups -----------------------------------------------------------------------------------------------------------
 
 
 class SeekTo(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """Where a group shall begin: "start", "end", a time such as "@-1h", or offsets by partition of one topic."""
+    """The target of an offset reset: "start", "end", a time such as "@-1h", or offsets by partition of one topic."""
 
     to: str | dict[str, int]
     topic: str | None = None
@@ -223,7 +223,7 @@ class GroupRow(msgspec.Struct, kw_only=True):
 
 
 class GroupList(msgspec.Struct):
-    """A part of the groups."""
+    """A page of the groups."""
 
     groups: list[GroupRow]
     total: int

@@ -48,7 +48,7 @@ from .topics import DryRun
 
 
 class Route(NamedTuple):
-    """A request. ``handler`` gets the door, the query, the body if there is one, and the names in the path."""
+    """A request. ``handler`` gets the context, the query, the body if there is one, and the names in the path."""
 
     method: str
     path: str
@@ -154,18 +154,18 @@ def document() -> dict[str, Any]:
     }
 
 
-# --- requests ---------------------------------------------------------------------------------------------------------
-# Checks the input of a request by the table, calls its handler, and encodes the answer.
+# --- Dispatch ---------------------------------------------------------------------------------------------------------
+# Validates the input of a request by the table, calls its handler, and encodes the response.
 
 BODY_BYTES_MAX = 1 << 20
 PLAIN_BYTES_MAX = 500
 COMPRESSED_AT_ONCE = 64 << 10
-"""Longer answers are compressed in an executor."""
+"""Longer responses are compressed in an executor."""
 _OPENAPI = "/openapi.json"
 
 
 async def handle(context: RestContext, request: web.Request) -> web.Response:
-    """Answer any request of the table."""
+    """Handle any request of the table."""
     resource = request.match_info.route.resource
     assert resource is not None
     if resource.canonical == _OPENAPI:
@@ -188,7 +188,7 @@ async def handle(context: RestContext, request: web.Request) -> web.Response:
 
 
 def _json(request: web.Request, body: bytes) -> web.Response:
-    """Return an answer. If the client has it already, it is not sent again, and long ones are compressed."""
+    """Return a response. If the client has it already, it is not sent again, and long ones are compressed."""
     headers = {"Cache-Control": "no-store"}
     is_read = request.method in ("GET", "HEAD")
     if is_read:

@@ -1,6 +1,6 @@
 """Searches a topic from its newest records back to older ones, a few seconds at a time.
 
-The caller goes on with ``more``, so a node remembers nothing about a search, and stops soon after its caller does.
+The caller continues with ``more``, so a node keeps no state of a search, and stops soon after its caller does.
 """
 
 import asyncio
@@ -21,8 +21,8 @@ from ..memory import DecodedBatches, request_memory
 from ..record_json import shorten, show_record
 from .context import RestContext
 
-# --- record terms -----------------------------------------------------------------------------------------------------
-# Reads what a search looks for: `paid key=1042 .state="paid" header:trace=00-4b`. A record must have all of it.
+# --- Search terms -----------------------------------------------------------------------------------------------------
+# Parses terms such as `paid key=1042 .state="paid" header:trace=00-4b`. A record must match all of them.
 
 RecordPredicate = Callable[[ConsumerRecord], bool]
 SearchedFields = Iterable[bytes | None]
@@ -38,11 +38,11 @@ class Terms:
         self._texts = texts
 
     def __call__(self, record: ConsumerRecord) -> bool:
-        """Return whether a record has all of them."""
+        """Return whether a record matches all terms."""
         return all(test(record) for test in self._tests)
 
     def may_fit(self, keys: SearchedFields, values: SearchedFields, headers: Iterable[object]) -> bool:
-        """Return False if no record with these has the texts. This takes a fraction of the time of the tests."""
+        """Return False if none of these records can contain the texts. This is much faster than the full tests."""
         if not self._texts or any(headers):
             return True
         together = b"\n".join(filter(None, (*keys, *values))).lower()
@@ -115,14 +115,14 @@ def _has_field(path: list[str], wanted: str, record: ConsumerRecord) -> bool:
     return (found if isinstance(found, str) else json.dumps(found)) == wanted
 
 
-# --- search -----------------------------------------------------------------------------------------------------------
+# --- Scanning ---------------------------------------------------------------------------------------------------------
 
 TIME_S = 2.0
 SHARE = 4
-"""The search works for one part of the time in so many, so that the node's other work goes on."""
+"""The search uses one part in this many of the time, so that the node's other work continues."""
 STRETCH_S = 0.004
 CHUNK_BYTES = 1 << 18
-"""Records of this size together are looked at in one go, which takes less than a millisecond."""
+"""Records of this total size are scanned in one step, which takes less than a millisecond."""
 WINDOW_BYTES = 8 << 20
 WINDOW_RECORDS = 64
 READING: dict[str, Any] = {
@@ -136,7 +136,7 @@ FOUND_MAX = 500
 
 
 class SearchQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """``find`` has text, key=TEXT, .FIELD=TEXT or header:NAME=TEXT. ``more`` is from the answer before."""
+    """A search. ``find`` has text, key=TEXT, .FIELD=TEXT or header:NAME=TEXT. ``more`` is from the last response."""
 
     find: str
     partition: int | None = None
@@ -198,7 +198,7 @@ def _read_more(text: str, ends: dict[int, int]) -> dict[int, int]:
 
 
 class _Search:
-    """The records before ``ends`` have not been read yet."""
+    """A search in progress. The records before ``ends`` have not been read yet."""
 
     def __init__(self, consumer: Consumer, terms: Terms, cut: int) -> None:
         self._consumer = consumer
@@ -237,7 +237,7 @@ class _Search:
         self._window = max(1, min(self._window * 8, self._window * WINDOW_BYTES // max(total, 1)))
 
     def _scan(self, records: list[ConsumerRecord]) -> int:
-        """Keep those that fit. Returns their size."""
+        """Keep the records that match. Returns their size."""
         self.searched += len(records)
         _, _, _, timestamps, keys, values, headers = zip(*records, strict=True)
         oldest = min(timestamps)

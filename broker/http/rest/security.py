@@ -1,4 +1,4 @@
-"""The security mode, and the clients that mode ``on`` would refuse."""
+"""The handlers for security: the mode and the clients that mode ``on`` would refuse, ACLs, quotas, users and tokens."""
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
@@ -80,17 +80,16 @@ async def list_refusals(context: RestContext, query: NoQuery) -> RefusalList:
 
 
 async def forget_refusals(context: RestContext, query: NoQuery) -> Done:
-    """Begin the list of clients that mode "on" would refuse anew."""
+    """Clear the list of clients that mode "on" would refuse."""
     await (await context.admin()).list_refusals(forget=True)
     return Done(True)
 
 
-# --- acls -------------------------------------------------------------------------------------------------------------
-# Permissions: the entries of the access control lists (ACLs).
+# --- ACLs -------------------------------------------------------------------------------------------------------------
 
 
 class AclQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
-    """With ``user``, only the entries that name this user. ``match`` is text anywhere in an entry."""
+    """The query for ACLs. With ``user``, only the entries of this user. ``match`` is text anywhere in an entry."""
 
     user: str = ""
 
@@ -106,7 +105,7 @@ class Revoked(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class Question(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """May this user do this? ``operation`` is such as "read", and ``resource`` such as "topic:orders".
+    """A permission to test for a user. ``operation`` is such as "read", and ``resource`` such as "topic:orders".
 
     ``host`` is the client's IP address.
     """
@@ -136,13 +135,13 @@ def _acl_text(row: AclRow) -> str:
 
 
 async def list_acls(context: RestContext, query: AclQuery) -> AclList:
-    """List who may do what."""
+    """List the ACL entries."""
     rows = _rows(await (await context.admin()).list_acls(query.user or None))
     return AclList(*part_of(rows, query, _acl_text, AclRow.__struct_fields__))
 
 
 async def grant(context: RestContext, query: NoQuery, body: NewAcls) -> Entries:
-    """Allow a user something, or deny it, and return the entries for this."""
+    """Grant or deny permissions to a user, and return their ACL entries."""
     admin = await context.admin()
     entries = await admin.grant(
         body.user, body.operations, body.resources, groups=body.groups, host=body.host, deny=body.deny
@@ -168,12 +167,11 @@ async def test_acl(context: RestContext, query: Question) -> AclDecision:
     return AclDecision(decided.allowed, None if decided.entry is None else _rows([decided.entry])[0])
 
 
-# --- quotas -----------------------------------------------------------------------------------------------------------
-# Quotas: what users, client ids and addresses may use of each node.
+# --- Quotas -----------------------------------------------------------------------------------------------------------
 
 
 class QuotaEntityQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """For whom a quota is: a user, a client id, both, or an IP address."""
+    """The entity of a quota: a user, a client id, both, or an IP address."""
 
     user: str = ""
     client: str = ""
@@ -214,8 +212,8 @@ async def remove_quota(context: RestContext, query: QuotaEntityQuery) -> Done:
     return Done(True)
 
 
-# --- users ------------------------------------------------------------------------------------------------------------
-# Users and tokens. Passwords never come back, and a new token comes only once.
+# --- Users and tokens -------------------------------------------------------------------------------------------------
+# Passwords are never returned, and a new token only once.
 
 
 async def list_users(context: RestContext, query: PartQuery) -> UserList:
@@ -265,7 +263,7 @@ async def list_tokens(context: RestContext, query: PartQuery) -> TokenList:
 
 
 async def add_token(context: RestContext, query: NoQuery, body: NewToken) -> NewSecret:
-    """Make a token, and return it. Nobody can find it out later."""
+    """Create a token, and return it. It cannot be retrieved later."""
     _require_secure_transport()
     secret = await (await context.admin()).add_token(body.user, expires_s=body.expires_s)
     return NewSecret(secret, id_of_token(secret))

@@ -11,7 +11,7 @@ PasswordText = Annotated[str, msgspec.Meta(min_length=1, max_length=1_024)]
 Lifetime = Annotated[float, msgspec.Meta(gt=0, le=YEARS_100_S)]
 
 
-# --- the mode --------------------------------------------------------------------------------------------------------
+# --- The mode ---------------------------------------------------------------------------------------------------------
 
 
 class SecurityState(msgspec.Struct, kw_only=True):
@@ -54,7 +54,7 @@ class RefusalList(msgspec.Struct, kw_only=True):
     unanswered: list[Unanswered]
 
 
-# --- users -----------------------------------------------------------------------------------------------------------
+# --- Users ------------------------------------------------------------------------------------------------------------
 
 
 class UserRow(msgspec.Struct, kw_only=True):
@@ -66,7 +66,7 @@ class UserRow(msgspec.Struct, kw_only=True):
 
 
 class UserList(msgspec.Struct):
-    """A part of the users."""
+    """A page of the users."""
 
     users: list[UserRow]
     total: int
@@ -97,7 +97,7 @@ class TokenRow(msgspec.Struct, kw_only=True):
 
 
 class TokenList(msgspec.Struct):
-    """A part of the tokens."""
+    """A page of the tokens."""
 
     tokens: list[TokenRow]
     total: int
@@ -105,7 +105,7 @@ class TokenList(msgspec.Struct):
 
 
 class NewToken(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """A token to make for a user. It expires after 90 days, unless another time is given."""
+    """A token to create for a user. It expires after 90 days, unless another time is given."""
 
     user: str
     expires_s: Lifetime = 90 * 86_400.0
@@ -121,7 +121,7 @@ class NewSecret(msgspec.Struct):
     token: str
 
 
-# --- permissions -----------------------------------------------------------------------------------------------------
+# --- Permissions ------------------------------------------------------------------------------------------------------
 
 
 class AclRow(msgspec.Struct, kw_only=True):
@@ -135,7 +135,7 @@ class AclRow(msgspec.Struct, kw_only=True):
 
 
 class AclList(msgspec.Struct):
-    """A part of the entries."""
+    """A page of the entries."""
 
     acls: list[AclRow]
     total: int
@@ -163,20 +163,21 @@ class Entries(msgspec.Struct):
 
 
 class AclDecision(msgspec.Struct):
-    """The answer to whether a user may do something. Without ``entry``, it is a super user, or no entry allows it."""
+    """The decision whether a user may do something. Without ``entry``, it is a super user, or no entry allows it."""
 
     allowed: bool
     entry: AclRow | None
 
 
-# --- quotas ----------------------------------------------------------------------------------------------------------
+# --- Quotas -----------------------------------------------------------------------------------------------------------
 
 
 class QuotaRow(msgspec.Struct, kw_only=True):
-    """Limits on each node for a user, a client id, both, or an IP address. "*" is each one without a quota.
+    """Limits on each node for a user, a client id, both, or an IP address. "*" is the default for those without a
+    quota.
 
-    ``produce`` and ``consume`` are bytes a second, ``requests`` per cent of a processor core, ``mutations`` partitions
-    a second, and ``connections`` are new ones a second.
+    ``produce`` and ``consume`` are bytes per second, ``requests`` percent of a CPU core, ``mutations`` partitions per
+    second, and ``connections`` new connections per second.
     """
 
     user: str | None
@@ -190,7 +191,7 @@ class QuotaRow(msgspec.Struct, kw_only=True):
 
 
 class QuotaList(msgspec.Struct):
-    """A part of the quotas."""
+    """A page of the quotas."""
 
     quotas: list[QuotaRow]
     total: int

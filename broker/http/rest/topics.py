@@ -1,4 +1,4 @@
-"""Topics: the list with rates and lag, one with its partitions, and changes."""
+"""Topics: the list with rates and lag, one with its partitions, and changes. Also resets and deletes groups."""
 
 import msgspec
 
@@ -34,7 +34,7 @@ SORTS = (
 
 
 class DryRun(msgspec.Struct, forbid_unknown_fields=True):
-    """With ``dry_run``, the change is only checked."""
+    """The query of a change. With ``dry_run``, the change is only validated."""
 
     dry_run: bool = False
 
@@ -48,7 +48,7 @@ class _Row(TopicRow, kw_only=True):
 
 
 async def list_topics(context: RestContext, query: ListQuery) -> TopicList:
-    """List topics with their figures. One look at each node is enough for all of them."""
+    """List topics with their metrics. One request to each node is enough for all of them."""
     now = await context.around.metrics.now()
     topics = [
         topic
@@ -147,8 +147,7 @@ async def add_partitions(context: RestContext, query: NoQuery, body: MorePartiti
     return await show_topic(context, query, topic=topic)
 
 
-# --- group changes ----------------------------------------------------------------------------------------------------
-# Changes of consumer groups: where they begin, and their end.
+# --- Resetting and deleting consumer groups ---------------------------------------------------------------------------
 
 
 async def seek(context: RestContext, query: DryRun, body: SeekTo, *, group: str) -> OffsetMoves:

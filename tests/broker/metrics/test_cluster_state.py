@@ -170,7 +170,7 @@ def test_metrics_and_commands_agree_while_voters_fail(capfd: pytest.CaptureFixtu
         agree_on(1, 0)
         running.kill(3)
         agree_on(0, 1)
-        assert "Warning: n3 is away. If n2 stops too, the quorum loses its majority" in output("node", "drain", "2").err
+        assert "Warning: n3 is down. If n2 stops too, the quorum loses its majority" in output("node", "drain", "2").err
         assert "drained" in output("node", "ls").out, "a warning is no refusal"
         running.kill(2)
         agree_on(-1, None)

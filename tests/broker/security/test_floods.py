@@ -36,7 +36,7 @@ def answer_to(servers: LocalCluster, length: int, body: bytes) -> bytes:
 
 def test_the_body_of_a_login_is_small_and_comes_in_time(servers: LocalCluster) -> None:
     assert b"more than 65536 bytes" in answer_to(servers, 1 << 30, bytes(LOGIN_BYTES_MAX + 1))
-    assert b"it came too slowly" in answer_to(servers, 100, b"{")
+    assert b"reading it timed out" in answer_to(servers, 100, b"{")
 
 
 def test_nodes_reach_each_other_through_a_crowd_of_strangers(monkeypatch: pytest.MonkeyPatch) -> None:

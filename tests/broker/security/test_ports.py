@@ -197,7 +197,8 @@ def test_every_path_has_a_row() -> None:
 CLOSED = [
     route
     for route, rule in ROUTES.items()
-    if rule not in (RouteProtection.PUBLIC, RouteProtection.FORMING, RouteProtection.PROOF) and route[1] != "/v1/stream"
+    if rule not in (RouteProtection.PUBLIC, RouteProtection.BOOTSTRAP, RouteProtection.PROOF)
+    and route[1] != "/v1/stream"
 ]
 QUERIES = {
     ("GET", "/v1/topics/{topic}/search"): "?find=x",

@@ -139,7 +139,7 @@ def test_a_damaged_manifest_is_no_backup(
     assert run(["backup", "verify", str(tmp_path), "--backup", name]) == 1
     assert "its content does not match its checksum" in capsys.readouterr().out
     assert run(["backup", "ls", str(tmp_path)]) == 1
-    assert "does not fit" in capsys.readouterr().out
+    assert "does not match" in capsys.readouterr().out
 
 
 def ottla_sync(servers: LocalCluster) -> Any:

@@ -16,7 +16,7 @@ def test_there_is_no_warning_while_the_others_are_in_service() -> None:
 def test_a_node_that_is_away_endangers_the_quorum() -> None:
     for away in (node(3, runs=False), node(3, fenced=True)):
         assert second_node_warning("n1", [1], three(away), IN_SYNC) == (
-            "Warning: n3 is away. If n1 stops too, the quorum loses its majority, and partitions may refuse writes or "
+            "Warning: n3 is down. If n1 stops too, the quorum loses its majority, and partitions may refuse writes or "
             "lose their leader.\nKeep n1 running until the other nodes are back and in sync: ottla status"
         )
 
@@ -34,4 +34,4 @@ def test_a_node_without_replicas_and_vote_does_not_count() -> None:
     voters = ((1, "a", 1),)
     known = three(node(1, voters=voters), node(2, voters=voters), node(3, runs=False))
     assert second_node_warning("n2", [2], known, (topic((1, 2), replicas=(1, 2)),)) is None
-    assert "n3 is away. If n2 stops too, partitions" in (second_node_warning("n2", [2], known, IN_SYNC) or "")
+    assert "n3 is down. If n2 stops too, partitions" in (second_node_warning("n2", [2], known, IN_SYNC) or "")
