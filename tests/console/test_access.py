@@ -98,7 +98,7 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
 
     page.get_by_role("link", name="Quotas", exact=True).click()
     page.get_by_role("button", name="New quota").click()
-    submit(page, "Set", Name="shop", At_most="10")
+    submit(page, "Set", Name="shop", Maximum="10")
     expect(row(page, "user shop")).to_contain_text("produce 10.0 MB/s")
 
 
@@ -137,7 +137,7 @@ def test_every_screen_is_accessible(browser: Browser, servers: LocalCluster, loo
 def test_the_way_to_mode_on_is_shown(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "users"))
     page.get_by_role("button", name="New user").click()
-    submit(page, "Add", Name="root", Password="long secret", May_do="super")
+    submit(page, "Add", Name="root", Password="long secret", Permissions="super")
     expect(row(page, "root")).to_contain_text("everything")
     page.get_by_role("link", name="Refused").click()
     page.get_by_role("button", name="Change the mode").click()
