@@ -235,7 +235,7 @@ class Certificates:
             try:
                 await self._load()
             except BadCertificate as error:
-                kept = "The node keeps its current certificate." if self.now else "The node does not accept TLS."
+                kept = "The node goes on with the certificate that it has." if self.now else "The node answers no TLS."
                 log.error("tls.refused", problem=self.problem, hint=error.hint, then=kept)
 
 
